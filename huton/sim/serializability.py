@@ -3,11 +3,13 @@
 The search of Wing and Gong (1993), as in ``huton/sim/linearizability.py``, but of the state of all keys together. Every
 value is written once, so that hardly ever more than one transaction fits a state, and the search has little to try.
 What only reads comes as soon as it fits: nothing is gained by waiting. A key that expires may be gone at any time after
-it was set, and then stays so; that is put off until somebody has seen it.
+it was set, and then stays so; that is put off until somebody has seen it. No value is written over that
+somebody has yet to read, and what nobody ever reads is no part of the state.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final
@@ -62,11 +64,13 @@ def check(deals: Sequence[Deal], steps_max: int = STEPS_MAX) -> tuple[str | None
     In the beginning there are no keys.
     """
     deals = sorted(deals, key=lambda deal: (deal.call, deal.client))
-    places = {place: number for number, place in enumerate(sorted({p for d in deals for p in (*d.reads, *d.writes)}))}
+    places = {place: number for number, place in enumerate(sorted({p for deal in deals for p in deal.reads}))}
     needs = [[(places[place], value) for place, value in deal.reads.items()] for deal in deals]
     effects = [
-        [(places[place], (value, place in deal.brief)) for place, value in deal.writes.items()] for deal in deals
+        [(places[place], (value, place in deal.brief)) for place, value in deal.writes.items() if place in places]
+        for deal in deals
     ]
+    readers = _readers(deals, places)
     returns = [inf if deal.returned is None else deal.returned for deal in deals]
     answered = sum([1 << number for number, deal in enumerate(deals) if deal.returned is not None])
     stack: list[tuple[int, State]] = [(0, ((None, False),) * len(places))]
@@ -98,10 +102,24 @@ def check(deals: Sequence[Deal], steps_max: int = STEPS_MAX) -> tuple[str | None
             best, best_state = placed, state
         # The one that has to happen soonest is tried first: it comes last here.
         choices.sort(key=lambda choice: returns[choice[0]], reverse=True)
-        stack.extend((placed | 1 << number, after) for number, after in choices)
+        for number, after in choices:
+            lost = [readers.get((place, old[0]), 0) for place, old in enumerate(state) if old != after[place]]
+            if not any(some & ~(placed | 1 << number) for some in lost):
+                stack.append((placed | 1 << number, after))
     left = [str(deal) for number, deal in enumerate(deals) if not best >> number & 1][:6]
     found = _show({place: best_state[number][0] for place, number in places.items()})
     return "\n  ".join(["no order explains these transactions:", *left, f"the longest one ends with {found}"]), True
+
+
+def _readers(deals: Sequence[Deal], places: Mapping[Place, int]) -> dict[tuple[int, bytes | None], int]:
+    """Return for each place and value that is written there once who was told of it: a bit for each of *deals*."""
+    written = Counter([item for deal in deals for item in deal.writes.items()])
+    readers: dict[tuple[int, bytes | None], int] = {}
+    for number, deal in enumerate(deals):
+        for place, value in deal.reads.items():
+            if deal.returned is not None and value is not None and written[place, value] == 1:
+                readers[places[place], value] = readers.get((places[place], value), 0) | 1 << number
+    return readers
 
 
 def _after(

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from hypothesis import given
+from hypothesis import strategies as st
+
 from huton.sim.serializability import Deal, Place, check
 
 A: Place = (b"one", b"a")
@@ -63,3 +66,34 @@ def test_a_key_that_expires_goes_once() -> None:
     assert fits(held, deal(2, 3, {A: b"1"}), deal(4, 5, {A: None}))
     assert not fits(held, deal(2, 3, {A: None}), deal(4, 5, {A: b"1"}))
     assert not fits(deal(0, 1, {}, {A: b"1"}), deal(2, 3, {A: None}))
+
+
+def test_many_that_nobody_knows_of_are_not_tried_in_each_order() -> None:
+    """Any of them could have written over what is read in the end, and one has."""
+    places = [(b"many", b"%d" % number) for number in range(30)]
+    first = dict.fromkeys(places, b"first")
+    unknown = [deal(2, None, {}, {place: b"second"}) for place in places]
+
+    assert check([deal(0, 1, {}, first), *unknown, deal(5, 6, first | {places[9]: b"second"})], 1000) == (None, True)
+
+
+def fits_slowly(deals: list[Deal], state: dict[Place, bytes | None]) -> bool:
+    """Try each order."""
+    ends = [one.returned for one in deals if one.returned is not None]
+    return not ends or any(
+        one.call <= min(ends)
+        and all(state.get(place) == value for place, value in one.reads.items())
+        and fits_slowly([other for other in deals if other is not one], {**state, **one.writes})
+        for one in deals
+    )
+
+
+SOME = st.dictionaries(st.sampled_from([A, B]), st.sampled_from([None, b"1", b"2"]))
+
+
+@given(st.lists(st.tuples(st.integers(0, 4), st.none() | st.integers(0, 4), SOME, SOME), max_size=6))
+def test_the_search_finds_what_trying_each_order_does(drawn) -> None:
+    """Also where a value is written twice."""
+    deals = [deal(call, None if took is None else call + took, *rest) for call, took, *rest in drawn]
+
+    assert fits(*deals) == fits_slowly(deals, {})
