@@ -85,6 +85,7 @@ class Schedule:
         profile: from which it was written, or "".
         found: the check that the run once failed, or "".
         calls: what clients do; None leaves that to them.
+        all_scripted: whether that holds for redis clients and programs, too.
         fates: what becomes of single messages.
     """
 
@@ -94,6 +95,7 @@ class Schedule:
     profile: str = ""
     found: str = ""
     calls: tuple[Call, ...] | None = None
+    all_scripted: bool = False
     fates: tuple[Fate, ...] = ()
 
 
@@ -104,7 +106,7 @@ def write_schedule(schedule: Schedule) -> str:
         if getattr(schedule, name):
             head[name] = getattr(schedule, name)
     if schedule.calls is not None:
-        head["scripted"] = True
+        head["scripted"] = "all" if schedule.all_scripted else True
     head |= options_to_json(schedule.options)
     script: tuple[Call | Fate, ...] = (*(schedule.calls or ()), *schedule.fates)
     lines = (head, *map(_fault_to_json, schedule.faults), *map(to_json, script))
@@ -134,6 +136,8 @@ def read_schedule(text: str) -> Schedule:
                 if schedule.calls is None:
                     raise ScheduleError("clients think for themselves, unless the first line has `scripted`")
                 calls.append(call_from_json(line, schedule.options))
+                if calls[-1].is_remote and not schedule.all_scripted:
+                    raise ScheduleError('redis clients and programs think for themselves, unless `scripted` is "all"')
                 continue
             if "message" in line:
                 fates.append(fate_from_json(line, schedule.options))
@@ -227,6 +231,7 @@ def _head_from_json(line: dict[str, Any]) -> Schedule:
         profile=str(line.get("profile", "")),
         found=str(line.get("found", "")),
         calls=() if line.get("scripted") else None,
+        all_scripted=line.get("scripted") == "all",
     )
 
 

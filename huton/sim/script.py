@@ -10,6 +10,9 @@ a fate of their own:
 What an operation is about is drawn, as ever, under the name that ``does`` gives. A message is named by what it says, as
 in a trace; it arrives after each of these times, and for an empty list never. If a link carries several that say the
 same, ``nth`` tells which of them is meant: it is the first one otherwise.
+
+Redis clients (r1 and so on) and programs without a node (p1) do as listed with ``"scripted": "all"``. What one of them
+sends at once is one operation, which is left out if the one before it has not ended.
 """
 
 from __future__ import annotations
@@ -50,6 +53,11 @@ class Call:
     number: int
     at: int
     node: str
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the client has a connection, by which it finds out itself whether somebody is there."""
+        return self.client.startswith(("r", "p"))
 
 
 @attrs.frozen(kw_only=True)
@@ -102,6 +110,8 @@ def is_there(client: str, options: Options) -> bool:
     """Return whether a run has the client of this name: a letter for its kind, and a number."""
     workload = options.workload
     many = {"c": workload.clients, "t": workload.traders, "l": workload.lockers, "o": options.operators}
+    if options.tier == "wire":
+        many |= {"r": options.redis, "p": options.programs}
     return 1 <= int(client[1:]) <= many.get(client[:1], 0)
 
 
@@ -147,7 +157,7 @@ class Performer(Protocol):
     name: str
 
     def perform(self, what: str, number: int, member: SimMember) -> None:
-        """Begin the operation that is drawn as *what* *number*, now, at *member*, which is up."""
+        """Begin the operation that is drawn as *what* *number*, now, at *member*: up, unless the client is remote."""
 
 
 class Script:
@@ -155,13 +165,15 @@ class Script:
 
     Attributes:
         given: whether a schedule says that; otherwise they think for themselves.
+        given_to_all: whether it does for redis clients and programs, too.
         done: all operations that were begun.
     """
 
-    def __init__(self, world: World, calls: Iterable[Call] | None) -> None:
+    def __init__(self, world: World, calls: Iterable[Call] | None, *, to_all: bool = False) -> None:
         self._world = world
         self._calls = tuple(calls or ())
         self.given: Final = calls is not None
+        self.given_to_all: Final = self.given and to_all
         self.done: Final[list[Call]] = []
 
     def plan(self, clients: Iterable[Performer]) -> None:
@@ -174,7 +186,8 @@ class Script:
         world = self._world
         member = world.members[call.node]
         # Nobody would ask a member that is to stay ill, or after the end.
-        if member.replica is None or world.now >= world.ends_at or call.node not in world.serving():
+        is_away = member.replica is None or call.node not in world.serving()
+        if world.now >= world.ends_at or (is_away and not call.is_remote):
             world.tell(f"{call.client} finds nobody at {call.node}")
         else:
             client.perform(call.what, call.number, member)

@@ -128,7 +128,7 @@ class World:
         }
         if schedule.fates:
             self.network.fates = Fates(schedule.fates)
-        self.script: Final = Script(self, schedule.calls)
+        self.script: Final = Script(self, schedule.calls, to_all=schedule.all_scripted)
         self.links: Final = WireLinks(self, self.network) if isinstance(self.network, WireNetwork) else Links(self)
         self.clients: Final[Sequence[Client | RedisClient | Program]] = [
             # What they write is nothing that the state held in the beginning.
@@ -143,14 +143,7 @@ class World:
         self.readers: Final = [Reader(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [Operator(self, number + 1) for number in range(self.options.operators)]
         self._plan()
-        self.script.plan(
-            [
-                *self.traders,
-                *self.lockers,
-                *self.operators,
-                *[client for client in self.clients if isinstance(client, Client)],
-            ]
-        )
+        self.script.plan([*self.traders, *self.lockers, *self.operators, *self.clients])
 
     def _deliver(self, source: str, target: str, message: PeerMessage) -> None:
         member = self.members[target]

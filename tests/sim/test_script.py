@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from huton.sim.campaign import Runs
-from huton.sim.options import NS
+from huton.sim.options import NS, WorkloadOptions
 from huton.sim.schedule import Schedule, ScheduleError, change_schedule, read_schedule, write_schedule
 from huton.sim.script import Fates
 from huton.sim.world import World
@@ -45,6 +45,42 @@ def test_a_run_that_is_written_down_as_operations_and_messages_is_the_same(seed:
     again.run()
 
     assert again.digest() == world.digest()
+
+
+def remote_run(seed: int) -> Schedule:
+    schedule = Runs(tier="wire", profiles=("churn",), duration_ns=3 * NS).schedule(seed)
+    options = attrs.evolve(schedule.options, redis=2, programs=2, workload=WorkloadOptions(clients=0))
+    return attrs.evolve(schedule, options=options)
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2])
+def test_redis_clients_and_programs_are_written_down_too(seed: int) -> None:
+    """All of it is the same run; of a part of it nothing else is done, and nobody is told anything wrong."""
+    schedule = remote_run(seed)
+    world = World(schedule)
+    world.run()
+    calls = tuple(world.script.done)
+    assert {"r1", "r2", "p1", "p2"} <= {call.client for call in calls}
+
+    again = World(read_schedule(write_schedule(attrs.evolve(schedule, calls=calls, all_scripted=True))))
+    again.run()
+    part = World(attrs.evolve(schedule, calls=calls[::3], all_scripted=True))
+    part.run()
+
+    assert again.digest() == world.digest()
+    assert set(part.script.done) <= set(calls[::3])
+    assert any(call.is_remote for call in part.script.done)
+
+
+def test_redis_clients_and_programs_think_for_themselves_unless_all_are_scripted() -> None:
+    """And then no line may tell them what to do."""
+    text = write_schedule(attrs.evolve(remote_run(0), calls=()))
+    world = World(read_schedule(text))
+    world.run()
+
+    assert {call.client for call in world.script.done} == {"r1", "r2", "p1", "p2"}
+    with pytest.raises(ScheduleError, match='unless `scripted` is "all"'):
+        read_schedule(text + CALL.replace("c2", "p1"))
 
 
 def test_clients_do_nothing_that_is_not_listed() -> None:

@@ -21,6 +21,7 @@ from huton.sim.wire.replies import Replies, Reply, encode_command
 from huton.sim.workload import Open
 
 if TYPE_CHECKING:
+    from huton.sim.member import SimMember
     from huton.sim.wire.streams import End, Streams
     from huton.sim.world import World
 
@@ -94,6 +95,7 @@ class RedisClient:
     """One client with one connection at a time.
 
     Attributes:
+        name: r1 and so on.
         history: what it did to shared keys; which entries of the log that made, it doesn't know.
         open: how many commands are under way.
     """
@@ -103,12 +105,13 @@ class RedisClient:
         self.open = 0
         self._world = world
         self._streams = streams
-        self._name = f"r{number}"
+        self.name = f"r{number}"
         self._count = 0
         self._own = 0
         self._value: bytes | None = None
         self._end: End | None = None
         self._home = ""
+        self._dials = False
         self._sent: deque[Sent] = deque()
         self._replies = Replies()
         self._later()
@@ -120,7 +123,7 @@ class RedisClient:
         world = self._world
         self._count += 1
         if delay_ns is None:
-            delay_ns = world.draws.between(1, world.options.workload.think_ns, "redis", self._name, self._count)
+            delay_ns = world.draws.between(1, world.options.workload.think_ns, "redis", self.name, self._count)
         count = self._count
         world.after(delay_ns, lambda: self._begin() if self._count == count else None)
 
@@ -129,19 +132,38 @@ class RedisClient:
         if world.now >= world.ends_at:
             return
         served = world.serving()
-        if self._end is not None:
-            if self._home in served:
-                self._send()
-            else:
-                self._hang_up(self._end)
+        if self._end is not None and self._home not in served:
+            self._hang_up(self._end)
+        elif not world.script.given_to_all:
+            self._ask(world.draws.choice(served, "member", self.name, self._count) if self._end is None else self._home)
+
+    def perform(self, what: str, number: int, member: SimMember) -> None:
+        """Do what a schedule says, see ``Performer``."""
+        if self._sent or self._dials or member.name not in self._world.serving():
             return
-        member = self._home = world.draws.choice(served, "member", self._name, self._count)
-        mistaken = world.draws.chance(1 / MISTAKES, "mistakes", self._name, self._count)
+        if self._end is not None and self._home != member.name:
+            self._hang_up(self._end)
+        self._count = number
+        self._ask(member.name)
+
+    def _ask(self, member: str) -> None:
+        """Send *member* some commands, once there is a connection."""
+        world = self._world
+        world.script.note(self.name, "pipeline", self._count, world.members[member])
+        if self._end is not None:
+            self._send()
+            return
+        self._home, self._dials = member, True
+        mistaken = world.draws.chance(1 / MISTAKES, "mistakes", self.name, self._count)
         address = f"{member}:7420" if mistaken else redis_address(member)
-        self._streams.connect(self._name, address, self._made, lambda _: self._later(AGAIN_NS))
+        self._streams.connect(self.name, address, self._made, self._not_made)
+
+    def _not_made(self, _: object) -> None:
+        self._dials = False
+        self._later(AGAIN_NS)
 
     def _made(self, end: End) -> None:
-        self._end = end
+        self._end, self._dials = end, False
         self._replies = Replies()
         end.received = lambda data: self._received(end, data)
         end.ended = lambda _: self._lost(end)
@@ -168,7 +190,7 @@ class RedisClient:
         """Send some commands at once."""
         end, world = self._end, self._world
         assert end is not None
-        size, *drawn = world.draws.numbers("pipeline", self._name, self._count)
+        size, *drawn = world.draws.numbers("pipeline", self.name, self._count)
         if drawn[-4] % TRANSACTS == 0:
             commands = self._transaction(is_broken=drawn[0] % BREAKS == 0)
         else:
@@ -218,7 +240,7 @@ class RedisClient:
 
         No two are alike; so deletions have a second key, which never exists.
         """
-        unique = b"%s-%d.%d" % (self._name.encode(), self._count, number)
+        unique = b"%s-%d.%d" % (self.name.encode(), self._count, number)
         if what % 2:
             return self._own_command(what // 2, unique)
         key = b"shared%d" % (what // 2 % KEYS)
@@ -237,7 +259,7 @@ class RedisClient:
 
     def _transaction(self, *, is_broken: bool) -> list[tuple[bytes, ...]]:
         """Note a transaction about the own key as sent, and return its commands. If it *is_broken*, nothing happens."""
-        key, before, new = self._own_key, self._value, b"%s-%d" % (self._name.encode(), self._count)
+        key, before, new = self._own_key, self._value, b"%s-%d" % (self.name.encode(), self._count)
         commands = [(b"GET", key), (b"SET", key, new), (b"GET", key)]
         self._note("get", key, expected=OK)
         for _ in commands:
@@ -266,7 +288,7 @@ class RedisClient:
     ) -> None:
         self.open += 1
         operation = Operation(
-            client=self._name,
+            client=self.name,
             kind=kind,
             key=key,
             value=value,
@@ -280,7 +302,7 @@ class RedisClient:
 
     @property
     def _own_key(self) -> bytes:
-        return b"%s's %d" % (self._name.encode(), self._own)
+        return b"%s's %d" % (self.name.encode(), self._own)
 
     def _own_command(self, what: int, unique: bytes) -> tuple[bytes, ...]:
         """Do something to the key that nobody else knows."""
@@ -304,7 +326,7 @@ class RedisClient:
                 return
             if not self._sent:
                 if reply.kind != b"-":
-                    raise Violation("replies", f"{self._name} gets {reply}, and has asked for nothing")
+                    raise Violation("replies", f"{self.name} gets {reply}, and has asked for nothing")
                 continue
             self._take(self._sent.popleft(), reply)
         if end is self._end and not self._sent:
@@ -327,9 +349,9 @@ class RedisClient:
                 self._value = sent.before
                 return
             if word in REFUSALS:
-                self._world.not_served(self._name, operation.call, REFUSALS[word], wrote=operation.kind != "get")
+                self._world.not_served(self.name, operation.call, REFUSALS[word], wrote=operation.kind != "get")
             elif word != UNKNOWN:
-                raise Violation("replies", f"{self._name} gets {reply}, and has sent {_say(operation)}")
+                raise Violation("replies", f"{self.name} gets {reply}, and has sent {_say(operation)}")
             if word == UNKNOWN or sent.expected is not None:
                 self._forget(sent)
             else:
@@ -338,7 +360,7 @@ class RedisClient:
         self.open -= 1
         if sent.expected is not None:
             if reply != sent.expected and operation.key == self._own_key:
-                raise Violation("replies", f"{self._name} gets {reply}, and not {sent.expected}, for {_say(operation)}")
+                raise Violation("replies", f"{self.name} gets {reply}, and not {sent.expected}, for {_say(operation)}")
             return
         output: bytes | bool | None = None
         if operation.kind == "get":
