@@ -71,7 +71,8 @@ def mutants(names: tuple[str, ...], budget: int, first: int, jobs: int, *, small
     for result in sit(found, first=first, budget_s=budget, jobs=jobs):
         exam.add(result)
         click.echo(result.line())
-        if small and result.caught:
+        # It takes much to go beyond a bound.
+        if small and result.caught and result.mutant.checks != ("bounds",):
             made = next(make_small([result]))
             understood.append(made.passes)
             click.echo(made.line())

@@ -12,19 +12,26 @@ from huton.sim.kinds import EVERYBODY, Fault, Trigger
 from huton.sim.options import MS, SECTIONS, NetworkOptions, Options, WorkloadOptions, member_names
 from huton.sim.schedule import Schedule
 from huton.sim.script import is_there
-from huton.sim.shrinking.judge import LATER_NS, Judge, least, round_up
+from huton.sim.shrinking.judge import FEW, LATER_NS, Judge, least, round_up
 
 __all__ = [
+    "SMALLEST",
     "be_patient",
     "calm_down",
     "cut_end",
     "end_at_once",
     "fail_earlier",
     "fewer_members",
+    "fitting",
+    "healing",
     "leap",
     "quieter",
     "sharpen",
     "sooner",
+    "special_in",
+    "with_calm",
+    "with_nodes",
+    "with_option",
 ]
 
 CALM: Final = Options(
@@ -59,9 +66,18 @@ Path = tuple[str, ...]
 
 def calm_down(judge: Judge) -> None:
     """Have as few options as possible be otherwise than in a calm run."""
-    options = judge.best.schedule.options
-    special = [path for path, value in _flat(options) if value != _get(CALM, path) and path[0] not in KEPT]
+    special = special_in(judge.best.schedule.options)
     least(special, lambda kept: judge.accepts(with_calm(judge.best.schedule, special, kept), seeds=judge.seeds))
+
+
+def special_in(options: Options) -> list[Path]:
+    """Return which of the *options* are not as in a calm run."""
+    return [path for path, value in _flat(options) if value != _get(CALM, path) and path[0] not in KEPT]
+
+
+def with_option(schedule: Schedule, path: Path, value: object) -> Schedule:
+    """Return *schedule* with another *value* of one option."""
+    return attrs.evolve(schedule, options=_set(schedule.options, path, value))
 
 
 def with_calm(schedule: Schedule, special: Iterable[Path], kept: Iterable[Path] = ()) -> Schedule:
@@ -71,7 +87,7 @@ def with_calm(schedule: Schedule, special: Iterable[Path], kept: Iterable[Path] 
     for path in special:
         if path not in held:
             options = _set(options, path, _get(CALM, path))
-    return _fitting(attrs.evolve(schedule, options=options))
+    return fitting(attrs.evolve(schedule, options=options))
 
 
 def _flat(options: Options) -> Iterator[tuple[Path, Any]]:
@@ -104,8 +120,7 @@ def sharpen(judge: Judge) -> None:
     for path, smallest in SMALLEST.items():
         schedule = judge.best.schedule
         if _get(schedule.options, path) not in (_get(CALM, path), smallest):
-            candidate = attrs.evolve(schedule, options=_set(schedule.options, path, smallest))
-            judge.accepts(candidate, seeds=LEAP_SEEDS)
+            judge.accepts(with_option(schedule, path, smallest), seeds=LEAP_SEEDS)
 
 
 # ------------------------------------------------------------------ members
@@ -120,10 +135,10 @@ def fewer_members(judge: Judge) -> None:
 
 def with_nodes(schedule: Schedule, nodes: int) -> Schedule:
     """Return *schedule* for the first so many members, without spares."""
-    return _fitting(attrs.evolve(schedule, options=attrs.evolve(schedule.options, nodes=nodes, spares=0)))
+    return fitting(attrs.evolve(schedule, options=attrs.evolve(schedule.options, nodes=nodes, spares=0)))
 
 
-def _fitting(schedule: Schedule) -> Schedule:
+def fitting(schedule: Schedule) -> Schedule:
     """Return *schedule* without what is about members and clients that there are not."""
     options = schedule.options
     names = options.names
@@ -134,7 +149,7 @@ def _fitting(schedule: Schedule) -> Schedule:
     apart = options.apart if all(name in names for name in options.apart) and len(names) > 2 else ()
     # What older members can't do is not asked for.
     last_orders = options.last_orders and options.build_version >= CHANGES_SINCE
-    gone = [f"n{number}" for number in range(1, 1000) if f"n{number}" not in names][:20]
+    gone = [f"n{number}" for number in range(len(names) + 1, len(names) + 21)]
     faults = [fitted for fault in schedule.faults if (fitted := _without(fault, gone)) is not None]
     calls = schedule.calls
     if calls is not None:
@@ -173,21 +188,21 @@ def cut_end(judge: Judge) -> None:
     """End the run soon after it has failed; or, if it fails only after the faults have ended, end them earlier."""
     options, best = judge.best.schedule.options, judge.best
     if not best.healed:
-        judge.accepts(_healing(best.schedule, min(options.heal_at_ns, round_up(best.report.at) + LATER_NS)))
+        judge.accepts(healing(best.schedule, min(options.heal_at_ns, round_up(best.report.at) + LATER_NS)))
         return
-    later = _healing(best.schedule, round_up(best.report.at) + LATER_NS)
+    later = healing(best.schedule, round_up(best.report.at) + LATER_NS)
     if best.report.failure == "safety" and not best.over and judge.accepts(later, seeds=2):
         # Until the faults end each message may be lost, and so is left out if it can be.
         return
     for share in (0, 8, 4, 2):
-        if judge.accepts(_healing(judge.best.schedule, options.heal_at_ns // share if share else 0), seeds=2):
+        if judge.accepts(healing(judge.best.schedule, options.heal_at_ns // share if share else 0), seeds=2):
             return
 
 
 def end_at_once(judge: Judge) -> None:
     """End the faults, and so the run, with the failure."""
     if not judge.best.healed:
-        judge.accepts(_healing(judge.best.schedule, round_up(judge.best.report.at)))
+        judge.accepts(healing(judge.best.schedule, round_up(judge.best.report.at)))
 
 
 def be_patient(judge: Judge) -> None:
@@ -199,7 +214,7 @@ def be_patient(judge: Judge) -> None:
         judge.accepts(attrs.evolve(judge.best.schedule, options=patient))
 
 
-def _healing(schedule: Schedule, at: int) -> Schedule:
+def healing(schedule: Schedule, at: int) -> Schedule:
     """Return *schedule* with the faults' end *at* that time, and as long a time after it as before."""
     options = schedule.options
     after = options.duration_ns - options.heal_at_ns
@@ -232,8 +247,6 @@ def fail_earlier(judge: Judge) -> None:
 
 QUIET_SEEDS: Final = 6
 
-FEW_CALLS: Final = 5
-
 
 def quieter(judge: Judge) -> None:
     """Have clients want less: what they do is left out one by one later, which takes its time for each.
@@ -242,13 +255,13 @@ def quieter(judge: Judge) -> None:
     """
     for workload, limits in QUIET:
         best = judge.best
-        if len(best.calls) <= FEW_CALLS or best.schedule.calls is not None:
+        if len(best.calls) <= FEW or best.schedule.calls is not None:
             return
         options = best.schedule.options
         options = attrs.evolve(options, workload=attrs.evolve(options.workload, **workload))
         for path in limits:
             options = _set(options, path, SMALLEST[path])
-        quiet = _fitting(attrs.evolve(best.schedule, options=options))
+        quiet = fitting(attrs.evolve(best.schedule, options=options))
         judge.accepts(quiet, seeds=QUIET_SEEDS, calls_max=len(best.calls) // 2)
 
 

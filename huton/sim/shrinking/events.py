@@ -10,7 +10,7 @@ from huton.sim.kinds import Fault
 from huton.sim.options import MS, NS
 from huton.sim.schedule import Schedule
 from huton.sim.script import Call, Fate
-from huton.sim.shrinking.judge import Judge, least
+from huton.sim.shrinking.judge import FEW, Found, Judge, least
 
 __all__ = [
     "faults_in_time",
@@ -21,6 +21,7 @@ __all__ = [
     "rounder",
     "write_at_once",
     "write_down",
+    "written_down",
 ]
 
 
@@ -79,12 +80,17 @@ def plainer_faults(judge: Judge) -> None:
 # ------------------------------------------------------------------ operations
 
 
-def write_down(judge: Judge) -> bool:
-    """Have clients do what they have done, and think of nothing else; return whether that is the same."""
-    best = judge.best
-    if best.schedule.calls is None:
-        judge.accepts(attrs.evolve(best.schedule, calls=best.calls))
-    return judge.best.schedule.calls is not None
+def write_down(judge: Judge) -> None:
+    """Have clients do what they have done, and think of nothing else."""
+    judge.accepts(written_down(judge.best))
+
+
+def written_down(found: Found) -> Schedule:
+    """Return the schedule with the operations and the faults that had begun when it failed, and no others."""
+    schedule = found.schedule
+    begun = {fault.id.partition("#")[0] for fault in found.struck}
+    faults = tuple([fault for fault in schedule.faults if fault.id in begun])
+    return attrs.evolve(schedule, faults=faults, calls=found.calls, all_scripted=schedule.options.tier == "wire")
 
 
 def fewer_calls(judge: Judge) -> None:
@@ -103,8 +109,6 @@ def fewer_calls(judge: Judge) -> None:
     least(calls[-many:], fails)
 
 
-MANY_CALLS: Final = 5
-
 BURST_MAX: Final = 1000
 """The most that a client may write at once."""
 
@@ -113,7 +117,7 @@ def write_at_once(judge: Judge) -> None:
     """Where it takes many writes, have a client make them as one operation."""
     before = judge.best
     calls = before.schedule.calls or ()
-    if not MANY_CALLS < len(calls) <= BURST_MAX:
+    if not FEW < len(calls) <= BURST_MAX:
         return
     options = before.schedule.options
     burst = attrs.evolve(options.workload, burst=len(calls))
@@ -129,9 +133,9 @@ def write_at_once(judge: Judge) -> None:
 def fewer_messages(judge: Judge) -> None:
     """Have a network that loses everything, but for those messages without which nothing fails."""
     best = judge.best
-    if best.schedule.options.tier != "core":
+    if best.schedule.options.tier != "core" or judge.out_of_time():
         return
-    arrived = [fate for fate in best.sent if fate.arrives]
+    arrived = judge.arrived()
     # What is said again and again need not be heard each time.
     first = [fate for fate in arrived if fate.nth == 1]
 

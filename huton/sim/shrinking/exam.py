@@ -57,9 +57,9 @@ class Small:
 
     @property
     def passes(self) -> bool:
-        """Whether it is small, and shows the mistake."""
+        """Whether it was small in time, and shows the mistake."""
         few = self.faults <= FAULTS_MAX and self.operations <= OPERATIONS_MAX and self.messages <= MESSAGES_MAX
-        return few and self.well
+        return few and self.well and self.cpu_s <= BUDGET_S
 
     def line(self) -> str:
         """Return it as one line of the scoreboard."""

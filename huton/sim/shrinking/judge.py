@@ -15,12 +15,18 @@ from huton.sim.schedule import Schedule
 from huton.sim.script import Call, Fate, Fates
 from huton.sim.world import World
 
-__all__ = ["LATER_NS", "Found", "Judge", "least", "round_up"]
+__all__ = ["FEW", "LATER_NS", "Found", "Judge", "least", "round_up"]
 
 T = TypeVar("T")
 
+FEW: Final = 5
+"""So many faults, and so many operations, are few."""
+
+EVENTS_MIN: Final = 1000
+"""So many events any candidate may take."""
+
 LONGER: Final = 2
-"""How many times as many events a candidate may take as those before it: one that is well could go on for minutes."""
+"""How many times as many events a candidate may take as the best: one that is well could go on for minutes."""
 
 LATER_NS: Final = NS
 """How much later than the best a candidate may fail."""
@@ -35,7 +41,7 @@ class Found:
 
     Attributes:
         calls: what clients had done.
-        sent: what had become of each message, as far as the faults had not ended.
+        messages: how many had arrived, in the tier that has single ones.
         struck: the faults that had begun, each at its time.
         healed: whether they had.
         over: whether the run was over, too, and its end showed what was wrong.
@@ -44,10 +50,19 @@ class Found:
     schedule: Schedule
     report: Report
     calls: tuple[Call, ...]
-    sent: tuple[Fate, ...]
+    messages: int
     struck: tuple[Fault, ...]
     healed: bool
     over: bool
+
+    @property
+    def excess(self) -> int:
+        """How many more faults and operations it has than a few."""
+        return max(len(self.calls) - FEW, 0) + max(len(self.schedule.faults) - FEW, 0)
+
+    @property
+    def is_small(self) -> bool:
+        return not self.excess
 
 
 class Judge:
@@ -70,19 +85,23 @@ class Judge:
         self._first: Final = schedule.options
         self.runs = 0
         self.seeds = 1
-        self._events_max = 1 << 62
-        found = self._run(schedule, None)
+        found = self._run(schedule, None, 1 << 62)
         self._kind = () if found is None else kind_of(found.report)
         self.best: Found = found  # type: ignore[assignment]  # Who asks looks at ``fails`` first.
         self.fails: Final = found is not None
-        self._events_max = 0 if found is None else LONGER * found.report.events
 
     def out_of_time(self) -> bool:
         """Return whether the time is up."""
         return self._clock() >= self.ends_at
 
     def accepts(
-        self, candidate: Schedule, *, seeds: int = 1, before: int | None = None, calls_max: int | None = None
+        self,
+        candidate: Schedule,
+        *,
+        seeds: int = 1,
+        before: int | None = None,
+        calls_max: int | None = None,
+        no_larger: bool = False,
     ) -> bool:
         """Return whether *candidate* fails likewise, and is the best from now on.
 
@@ -90,6 +109,7 @@ class Judge:
             seeds: with how many it is tried.
             before: when it has to fail at the latest; not long after the best one otherwise.
             calls_max: how many operations clients may have begun until then; None for any number.
+            no_larger: whether it may neither have more in it than the best, nor as much and take much longer.
         """
         best = self.best
         if best.report.failure == "liveness" and is_harsher(candidate.options, self._first):
@@ -99,33 +119,39 @@ class Judge:
             other = attrs.evolve(candidate, seed=seed)
             if other == best.schedule or self.out_of_time():
                 return False
-            found = self._run(other, until)
+            found = self._run(other, until, max(EVENTS_MIN, LONGER * best.report.events))
             # What happens once the faults have ended can't be made small message by message.
             late = found is not None and found.healed and not best.healed
             if found is None or late or (calls_max is not None and len(found.calls) > calls_max):
                 continue
-            if kind_of(found.report) == self._kind:
+            if no_larger and (found.excess, found.report.events) > (best.excess, best.report.events * 9 // 8):
+                continue
+            if kind_of(found.report) == self._kind and (found.is_small or not best.is_small):
                 self.best = found
-                self._events_max = max(self._events_max, LONGER * found.report.events)
                 return True
         return False
 
-    def _run(self, schedule: Schedule, until: int | None) -> Found | None:
+    def arrived(self) -> list[Fate]:
+        """Return the messages of the best run that arrive, until the faults end; to note them takes time."""
+        world = World(self.best.schedule)
+        fates = world.network.fates = Fates(self.best.schedule.fates)
+        examine(world)
+        return [fate for fate in fates.seen if fate.arrives]
+
+    def _run(self, schedule: Schedule, until: int | None, events_max: int) -> Found | None:
         if schedule in self._tried:
             return None
         self._tried.add(schedule)
         self.runs += 1
         world = World(schedule)
-        fates = Fates(schedule.fates)
-        world.network.fates = fates if schedule.options.tier == "core" else None
-        report = examine(world, until=until, events_max=self._events_max)
+        report = examine(world, until=until, events_max=events_max)
         if report.failure is None:
             return None
         return Found(
             schedule=schedule,
             report=report,
             calls=tuple(world.script.done),
-            sent=tuple(fates.seen),
+            messages=world.network.delivered,
             struck=tuple([attrs.evolve(fault, at=at, when=None, after_ns=0, every_ns=0) for at, fault in world.struck]),
             healed=world.healed,
             over=world.now >= world.ends_at,

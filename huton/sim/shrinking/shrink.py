@@ -12,6 +12,7 @@ from huton.sim.report import Report
 from huton.sim.schedule import Schedule
 from huton.sim.shrinking import calm, events
 from huton.sim.shrinking.judge import Judge
+from huton.sim.shrinking.search import search
 
 __all__ = ["BUDGET_S", "NothingFails", "Shrunk", "shrink"]
 
@@ -21,21 +22,33 @@ BUDGET_S: Final = 30
 ROUNDS: Final = 5
 """How often everything is tried again at most, as long as it helps."""
 
-FOR_LEAPS: Final = 0.2
-"""The share of the time in which the smallest runs are tried."""
+FOR_A_STEP: Final = 0.025
+FOR_A_SEARCH: Final = 0.3
+"""The shares of the time that one of the means may take at once: where it is slow, another one makes runs shorter."""
 
-FOR_THE_END: Final = 0.3
-"""The share of the time that is left for messages and round numbers."""
+SMALL_BY: Final = 0.7
+LARGE_BY: Final = 0.9
+"""After these shares the time is left to messages and round numbers: if the rest is small by then, and if it is not."""
 
+OVER_BY: Final = 0.97
+"""After this share no run begins any more."""
 
-STEPS: Final[tuple[Callable[[Judge], object], ...]] = (
+Step = Callable[[Judge], object]
+
+FIRST_STEPS: Final[tuple[Step, ...]] = (calm.be_patient, calm.cut_end, calm.leap, calm.quieter, calm.fail_earlier)
+"""While clients still think for themselves."""
+
+STEPS: Final[tuple[Step, ...]] = (
     # What clients do takes most of the time, so it comes first.
     events.write_down,
     events.fewer_calls,
+    search,
     calm.calm_down,
     calm.sharpen,
     events.fewer_faults,
     events.faults_in_time,
+    events.write_at_once,
+    search,
     calm.fewer_members,
     calm.cut_end,
     calm.sooner,
@@ -79,22 +92,12 @@ def shrink(schedule: Schedule, *, budget_s: float = BUDGET_S, clock: Callable[[]
         NothingFails: it does not fail.
     """
     begun = clock()
-    judge = Judge(schedule, clock, begun + (1 - FOR_THE_END) * budget_s)
+    judge = Judge(schedule, clock, begun + budget_s)
     if not judge.fails:
         raise NothingFails("this run is well: there is nothing to be made small")
     first = judge.best
-    if first.report.failure == "liveness":
-        # It goes on to its end each time, and takes as long as there is something to do.
-        events.write_down(judge)
-        events.fewer_calls(judge)
-    judge.ends_at = clock() + FOR_LEAPS * budget_s
-    calm.be_patient(judge)
-    calm.cut_end(judge)
-    calm.leap(judge)
-    judge.ends_at = begun + (1 - FOR_THE_END) * budget_s
-    _reduce(judge)
-    judge.ends_at = begun + budget_s
-    events.write_at_once(judge)
+    whole = _reduce(judge, clock, begun, budget_s)
+    judge.ends_at = begun + OVER_BY * budget_s
     events.fewer_messages(judge)
     for _ in range(ROUNDS):
         before = judge.best
@@ -112,24 +115,30 @@ def shrink(schedule: Schedule, *, budget_s: float = BUDGET_S, clock: Callable[[]
         schedule=attrs.evolve(best.schedule, found=best.report.check or "", profile=""),
         report=best.report,
         operations=len(first.calls),
-        messages=sum(bool(fate.arrives) for fate in first.sent),
+        messages=first.messages,
         runs=judge.runs,
         cpu_s=clock() - begun,
-        whole=not judge.out_of_time(),
+        whole=whole and not judge.out_of_time(),
     )
 
 
-def _reduce(judge: Judge) -> None:
-    """Leave out what can be missed, again and again."""
-    calm.cut_end(judge)
-    calm.quieter(judge)
-    calm.fail_earlier(judge)
+def _reduce(judge: Judge, clock: Callable[[], float], begun: float, budget_s: float) -> bool:
+    """Leave out what can be missed, again and again; return whether there was time for it."""
+
+    def take(step: Step) -> bool:
+        now, end = clock(), begun + budget_s * (SMALL_BY if judge.best.is_small else LARGE_BY)
+        judge.ends_at = min(end, now + budget_s * (FOR_A_SEARCH if step is search else FOR_A_STEP))
+        if now < end:
+            step(judge)
+        return now < end
+
+    if not all(map(take, FIRST_STEPS)):
+        return False
     for number in range(ROUNDS):
         before = judge.best
         judge.seeds = 1 if number else 2
-        for step in STEPS:
-            if judge.out_of_time():
-                return
-            step(judge)
-        if judge.best is before:
-            return
+        if not all(map(take, STEPS)):
+            return False
+        if judge.best is before and before.is_small:
+            break
+    return True
