@@ -42,12 +42,12 @@ def nothing_told() -> Told:
 
 def tell(told: Told, change: Change) -> None:
     """Add *change* to *told*."""
-    *what, new, old = change
+    revision, kind, place, key, new, old = change
     if told[0] > TOLD_BYTES_MAX and old is not None:
         old = UNTOLD
     if told[0] > 2 * TOLD_BYTES_MAX and new is not None:
         new = UNTOLD
-    told.extend((*what, new, old))
+    told.extend((revision, kind, place, key, new, old))
     told[0] += CHANGE_BYTES + len(new or b"") + len(old or b"")
 
 

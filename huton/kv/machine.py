@@ -165,8 +165,7 @@ def _compare_and_set(bucket: BucketWriter, command: CompareAndSet) -> Answer:
 
 
 def _set_many(bucket: BucketWriter, command: SetMany) -> Answer:
-    for key, value in dict(command.items).items():
-        bucket.put(key, bucket.get(key), value)
+    bucket.put_all(dict(command.items))
     return Revised(bucket.revision)
 
 

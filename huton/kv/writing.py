@@ -15,7 +15,9 @@ from huton.kv.keyspace import (
     COUNT,
     DUE,
     EXPIRING,
+    HEADER,
     LAST_NUMBER,
+    STRING,
     bucket_key,
     expiry_in,
     expiry_key,
@@ -99,6 +101,29 @@ class BucketWriter:
         record = pack_header(created, revision, version + 1, self._version, expiry) + value
         self._state.put(self._prefix + key, record)
         self._tell(SET, key, record, old)
+
+    def put_all(self, items: dict[bytes, bytes]) -> None:
+        """Set keys to live for ever, as ``put`` does it for each; without its calls for those that did, or are new."""
+        get, put, pack, unpack = self._state.get, self._state.put, HEADER.pack, HEADER.unpack_from
+        prefix, name, revision, told, size = self._prefix, self._name, self.revision, self._told, HEADER.size
+        first = pack(size, STRING, revision, revision, 1)
+        for key, value in items.items():
+            state_key = prefix + key
+            old = get(state_key)
+            told_bytes: int = told[0]
+            if (old is not None and old[0] != size) or told_bytes > TOLD_BYTES_MAX or self._version == 1:
+                self.put(key, self.get(key), value)
+                continue
+            if old is None:
+                self._change += 1
+                record = first + value
+            else:
+                header = unpack(old)
+                record = pack(size, STRING, header[2], revision, header[4] + 1) + value
+                told_bytes += len(old)
+            put(state_key, record)
+            told.extend((revision, SET, name, key, record, old))
+            told[0] = told_bytes + CHANGE_BYTES + len(record)
 
     def expire(self, key: bytes, record: bytes, value: bytes, expiry: int) -> None:
         """Have *key*, with this *record* and *value*, expire at *expiry*, or never if that is 0."""

@@ -140,7 +140,7 @@ class Client:
         if self._place.size:
             self._place.release()
         rest = pieces
-        if sum(map(len, pieces)) <= SHORT_BYTES:
+        if (len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))) <= SHORT_BYTES:
             left = self._wire.send_now(b"".join(pieces))
             if not left:
                 return

@@ -83,6 +83,20 @@ class Connection:
         self._commands += self._parser.feed(data)
         self.session.door.commands += len(self._commands)
 
+    def alone(self) -> Command | None:
+        """Return the next command, if nothing else has come, and neither a password nor MULTI is in its way."""
+        session, parser = self.session, self._parser
+        if len(self._commands) != 1 or session.queue is not None or not session.known or session.closing:
+            return None
+        return None if parser.stranger or parser.partial or parser.failure is not None else self._commands[0]
+
+    def reply_alone(self, kind: Kind, reply: Reply) -> None:
+        """Answer that command, without a run."""
+        self._kind = kind
+        self.reply([reply])
+        self._commands = []
+        self._done = self.session.begun_bytes = 0
+
     def next_run(self, now: int) -> Run | None:
         """Return what the node has to carry out next, or None if replies have to be sent first, or bytes to come."""
         if not self._out:
@@ -101,7 +115,7 @@ class Connection:
                 self.reply([refusal])
                 continue
             act = _act_of(command)
-            if isinstance(act, InvalidRequest | Direct):
+            if isinstance(act, (InvalidRequest, Direct)):
                 self.reply([self._answer(act, command)])
             else:
                 return self._run_from(act)

@@ -8,6 +8,7 @@ from typing import Protocol
 from huton.env import Clock
 from huton.redis.connection import Connection
 from huton.redis.pipeline import InOrder, carry_out
+from huton.redis.plain import answer_plainly
 from huton.redis.session import Session
 
 __all__ = ["Line", "converse"]
@@ -43,8 +44,10 @@ async def converse(session: Session, clock: Clock, line: Line, in_order: InOrder
                 connection.receive(data)
             elif not session.messages:
                 return False
-        while (run := connection.next_run(clock.now())) is not None:
-            connection.reply(await carry_out(session, run, in_order))
+        command = connection.alone()
+        if command is None or not await answer_plainly(connection, command):
+            while (run := connection.next_run(clock.now())) is not None:
+                connection.reply(await carry_out(session, run, in_order))
         if connection.failure is not None:
             session.complain("no redis command", connection.failure)
         replies = connection.take()

@@ -135,7 +135,7 @@ class CommandParser:
         elif self._tail:
             data = self._tail + data
             self._tail = b""
-        elif self._missing == 0 and (command := _lone_command(data)) is not None:
+        elif self._missing == 0 and not self.stranger and (command := _lone_command(data)) is not None:
             return [command]
         return self._commands_from(data, 0)
 
@@ -266,30 +266,27 @@ class CommandParser:
         return line_end + 1
 
 
-LONE_ARGUMENTS_MAX: Final = 8
-LONE_BYTES_MAX: Final = 1_024
-"""A command up to this size may be taken apart in one go; any client may send as much."""
+LONE_BYTES_MAX: Final = 65_536
+"""A command up to this size may be taken apart in one go; it is within all limits of a client that is known."""
 
-_ARRAYS: Final = {2 * count + 2: b"*%d" % count for count in range(1, LONE_ARGUMENTS_MAX + 1)}
-"""By how many pieces a command has between its line ends, with the empty one behind the last: its first piece."""
-
-_LENGTHS: Final = tuple(b"$%d" % length for length in range(LONE_BYTES_MAX + 1))
+_LENGTHS: Final = tuple(b"$%d" % length for length in range(LONG_BYTES + 1))
 
 
 def _lone_command(data: bytes) -> Command | None:
-    """Return the command that *data* is, if it is just one, short, with no line end in its arguments.
+    """Return the command that *data* is, if it is just one, with short arguments that have no line end in them.
 
     That is what a client sends that waits for each answer. Everything else is for ``CommandParser`` to judge.
     """
     if len(data) > LONE_BYTES_MAX:
         return None
     pieces = data.split(b"\r\n")
-    if pieces[0] != _ARRAYS.get(len(pieces)) or pieces.pop():
+    if pieces.pop() or len(pieces) < 3 or pieces[0] != b"*%d" % (len(pieces) // 2):
         return None
     arguments = pieces[2::2]
-    if pieces[1::2] != [_LENGTHS[len(argument)] for argument in arguments]:
+    try:
+        return arguments if pieces[1::2] == [_LENGTHS[len(argument)] for argument in arguments] else None
+    except IndexError:
         return None
-    return arguments
 
 
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0b-\x1f\x7f]")
@@ -365,8 +362,10 @@ in RESP2 a flat array."""
 OK: Final = Encoded(b"+OK\r\n")
 
 
-def encode(reply: Reply, protocol: int) -> Sequence[bytes]:
+def encode(reply: Reply, protocol: int) -> list[bytes]:
     """Return the bytes of *reply* in RESP *protocol* 2 or 3, in pieces: long strings are not copied."""
+    if isinstance(reply, bytes) and len(reply) <= LONG_BYTES:
+        return [b"$%d\r\n%b\r\n" % (len(reply), reply)]
     pieces: list[bytes] = []
     _encode_into(pieces, reply, protocol)
     return pieces

@@ -88,9 +88,13 @@ def get_range(command: Command) -> Act:
 # ------------------------------------------------------------------------- SET
 
 
-def _pairs(command: Command) -> Sequence[tuple[bytes, bytes]]:
+def _check_pairs(command: Command) -> None:
     if len(command) % 2 == 0:
         raise InvalidRequest(f"wrong number of arguments for '{command[0].lower().decode()}' command")
+
+
+def _pairs(command: Command) -> Sequence[tuple[bytes, bytes]]:
+    _check_pairs(command)
     return list(zip(command[1::2], command[2::2], strict=True))
 
 
@@ -99,7 +103,7 @@ STORE: Final = Store(_pairs)
 
 def mset(command: Command) -> Act:
     """MSET key value [key value ...]"""
-    _pairs(command)
+    _check_pairs(command)
     return STORE
 
 

@@ -239,11 +239,10 @@ class Transaction:
     Dropping it changes nothing. It is over after ``commit``, and when another one was committed.
     """
 
-    __slots__ = ("_begun_at", "_changes", "_overlay", "_overlay_get")
+    __slots__ = ("_begun_at", "_changes", "_overlay")
 
     def __init__(self, overlay: Overlay) -> None:
         self._overlay = overlay
-        self._overlay_get = overlay.get
         self._begun_at = overlay._commits
         self._changes: dict[bytes, bytes | None] = {}
 
@@ -254,7 +253,7 @@ class Transaction:
     def get(self, key: bytes) -> bytes | None:
         if key in self._changes:
             return self._changes[key]
-        return self._overlay_get(key)
+        return self._overlay.get(key)
 
     def get_often(self, key: bytes) -> bytes | None:
         return self._changes[key] if key in self._changes else self._overlay.get_often(key)
