@@ -10,6 +10,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math/rand"
 	"net"
 	"os"
 	"sort"
@@ -38,8 +39,13 @@ type piper interface {
 	pipe(keys []string, value string, transaction bool) error
 }
 
+// A saver writes a backup.
+type saver interface {
+	backUp(to io.Writer) error
+}
+
 // How to connect to an endpoint, by the kind of its cluster. A request is given up after the patience; 0 is endless.
-var kinds = map[string]func(endpoint string, patience time.Duration) (client, error){"resp": newRespClient}
+var kinds = map[string]func(endpoint string, patience time.Duration) (client, error){"resp": newRespClient, "wait": newWaitingClient}
 
 // ---------------------------------------------------------------- RESP
 
@@ -48,10 +54,17 @@ type respClient struct {
 	patience   time.Duration
 	connection net.Conn
 	reader     *bufio.Reader
+	waits      bool
 }
 
 func newRespClient(endpoint string, patience time.Duration) (client, error) {
 	c := &respClient{endpoint: endpoint, patience: patience}
+	return c, c.dial()
+}
+
+// newWaitingClient sends WAIT along with each write: that counts once a replica has it, too.
+func newWaitingClient(endpoint string, patience time.Duration) (client, error) {
+	c := &respClient{endpoint: endpoint, patience: patience, waits: true}
 	return c, c.dial()
 }
 
@@ -81,10 +94,20 @@ func (c *respClient) ask(arguments ...string) (string, error) {
 func (c *respClient) exchange(arguments []string) (string, error) {
 	var request strings.Builder
 	pack(&request, arguments...)
+	waits := c.waits && arguments[0] != "GET"
+	if waits {
+		pack(&request, "WAIT", "1", "20000")
+	}
 	if _, err := io.WriteString(c.connection, request.String()); err != nil {
 		return "", err
 	}
-	return c.read()
+	answer, err := c.read()
+	if waits {
+		if replicas, failed := c.read(); failed != nil || replicas == "0" {
+			return "", fmt.Errorf("no replica has the write: %q, %v", replicas, failed)
+		}
+	}
+	return answer, err
 }
 
 func pack(request *strings.Builder, arguments ...string) {
@@ -102,7 +125,7 @@ func (c *respClient) read() (string, error) {
 	}
 	line = strings.TrimRight(line, "\r\n")
 	switch line[0] {
-	case '+', '*':
+	case '+', '*', ':':
 		return line[1:], nil
 	case '$':
 		size, err := strconv.Atoi(line[1:])
@@ -246,11 +269,12 @@ func longestPause(samples []sample, end time.Duration) float64 {
 }
 
 func main() {
-	kind := flag.String("kind", "resp", "resp or etcd")
+	kind := flag.String("kind", "resp", "resp, wait (redis with replicas) or etcd")
 	endpoints := flag.String("endpoints", "", "host:port of each node, separated by commas")
 	clients := flag.Int("clients", 64, "how many; client n asks node n modulo the nodes")
 	seconds := flag.Float64("seconds", 5, "how long")
-	operation := flag.String("op", "put", "put, get, put-128, pipeline or transaction for as long as it says, or fill: put each key once")
+	operation := flag.String("op", "put", "put, get, put-128, pipeline or transaction for as long as it says, or fill, fill-128: put each key once, or backup")
+	scatter := flag.Bool("scatter", false, "take keys at random, and not one after the other")
 	batch := flag.Int("batch", 100, "how many keys a pipeline or transaction puts")
 	size := flag.Int("size", 100, "bytes of a value")
 	keys := flag.Int("keys", 2000, "how many keys there are")
@@ -275,6 +299,17 @@ func main() {
 		all[n] = made
 	}
 
+	if *operation == "backup" {
+		if err := all[0].(saver).backUp(os.Stdout); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		return
+	}
+	// How many requests put each key once; 0 where the time counts.
+	requests := map[string]int{"fill": *keys, "fill-128": (*keys + many - 1) / many}[*operation]
+	*operation = strings.Replace(*operation, "fill", "put", 1)
+
 	var wait sync.WaitGroup
 	samples := make([][]sample, *clients)
 	errors := make([]int, *clients)
@@ -285,16 +320,21 @@ func main() {
 		wait.Add(1)
 		go func(n int) {
 			defer wait.Done()
+			chance := rand.New(rand.NewSource(begun.UnixNano() + int64(n)))
 			for number := n; ; number += *clients {
-				if *operation == "fill" {
-					if number >= *keys {
+				if requests > 0 {
+					if number >= requests {
 						return
 					}
 				} else if !time.Now().Before(end) {
 					return
 				}
+				key := number
+				if *scatter {
+					key = chance.Intn(*keys)
+				}
 				at := time.Now()
-				if err := ask(all[n], *operation, number, *keys, *batch, value); err != nil {
+				if err := ask(all[n], *operation, key, *keys, *batch, value); err != nil {
 					errors[n]++
 					first[n] = err.Error()
 					continue

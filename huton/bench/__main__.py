@@ -9,6 +9,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -17,7 +18,8 @@ import click
 
 from huton.bench.chores import chores
 from huton.bench.clusters import program_of
-from huton.bench.compare import STRIKES, compare
+from huton.bench.compare import STRIKES, compare, compare_with_redis
+from huton.bench.growth import growth
 from huton.bench.programs import programs
 from huton.bench.report import SLOWER_PERCENT, lines, plot, slower, timeline
 from huton.bench.soak import soak
@@ -40,6 +42,12 @@ NEEDS_REDIS = """
 Needs Go, in a checkout of huton, and redis:
   apt-get install golang-go redis-server"""
 
+rounds_option = partial(
+    click.option, "--rounds", type=click.IntRange(1), show_default=True, help="How often each is measured."
+)
+seconds_option = partial(
+    click.option, "--seconds", type=click.FloatRange(0.1), show_default=True, help="How long each time."
+)
 directory_option = click.option(
     "--directory", type=click.Path(exists=True, file_okay=False, path_type=Path), help="Keep the data here meanwhile."
 )
@@ -74,8 +82,8 @@ Examples:
   python -m huton.bench compare --etcd ../etcd-3.5/etcd
 {NEEDS}""",
 )
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="How often each is measured.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=5.0, show_default=True, help="How long each time.")
+@rounds_option(default=5)
+@seconds_option(default=5.0)
 @click.option("--alone", is_flag=True, help="Measure huton alone.")
 @click.option(
     "--with",
@@ -124,9 +132,49 @@ def compare_(  # noqa: PLR0917  # click gives them by name
         plot_file.write_text(plot(cases))
 
 
+@main.command("redis", epilog=f"\b\nExample:\n  python -m huton.bench redis --rounds 9\n{NEEDS_REDIS}")
+@rounds_option(default=5)
+@seconds_option(default=2.0)
+@directory_option
+@json_option
+def redis_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
+    """Compare huton with redis and two replicas, in turns.
+
+    All three servers sync each write, and clients WAIT until a replica has received theirs. redis promises less by
+    that: it reads without asking anybody, and a replica that takes over may lack writes.
+    """
+    with _workplace(directory) as place:
+        cases = compare_with_redis(place, rounds, seconds)
+    click.echo("\n".join(lines(cases)))
+    _write(json_file, {"machine": _machine(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
+@main.command("growth", epilog=f"\b\nExample:\n  python -m huton.bench growth --keys 1000000 --etcd etcd\n{NEEDS}")
+@rounds_option(default=5)
+@seconds_option(default=5.0)
+@click.option("--keys", type=click.IntRange(128), default=10_000_000, show_default=True, help="How many there are.")
+@click.option("--few", type=click.IntRange(128), default=100_000, show_default=True, help="How many to compare with.")
+@click.option("--etcd", metavar="PROGRAM", help="Measure this etcd with as many keys, too.")
+@directory_option
+@json_option
+def growth_(  # noqa: PLR0917  # click gives them by name
+    rounds: int, seconds: float, keys: int, few: int, etcd: str | None, directory: Path | None, json_file: Path | None
+) -> None:
+    """Measure what many keys cost: operations, memory, a restart, a backup, and an empty member's catch-up.
+
+    64 clients ask for random keys of 100 bytes, in turns with a cluster that has few. Ten million need 15 GB of disk.
+    """
+    with _workplace(directory) as place:
+        found = growth(place, rounds, seconds, keys=keys, few=few, etcd=etcd)
+    click.echo(" " * 18 + "".join(f"{'etcd' if name == 'etcd' else 'huton':>12}" for name in found))
+    for figure in found["huton"]:
+        click.echo(f"{figure.replace('_', ' '):<18}" + "".join(f"{one[figure]:>12,}" for one in found.values()))
+    _write(json_file, {"machine": _machine(), "rounds": rounds, "seconds": seconds, "clusters": found})
+
+
 @main.command("transactions", epilog=f"\b\nExample:\n  python -m huton.bench transactions --rounds 9\n{NEEDS_REDIS}")
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="How often each is measured.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True, help="How long each time.")
+@rounds_option(default=5)
+@seconds_option(default=2.0)
 @directory_option
 @json_option
 def transactions_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
@@ -175,8 +223,8 @@ def soak_(  # noqa: PLR0917  # click gives them by name
 
 
 @main.command("chores", epilog=f"\b\nExample:\n  python -m huton.bench chores --rounds 3 --json chores.json\n{NEEDS}")
-@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="How often each is measured.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=10.0, show_default=True, help="How long each time.")
+@rounds_option(default=3)
+@seconds_option(default=10.0)
 @click.option("--keys", type=click.IntRange(1), default=1_000_000, show_default=True, help="How many there are.")
 @click.option("--clients", type=click.IntRange(1), default=64, show_default=True, help="How many write at once.")
 @directory_option
@@ -200,7 +248,7 @@ def chores_(  # noqa: PLR0917  # click gives them by name
 
 
 @main.command("watch", epilog="\b\nExample:\n  python -m huton.bench watch --rounds 9 --seconds 5\n")
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="How often each is measured.")
+@rounds_option(default=5)
 @click.option("--seconds", type=click.FloatRange(1), default=5.0, show_default=True, help="How long each time.")
 @directory_option
 @json_option
@@ -222,8 +270,8 @@ def watch_(rounds: int, seconds: float, directory: Path | None, json_file: Path 
 
 
 @main.command("programs", epilog="\b\nExample:\n  python -m huton.bench programs --rounds 9\n\nNeeds redis-py.")
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="How often each is measured.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True, help="How long each time.")
+@rounds_option(default=5)
+@seconds_option(default=2.0)
 @directory_option
 @json_option
 def programs_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:

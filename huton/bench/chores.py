@@ -21,7 +21,7 @@ from huton.demo.children import Child, make_children, no_child_left, wait_for
 from huton.errors import HutonError
 from huton.kv.backup import Backup, Kept
 
-__all__ = ["check_moment", "chores"]
+__all__ = ["back_up", "check_moment", "chores"]
 
 VALUE: Final = b"v" * 100
 PAIRS_MAX: Final = 5_000
@@ -56,7 +56,7 @@ def chores(directory: Path, rounds: int, seconds: float, *, keys: int, clients: 
             for number in range(rounds):
                 alone.append(_rate(cluster, partial(time.sleep, seconds))[0])
                 agent = cluster.agents[number % len(cluster.agents)]
-                rate, duration = _rate(cluster, partial(_back_up, agent, backup))
+                rate, duration = _rate(cluster, partial(back_up, agent, backup))
                 beside.append(rate)
                 took.append(duration)
                 _tell(f"round {number + 1}: {alone[-1]:,.0f} writes/s, {rate:,.0f} in the {duration:.1f} s of a backup")
@@ -118,7 +118,8 @@ def _rate(cluster: Cluster, meanwhile: Callable[[], None]) -> tuple[float, float
     return (_revision(cluster) - before) / duration, duration
 
 
-def _back_up(agent: Child, file: Path) -> None:
+def back_up(agent: Child, file: Path) -> None:
+    """Write a backup of *agent*, as people do."""
     command = [sys.executable, "-m", "huton", "backup", "--address", str(agent.http), str(file)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  # ours
     if done.returncode != 0:
@@ -154,7 +155,7 @@ def _check_restored(file: Path, directory: Path) -> None:
     with no_child_left([agent]):
         agent.start()
         agent.wait_ready(RESTORE_S)
-        _back_up(agent, again)
+        back_up(agent, again)
     for restored, expected in zip(_keys(again), _keys(file), strict=True):
         if restored != expected:
             raise BenchError(f"{restored} was restored of {expected}")

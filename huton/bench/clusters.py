@@ -12,6 +12,7 @@ import socket
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Protocol
@@ -29,6 +30,7 @@ __all__ = [
     "etcd_cluster",
     "huton_cluster",
     "program_of",
+    "redis_cluster",
     "redis_server",
 ]
 
@@ -38,6 +40,10 @@ START_S = 30.0
 
 class BenchError(HutonError):
     """A benchmark could not be run, or measured something else than it was to."""
+
+
+def _cannot_wipe(node: int) -> None:
+    raise BenchError("no node of this cluster can be replaced")
 
 
 class Server(Protocol):
@@ -58,11 +64,12 @@ class Cluster:
     """What is measured.
 
     Attributes:
-        kind: what the load generator calls it: ``resp`` or ``etcd``.
+        kind: what the load generator calls it: ``resp``, ``wait`` or ``etcd``.
         endpoints: where its nodes serve clients.
         servers: the nodes, in the same order.
         leads: returns whether a node leads.
         agents: the nodes, if they are huton's.
+        wipe: ends a node and deletes its data; started again, it joins the others.
     """
 
     kind: str
@@ -70,6 +77,11 @@ class Cluster:
     servers: tuple[Server, ...] = ()
     leads: Callable[[int], bool] = lambda _: False
     agents: tuple[Child, ...] = ()
+    wipe: Callable[[int], None] = _cannot_wipe
+
+    def follower(self) -> int:
+        """Return a node that does not lead."""
+        return (self.leader() + 1) % len(self.servers)
 
     def leader(self) -> int:
         """Return which node leads.
@@ -127,7 +139,15 @@ def huton_cluster(directory: Path, program: tuple[str, ...] = ()) -> Iterator[Cl
         for child in children:
             child.wait_ready(START_S)
         agents = tuple(children)
-        yield Cluster("resp", tuple(str(child.resp) for child in children), agents, lambda n: _leads(agents[n]), agents)
+        endpoints = tuple(str(child.resp) for child in children)
+        yield Cluster("resp", endpoints, agents, lambda n: _leads(agents[n]), agents, partial(_wipe, agents))
+
+
+def _wipe(agents: Sequence[Child], node: int) -> None:
+    agent = agents[node]
+    agent.kill()
+    shutil.rmtree(agent.directory / agent.name)
+    agent.joins, agent.seeds = True, (agents[node - 1].peer,)
 
 
 def _leads(agent: Child) -> bool:
@@ -182,11 +202,28 @@ class _Etcd(_Server):
         status = self._ask("POST", "/v3/maintenance/status")
         return "leader" in status and status["leader"] == status["header"]["member_id"]
 
-    def _ask(self, method: str, path: str) -> dict[str, Any]:
+    def wipe(self, other: _Etcd) -> None:
+        """End, lose all data, and be a member that is yet to come, by way of the *other* one."""
+        options = dict(zip(self._command[1::2], self._command[2::2], strict=True))
+        me = {"ID": self._ask("POST", "/v3/maintenance/status").get("header", {}).get("member_id")}
+        self.stop()
+        shutil.rmtree(options["--data-dir"])
+        other._change_members("remove", me)
+        other._change_members("add", {"peerURLs": [options["--listen-peer-urls"]]})
+        self._command = [*self._command, "--initial-cluster-state", "existing"]
+
+    def _change_members(self, how: str, member: object) -> None:
+        # It refuses until all have been connected for some seconds.
+        if not wait_for(
+            lambda: "header" in self._ask("POST", f"/v3/cluster/member/{how}", json.dumps(member)), START_S
+        ):
+            raise BenchError(f"etcd does not {how} a member")
+
+    def _ask(self, method: str, path: str, body: str = "{}") -> dict[str, Any]:
         """Return what the server says; nothing if it doesn't."""
         connection = http.client.HTTPConnection(self.client.host, self.client.port, timeout=2)
         try:
-            connection.request(method, path, "{}" if method == "POST" else None)
+            connection.request(method, path, body if method == "POST" else None)
             found = json.loads(connection.getresponse().read())
         except (OSError, http.client.HTTPException, ValueError):
             return {}
@@ -220,14 +257,32 @@ def etcd_cluster(directory: Path, program: str = "etcd") -> Iterator[Cluster]:
             servers[-1].start()
         if not wait_for(lambda: all(server.healthy for server in servers), START_S):
             raise BenchError(f"etcd does not serve: {(directory / f'{NAMES[0]}.log').read_text()[-500:]}")
-        yield Cluster("etcd", tuple(map(str, clients)), tuple(servers), lambda n: servers[n].leads)
+        yield Cluster(
+            "etcd",
+            tuple(map(str, clients)),
+            tuple(servers),
+            lambda n: servers[n].leads,
+            wipe=lambda n: servers[n].wipe(servers[n - 1]),
+        )
     finally:
         for server in servers:
             server.stop()
 
 
 @contextmanager
-def redis_server(directory: Path) -> Iterator[Cluster]:
+def redis_cluster(directory: Path) -> Iterator[Cluster]:
+    """Run a ``redis_server`` with two replicas during the block; its clients ``WAIT`` for one after each write."""
+    first, second, third = places = [directory / f"redis-{name}" for name in NAMES]
+    for place in places:
+        place.mkdir()
+    with redis_server(first, "--repl-diskless-sync-delay", "0") as primary:
+        follow = ("--replicaof", *primary.endpoints[0].split(":"))
+        with redis_server(second, *follow), redis_server(third, *follow):
+            yield attrs.evolve(primary, kind="wait")
+
+
+@contextmanager
+def redis_server(directory: Path, *options: str) -> Iterator[Cluster]:
     """Run one redis server under *directory* during the block, which syncs what it acknowledges, too.
 
     Raises:
@@ -238,7 +293,9 @@ def redis_server(directory: Path) -> Iterator[Cluster]:
         raise BenchError("redis is not installed: apt-get install redis-server")
     [client] = free_addresses(1)
     command = [redis, "--bind", client.host, "--port", str(client.port), "--dir", str(directory), "--save", ""]
-    server = _Server(client, [*command, "--appendonly", "yes", "--appendfsync", "always"], directory / "redis.log")
+    server = _Server(
+        client, [*command, "--appendonly", "yes", "--appendfsync", "always", *options], directory / "redis.log"
+    )
     server.start()
     try:
         if not wait_for(lambda: _listens(client), START_S):

@@ -1,4 +1,4 @@
-"""huton beside etcd or another huton, measured in turns."""
+"""huton beside etcd, redis or another huton, measured in turns."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from typing import Any, Final
 import attrs
 import click
 
-from huton.bench.clusters import START_S, BenchError, Cluster, cpu_seconds, etcd_cluster, huton_cluster
-from huton.bench.load import Measured, build, fill, measure, measure_pause
+from huton.bench.clusters import START_S, BenchError, Cluster, cpu_seconds, etcd_cluster, huton_cluster, redis_cluster
+from huton.bench.load import Measured, build, fill, measure, measure_pause, serves
 from huton.bench.report import Rounds, summary
 from huton.demo.children import wait_for
 
-__all__ = ["CASES", "STRIKES", "Case", "compare", "in_turns"]
+__all__ = ["CASES", "STRIKES", "Case", "compare", "compare_with_redis", "in_turns"]
 
 SETTLE_S: Final = 1.0
 """How long a cluster is left alone before anything is done to it, or found out about it."""
@@ -54,7 +54,7 @@ class Case:
 
     def node(self, cluster: Cluster) -> int | None:
         """Return which node is asked; None for all."""
-        return None if not self.at else cluster.leader() if self.at == "leader" else _follower(cluster)
+        return None if not self.at else cluster.leader() if self.at == "leader" else cluster.follower()
 
 
 CASES: Final = (
@@ -122,6 +122,20 @@ def compare(
     }
 
 
+def compare_with_redis(directory: Path, rounds: int, seconds: float) -> dict[str, Any]:
+    """Return what came of the ``CASES`` that redis has, too: its replicas take no requests, and never its place.
+
+    Raises:
+        BenchError: something can't be measured.
+    """
+    program = build(directory)
+    with redis_cluster(directory) as redis, huton_cluster(directory) as huton:
+        clusters = {"huton": huton, "redis": redis}
+        for cluster in clusters.values():
+            fill(program, cluster)
+        return summary(in_turns(program, clusters, [case for case in CASES if case.at != "follower"], rounds, seconds))
+
+
 def in_turns(
     program: Path, clusters: Mapping[str, Cluster], cases: Sequence[Case], rounds: int, seconds: float
 ) -> Rounds:
@@ -147,10 +161,6 @@ def _tell(number: int, text: str) -> None:
     click.echo(f"round {number + 1}: {text}", err=True)
 
 
-def _follower(cluster: Cluster) -> int:
-    return (cluster.leader() + 1) % len(cluster.servers)
-
-
 def _idle(clusters: Mapping[str, Cluster], seconds: float) -> dict[str, float]:
     """Return per system how much of a core its leader takes while nobody asks for anything."""
     time.sleep(SETTLE_S)
@@ -169,22 +179,13 @@ def _pause(program: Path, cluster: Cluster, end: str) -> float:
         time.sleep(SETTLE_S)
         os.kill(server.pid, STRIKES[end])
 
-    pause = measure_pause(program, cluster, node=_follower(cluster), seconds=PAUSE_S, meanwhile=strike)
+    pause = measure_pause(program, cluster, node=cluster.follower(), seconds=PAUSE_S, meanwhile=strike)
     if end == "silent":
         os.kill(server.pid, signal.SIGCONT)
     else:
         server.wait()
         server.start()
-    if not wait_for(lambda: _serves(program, cluster), START_S):
+    if not wait_for(lambda: serves(program, cluster), START_S):
         raise BenchError(f"{cluster.kind}: a node that was killed does not come back")
     time.sleep(SETTLE_S)
     return pause
-
-
-def _serves(program: Path, cluster: Cluster) -> bool:
-    """Return whether all nodes take writes."""
-    try:
-        measure(program, cluster, "put", clients=len(cluster.servers), seconds=0.1)
-    except BenchError:
-        return False
-    return True

@@ -18,13 +18,16 @@ from huton.bench.clusters import BenchError, Cluster
 __all__ = [
     "SOURCE",
     "Measured",
+    "back_up_etcd",
     "build",
     "fill",
+    "fill_many",
     "keep_writing",
     "key_of",
     "measure",
     "measure_intervals",
     "measure_pause",
+    "serves",
 ]
 
 SOURCE: Final = Path("benchmarks/load")
@@ -85,18 +88,55 @@ def fill(program: Path, cluster: Cluster) -> None:
     _run(program, cluster, "fill", clients=64, seconds=0)
 
 
+def fill_many(program: Path, cluster: Cluster, keys: int) -> None:
+    """Do the same for so many *keys*, 128 at a time."""
+    _run(program, cluster, "fill-128", 16, 0, "-keys", str(keys))
+
+
+def serves(program: Path, cluster: Cluster, operation: str = "put", node: int | None = None) -> bool:
+    """Return whether *node* carries out an *operation* without a pause; by default, whether all do."""
+    asked = _only(cluster, node)
+    try:
+        _run(program, asked, operation, len(asked.endpoints), 0.05, "-patience", PATIENCE, "-keys", "1")
+    except BenchError:
+        return False
+    return True
+
+
+def back_up_etcd(program: Path, cluster: Cluster, file: Path) -> None:
+    """Write a backup to *file*, with etcd's own client.
+
+    Raises:
+        BenchError: there is none.
+    """
+    command = _command(program, cluster, "backup", 1, 0)
+    with file.open("wb") as output:
+        done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, text=True, check=False)  # noqa: S603  # ours
+    if done.returncode != 0:
+        raise BenchError(f"no backup: {done.stderr}")
+
+
 def measure(
-    program: Path, cluster: Cluster, operation: str, *, clients: int, seconds: float, node: int | None = None
+    program: Path,
+    cluster: Cluster,
+    operation: str,
+    *,
+    clients: int,
+    seconds: float,
+    node: int | None = None,
+    keys: int = 0,
 ) -> Measured:
     """Let *clients* make one *operation* (``put`` or ``get``) after the other, for so many *seconds*.
 
     Args:
         node: which one they all ask; by default they are spread over the nodes.
+        keys: from how many each one is drawn; by default those of ``fill`` come one after the other.
 
     Raises:
         BenchError: an answer was no success, or there was none.
     """
-    found = _run(program, _only(cluster, node), operation, clients, seconds)
+    scattered = ("-scatter", "-keys", str(keys)) if keys else ()
+    found = _run(program, _only(cluster, node), operation, clients, seconds, *scattered)
     return Measured(found["operations"] / found["seconds"], found["latency_ms"])
 
 

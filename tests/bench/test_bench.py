@@ -18,7 +18,7 @@ from click.testing import CliRunner
 
 from huton.bench.__main__ import main
 from huton.bench.chores import check_moment
-from huton.bench.clusters import BenchError, Cluster, etcd_cluster, program_of, redis_server
+from huton.bench.clusters import BenchError, Cluster, etcd_cluster, program_of, redis_cluster, redis_server
 from huton.bench.compare import CASES, STRIKES
 from huton.bench.load import GO_PATH, Measured, build, fill, measure
 from huton.bench.report import PANEL, plot, slower, summary, timeline
@@ -216,6 +216,36 @@ def test_many_keys_are_put_at_once(program: Path, tmp_path: Path) -> None:
     with redis_server(tmp_path) as redis:
         for operation in ("transaction", "pipeline"):
             assert measure(program, redis, operation, clients=2, seconds=0.1).per_second > 1
+
+
+@needs_go
+def test_a_write_that_no_replica_has_does_not_count(program: Path) -> None:
+    """WAIT says how many have it."""
+    with answers_all(b"+OK\r\n:0\r\n") as (address, _), pytest.raises(BenchError, match="no replica has the write"):
+        measure(program, Cluster("wait", (address,)), "put", clients=1, seconds=0.1)
+
+
+@needs_go
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
+def test_redis_has_replicas_to_wait_for(program: Path, tmp_path: Path) -> None:
+    with redis_cluster(tmp_path) as redis:
+        fill(program, redis)
+        for operation in ("put", "get", "put-128"):
+            assert measure(program, redis, operation, clients=2, seconds=0.1).per_second > 1
+
+
+@pytest.mark.slow
+@needs_go
+def test_a_little_growth_for_real(tmp_path: Path) -> None:
+    """Each key is there for who reads at random, and a member that was wiped serves again."""
+    result = tmp_path / "result.json"
+
+    bench("growth", "--rounds", "1", "--seconds", "0.2", "--keys", "3000", "--few", "200", "--json", str(result))
+
+    found = json.loads(result.read_text())["clusters"]
+    assert [one["keys"] for one in found.values()] == [200, 3000]
+    assert found["huton"]["get_per_second"] > 10
+    assert found["huton"]["catch_up_seconds"] > 0
 
 
 @needs_go
