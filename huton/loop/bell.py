@@ -14,13 +14,26 @@ class Bell:
     """
 
     def __init__(self) -> None:
-        self._rung = trio.Event()
+        self._rung = False
+        self._waiting: trio.lowlevel.Task | None = None
 
     def ring(self) -> None:
         """Wake the waiting task, or the next one to wait."""
-        self._rung.set()
+        self._rung = True
+        if self._waiting is not None:
+            task, self._waiting = self._waiting, None
+            trio.lowlevel.reschedule(task)
 
     async def wait(self) -> None:
         """Return once the bell was rung since the last return; always a checkpoint."""
-        await self._rung.wait()
-        self._rung = trio.Event()
+        if self._rung:
+            await trio.lowlevel.checkpoint()
+        else:
+            assert self._waiting is None, "one task waits"
+            self._waiting = trio.lowlevel.current_task()
+            await trio.lowlevel.wait_task_rescheduled(self._give_up)
+        self._rung = False
+
+    def _give_up(self, _: object) -> trio.lowlevel.Abort:
+        self._waiting = None
+        return trio.lowlevel.Abort.SUCCEEDED

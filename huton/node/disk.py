@@ -224,7 +224,9 @@ class Disk:
         except (OSError, StorageError) as error:
             raise self._failed(batch[0].seq, error) from error
         if room is not None:
-            self._written(room)
+            # In a pass of its own, at once; there are none once the node is being closed.
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._passes.take(partial(self._written, room))
             return
         # Whatever has happened meanwhile may ask for more writes. From here on nothing else does.
         self._happened_now()

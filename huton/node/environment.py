@@ -7,6 +7,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from random import Random, SystemRandom
 from typing import Final, TypeVar
@@ -223,7 +224,7 @@ class _Threads:
     """
 
     def __init__(self, clock: Clock, *, may_block: bool) -> None:
-        self._limiter = trio.CapacityLimiter(THREADS_MAX)
+        self._free = trio.Semaphore(THREADS_MAX)
         self._clock = clock
         self._may_block = may_block
         # How long the last brief calls took on average, the newest counting most.
@@ -241,7 +242,25 @@ class _Threads:
             self._brief_ns += (self._clock.now() - begun - self._brief_ns) // BRIEF_CALLS
 
     async def run_sync(self, function: Callable[[], T]) -> T:
-        return await trio.to_thread.run_sync(function, limiter=self._limiter)
+        # ``trio.to_thread`` takes a turn of the event loop more, names the thread, and lets it call back: for each
+        # sync of the log that costs as much as the write.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if self._free.value:
+            self._free.acquire_nowait()
+        else:
+            await self._free.acquire()
+        try:
+            soon, task = trio.lowlevel.current_trio_token().run_sync_soon, trio.lowlevel.current_task()
+            trio.lowlevel.start_thread_soon(function, partial(soon, trio.lowlevel.reschedule, task))
+            result: T = await trio.lowlevel.wait_task_rescheduled(_stay)
+            return result
+        finally:
+            self._free.release()
+
+
+def _stay(_: object) -> trio.lowlevel.Abort:
+    """Nobody is cancelled whose thread is still at work."""
+    return trio.lowlevel.Abort.FAILED
 
 
 def system_clock() -> Clock:

@@ -16,7 +16,7 @@ import trio.testing
 
 from huton.config import Config
 from huton.env import Env
-from huton.node.environment import BRIEF_CALLS, BRIEF_NS, real_env
+from huton.node.environment import BRIEF_CALLS, BRIEF_NS, THREADS_MAX, real_env
 
 pytestmark = pytest.mark.anyio
 
@@ -166,3 +166,28 @@ async def test_whoever_calls_has_an_address() -> None:
         assert network.caller_of(far) == "127.0.0.1"
         wrapped = trio.SSLStream(far, ssl.create_default_context(), server_hostname="a")
         assert network.caller_of(wrapped) == "127.0.0.1"
+
+
+async def test_threads_are_few_and_waited_for() -> None:
+    """A call that has begun ends before its caller is cancelled, one that waits never begins; errors come through."""
+    offload, go_on, begun, ended = make_env().offload, threading.Event(), [], []
+
+    def work() -> None:
+        begun.append(None)
+        go_on.wait(30)
+        raise KeyError
+
+    async def call() -> None:
+        with pytest.raises(KeyError):
+            await offload.run_sync(work)
+        ended.append(None)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(THREADS_MAX + 2):
+            nursery.start_soon(call)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+        go_on.set()
+
+    assert len(begun) == len(ended) == THREADS_MAX
+    assert await offload.run_sync(lambda: 7) == 7
