@@ -12,7 +12,7 @@ from typing import Final
 
 from huton.api.changes import Batch, Change, Kind
 from huton.api.port import WatchPort, newest
-from huton.kv.keyspace import get_stored, key_value, stored, value_in
+from huton.kv.keyspace import expiry_in, get_stored, key_value, revisions_in, stored, value_in
 from huton.replica.watchers import Watcher, Watchers
 from huton.statemachine import UNTOLD
 from huton.statemachine import Change as Told
@@ -29,7 +29,7 @@ CHANGED_MAX: Final = 10_000
 
 SHARED_MAX: Final = 256
 SHARED_BYTES_MAX: Final = 4096
-"""So many batches are kept for others who watch the same, each of one change with records of this length at most."""
+"""So many batches are kept for others who watch their keys, each of one change with records of this length at most."""
 
 
 class Feed:
@@ -113,7 +113,7 @@ class Feed:
 
     def _made(self, number: int) -> Batch[bytes] | None:
         """Return the batch that begins with this *number*; None if some of it was too long to be kept."""
-        shared, name = self._watchers.shared, (number, self._bucket, self._prefix, self._previous)
+        shared, name = self._watchers.shared, 2 * number + self._previous
         found: Batch[bytes] | None = shared.get(name)
         if found is not None:
             return found
@@ -123,7 +123,7 @@ class Feed:
             return None
         batch = Batch(revision, tuple([self._change(change) for change in ours]))
         # A time to live runs, and is another one for whoever comes later.
-        if len(ours) == 1 and batch.changes[0].ttl == inf and max(map(_size, ours[0][4:])) <= SHARED_BYTES_MAX:
+        if len(told) == 1 and batch.changes[0].ttl == inf and _size(told[0]) <= SHARED_BYTES_MAX:
             if len(shared) >= SHARED_MAX:
                 shared.clear()
             shared[name] = batch
@@ -145,6 +145,8 @@ class Feed:
     def _told(self, kind: Kind, key: bytes, record: bytes | None, previous: bytes | None = None) -> Change[bytes]:
         if record is None:
             return Change(kind, key, previous=previous)
+        if not expiry_in(record):
+            return Change(kind, key, value_in(record), revisions_in(record)[1], inf, previous)
         entry = key_value(key, record, self._port.stamp)
         return Change(kind, key, entry.value, entry.mod_revision, entry.ttl, previous)
 
@@ -196,5 +198,5 @@ class Feed:
         return not watcher.lost
 
 
-def _size(record: bytes | None) -> int:
-    return len(record or b"")
+def _size(change: Told) -> int:
+    return max(len(change[4] or b""), len(change[5] or b""))

@@ -35,10 +35,6 @@ class RemoteWatch(Watch):
         super().__init__(cast("WatchPort", port), bucket, prefix, since, previous)
         self._feed = cast("Feed", _FeedElsewhere(port, bucket, prefix, since, previous=previous))
 
-    def _is_busy(self) -> bool:
-        # What changes while the node is asked comes together anyway.
-        return False
-
 
 class _FeedElsewhere:
     """What ``Feed`` is for a node in this process; its own watcher, too."""

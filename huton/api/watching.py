@@ -124,6 +124,7 @@ class Watch:
             if batch is not None:
                 return batch
             await self._port.woken(self._feed.watcher)
+            self._count = 0
         raise Closed("this watch is closed, or was not opened: use it within its block")
 
     def close(self) -> None:

@@ -192,13 +192,13 @@ class Watchers:
     Attributes:
         revision: that of the state as of the last ``look``: what came up to there was noted.
         over: whether the replica has ended: nothing will change any more.
-        shared: for those who watch the same to keep what they have made of the last batches, within a bound.
+        shared: for those who watch to keep what they have made of the last batches, within a bound.
     """
 
     def __init__(self, recent: Recent, revision: Callable[[], int], quiet_ns: int) -> None:
         self.revision = 0
         self.over = False
-        self.shared: Final[dict[tuple[int, bytes, bytes, bool], Any]] = {}
+        self.shared: Final[dict[int, Any]] = {}
         self._recent = recent
         self._revision_now = revision
         self._quiet_ns = quiet_ns
