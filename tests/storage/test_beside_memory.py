@@ -5,20 +5,27 @@ Each call gets a number, which decides all about it. Whatever the one storage re
 
 from __future__ import annotations
 
+import inspect
 import tempfile
+import textwrap
 from collections.abc import Callable
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 import attrs
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.errors import SafetyViolation
+from huton.errors import CorruptRecord, SafetyViolation
 from huton.raft.configurations import encode_configuration
 from huton.raft.effects import Persist
 from huton.raft.types import EntryKind, Index, Snapshot, Term
 from huton.storage.interface import Storage
+from huton.storage.journal import Journal
+from huton.storage.log import Log
+from huton.storage.state import State
 from tests.storage.harness import BIRTH, LmdbDisk, MemoryDisk, entry, in_term, persist
 
 EVERYTHING: Final = 1 << 30
@@ -154,6 +161,10 @@ CALLS: Final = (
 @given(st.lists(st.tuples(st.sampled_from(CALLS), st.integers(0, 1 << 10)), min_size=5, max_size=25))
 def test_both_storages_make_the_same_of_all_calls(calls: list[tuple[str, int]]) -> None:
     """And a process that is killed finds the same in both."""
+    compare_after_each(calls)
+
+
+def compare_after_each(calls: list[tuple[str, int]]) -> None:
     with tempfile.TemporaryDirectory() as name:
         both, other = Both(Path(name) / "own"), Both(Path(name) / "other")
         try:
@@ -168,3 +179,28 @@ def test_both_storages_make_the_same_of_all_calls(calls: list[tuple[str, int]]) 
         finally:
             both.close()
             other.close()
+
+
+MUTANTS: Final = {
+    "a snapshot leaves the journal as it is": (Log, "replace", "if recent:", "if False:"),
+    "a state that is opened has no time": (State, "load", "self.checkpoint.stamp", "0"),
+    "a restart reads one record of the journal": (Journal, "open", "while (payload", "if (payload"),
+}
+
+
+@pytest.mark.parametrize("mistake", MUTANTS)
+def test_random_calls_find_a_mistake_in_the_storage_that_ships(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulator never runs this code, so its mutants are here."""
+    owner, name, right, wrong = MUTANTS[mistake]
+    method, made = getattr(owner, name), {}
+    source = textwrap.dedent(inspect.getsource(method))
+    assert right in source
+    exec(source.replace(right, wrong), method.__globals__, made)
+    monkeypatch.setattr(owner, name, made[name])
+
+    def campaign() -> None:
+        for chance in map(Random, range(50)):
+            compare_after_each([(chance.choice(CALLS), chance.randrange(1 << 10)) for _ in range(25)])
+
+    with pytest.raises((AssertionError, CorruptRecord)):
+        campaign()
