@@ -9,7 +9,8 @@ is wrong, and which checks are there for it:
 
 ``Tier: wire`` is there for what only connections have. Each is put into a copy of the package, whose own simulator then
 does what it does for everybody: it replays the kept runs, and runs one seed after the other with the general profiles,
-until something fails. A mutant that survives is a finding about the simulator.
+until one of those checks fires. ``Kept run:`` names the one to begin with, for there are more than fit into a minute.
+A mutant that survives is a finding about the simulator.
 """
 
 from __future__ import annotations
@@ -79,6 +80,7 @@ class Mutant:
         about: what is wrong, as a sentence.
         checks: of which one has to catch it.
         tier: in which tier of the simulator it can do harm.
+        kept: the name of a kept run that is known to meet it, or "".
     """
 
     name: str
@@ -86,6 +88,7 @@ class Mutant:
     about: str
     checks: tuple[str, ...]
     tier: str = "core"
+    kept: str = ""
 
 
 @attrs.frozen
@@ -170,12 +173,14 @@ def read_mutant(path: Path) -> Mutant:
     tier = re.search(r"^Tier: (.+)$", head, re.MULTILINE)
     if tier is not None and tier[1] not in RUNS:
         raise ValueError(f"{path}: the tier is {tier[1]!r}, and not one of {', '.join(RUNS)}")
+    kept = re.search(r"^Kept run: (.+)$", head, re.MULTILINE)
     return Mutant(
         path.stem,
         path,
         about=head.split("\n", 1)[0],
         checks=tuple(re.findall(r"[a-z0-9-]+", checks[1])),
         tier="core" if tier is None else tier[1],
+        kept="" if kept is None else kept[1],
     )
 
 
@@ -219,6 +224,7 @@ def schedule_of(result: Result) -> Schedule:
 
 
 def _sit(mutant: Mutant, kept: Sequence[Path], first: int, budget_s: int) -> Result:
+    kept = sorted(kept, key=lambda file: file.name != mutant.kept)
     with mutated(mutant) as directory:
         while True:
             result = _ask(mutant, directory, kept, first, budget_s)
@@ -235,7 +241,7 @@ def _ask(mutant: Mutant, directory: Path, kept: Sequence[Path], first: int, budg
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
     environment["PYTHONPATH"] = str(directory)
     done = subprocess.run(
-        [sys.executable, "-m", "huton.sim.exam", mutant.tier, str(first), str(budget_s), *map(str, kept)],
+        [sys.executable, "-m", "huton.sim.exam", str(mutant.path), str(first), str(budget_s), *map(str, kept)],
         cwd=directory,
         env=environment,
         capture_output=True,
@@ -276,21 +282,22 @@ def _runs(kept: Sequence[Path], tier: str, first: int) -> Iterator[tuple[str, Sc
             yield next(again)
 
 
-def _hunt(kept: Sequence[Path], tier: str, first: int, budget_s: float) -> dict[str, object]:
-    """Do one run after the other until one fails, or the time is up."""
+def _hunt(kept: Sequence[Path], mutant: Mutant, first: int, budget_s: float) -> dict[str, object]:
+    """Do one run after the other until a check fires that is there for *mutant*, or the time is up."""
     begun = cpu_seconds()
     result: dict[str, object] = {}
-    for number, (name, schedule) in enumerate(_runs(kept, tier, first), start=1):
+    for number, (name, schedule) in enumerate(_runs(kept, mutant.tier, first), start=1):
         check = simulate(schedule).check
         spent = cpu_seconds() - begun
-        result = {"check": check, "run": name, "runs": number, "cpu_s": round(spent, 2)}
-        if check is not None or spent >= budget_s:
+        if check is not None or result.get("check") is None:
+            result = {"check": check, "run": name, "runs": number, "cpu_s": round(spent, 2)}
+        if check in mutant.checks or spent >= budget_s:
             break
     return result
 
 
 if __name__ == "__main__":
     collect_seldom()
-    _, of_tier, first_seed, seconds, *files = sys.argv
-    found = _hunt([Path(name) for name in files], of_tier, int(first_seed), float(seconds))
+    _, patch, first_seed, seconds, *files = sys.argv
+    found = _hunt([Path(name) for name in files], read_mutant(Path(patch)), int(first_seed), float(seconds))
     sys.stdout.write(json.dumps(found) + "\n")

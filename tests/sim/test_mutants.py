@@ -17,7 +17,7 @@ from click.testing import CliRunner
 import huton
 from huton.sim.__main__ import main
 from huton.sim.checks import CHECKS
-from huton.sim.exam import Exam, NoCheckout, Result, find_mutants, read_mutant
+from huton.sim.exam import KEPT, Exam, NoCheckout, Result, find_mutants, read_mutant
 from huton.sim.liveness import LIVENESS
 from huton.sim.options import NS
 from huton.sim.report import simulate
@@ -54,6 +54,7 @@ def test_every_mutant_names_checks_that_there_are() -> None:
     for mutant in find_mutants():
         assert mutant.about.endswith("."), mutant.name
         assert set(mutant.checks) <= known, mutant.name
+        assert (KEPT / mutant.kept).exists(), mutant.name
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ from huton.sim.schedule import Schedule, read_schedule, write_schedule
 from huton.sim.shrinking import NothingFails, events, shrink
 from huton.sim.shrinking.calm import with_nodes
 from huton.sim.shrinking.judge import Judge, is_harsher, least
+from huton.sim.shrinking.search import search
 from tests.sim.worlds import calm_schedule
 
 
@@ -141,3 +142,18 @@ def test_a_fault_that_waits_comes_at_its_time(second_leader: None) -> None:
     events.faults_in_time(judge)
     assert [fault.when for fault in judge.best.schedule.faults] == [None] * len(judge.best.schedule.faults)
     assert judge.best.schedule.faults
+
+
+def test_the_random_search_alone_makes_a_failure_small(second_leader: None) -> None:
+    """And the same one each time."""
+    schedule = run_of(1)
+    busy = attrs.evolve(schedule.options, workload=attrs.evolve(schedule.options.workload, think_ns=NS // 50))
+    one, other = (Judge(attrs.evolve(schedule, options=busy), lambda: 0.0, 1.0) for _ in range(2))
+    assert not one.best.is_small
+
+    search(one)
+    search(other)
+
+    assert one.best.is_small
+    assert one.best.schedule == other.best.schedule
+    assert simulate(read_schedule(write_schedule(one.best.schedule))).check == MonotonicTerm.name
