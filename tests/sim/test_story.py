@@ -29,7 +29,7 @@ from huton.sim.liveness import LIVENESS
 from huton.sim.schedule import read_schedule
 from huton.sim.story import record, tell_story
 from huton.sim.story.deeds import DONE, say_fault
-from huton.sim.story.story import BEGINNING_MAX, promise_of
+from huton.sim.story.story import BEGINNING_MAX, MESSAGES_MAX, Line, _shortened, promise_of
 from huton.sim.story.words import say_data, say_text, say_value
 
 SIMULATOR = Path(__file__).parents[2] / "huton/sim"
@@ -143,3 +143,10 @@ def test_the_last_step_is_that_of_the_member_at_fault() -> None:
     for evidence, end in ((f"{one.name} is wrong", f"the last step: {one.name} "), ("n9 is wrong", "  n1: ")):
         failed = attrs.evolve(report, failure="safety", check="ack-durable", evidence=evidence, at=one.at)
         assert tell_story(chronicle, failed, world).end[0].startswith(end)
+
+
+def test_a_very_long_story_is_cut_to_its_last_messages() -> None:
+    """A run that did not become small has so many that to compare each with all others would take hours."""
+    lines = [Line(at, "said", message=True) for at in range(300_000)]
+
+    assert _shortened(lines) == lines[-MESSAGES_MAX:]

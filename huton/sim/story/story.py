@@ -242,14 +242,14 @@ def _together(lines: Sequence[Line]) -> list[Line]:
 
 def _shortened(lines: list[Line]) -> list[Line]:
     """Leave out messages that have changed nothing, and the oldest, until the rest can be read."""
-    messages = [line for line in lines if line.message]
+    messages = [number for number, line in enumerate(lines) if line.message]
     if len(messages) > MESSAGES_MAX:
-        kept = [line for line in messages if line.changes][-MESSAGES_MAX:]
-        dropped = [line for line in messages if not any(line is one for one in kept)]
+        kept = [number for number in messages if lines[number].changes][-MESSAGES_MAX:]
+        dropped = set(messages).difference(kept)
         lines = [
-            Line(line.at, line.without) if any(line is one for one in dropped) else line
-            for line in lines
-            if line.without or not any(line is one for one in dropped)
+            Line(line.at, line.without) if number in dropped else line
+            for number, line in enumerate(lines)
+            if line.without or number not in dropped
         ]
     if len(lines) > LINES_MANY:
         lines = [line for line in lines if not line.usual]
