@@ -5,9 +5,9 @@ The same schedule gives the same report, to the last bit of its digest.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from traceback import format_exception
-from typing import Literal
+from typing import Final, Literal
 
 import attrs
 
@@ -20,6 +20,8 @@ from huton.sim.world import World
 
 __all__ = ["Report", "examine", "simulate"]
 
+EVENTS_AT_ONCE: Final = 2000
+"""A fifth of a second, or less."""
 
 Failure = Literal["safety", "liveness", "inconclusive"]
 
@@ -79,8 +81,19 @@ def simulate(
     return examine(World(schedule, trace, checks), trace=trace, until=until)
 
 
-def examine(world: World, *, trace: Trace | None = None, until: int | None = None, events_max: int = 1 << 62) -> Report:
-    """Let *world* run, which has not begun, and return what came of it; see ``simulate``, and ``World.run``."""
+def examine(
+    world: World,
+    *,
+    trace: Trace | None = None,
+    until: int | None = None,
+    events_max: int = 1 << 62,
+    out_of_time: Callable[[], bool] = lambda: False,
+) -> Report:
+    """Let *world* run, which has not begun, and return what came of it; see ``simulate``, and ``World.run``.
+
+    Args:
+        out_of_time: is asked now and then whether to leave the run as it is.
+    """
     check: str | None = None
     failure: Failure | None = None
     evidence = ""
@@ -91,7 +104,9 @@ def examine(world: World, *, trace: Trace | None = None, until: int | None = Non
     if until is not None:
         world.after(until, stop)
     try:
-        world.run(events_max)
+        for events in range(EVENTS_AT_ONCE, events_max + EVENTS_AT_ONCE, EVENTS_AT_ONCE):
+            if world.run(min(events, events_max)) or out_of_time():
+                break
     except Stopped:
         evidence = pending(world)
     except Violation as violation:

@@ -195,17 +195,18 @@ class World:
         if fault.until is not None:
             self.triggers.watch(fault.until, lambda member, other: end())
 
-    def run(self, events_max: int = 1 << 62) -> None:
-        """Run to the end, or go on to it; after so many events it is left as it is.
+    def run(self, events_max: int = 1 << 62) -> bool:
+        """Run to the end, or go on to it, and return True; or False after so many events, and leave it as it is.
 
         Raises:
             Violation: a check fired.
         """
         while not self._over:
             if self.events >= events_max:
-                return
+                return False
             self.step()
         self._check_end()
+        return True
 
     def step(self) -> None:
         """Do what comes next, see ``run``. There is always something, for members never rest."""

@@ -14,12 +14,13 @@ from huton.sim.campaign import Runs
 from huton.sim.checks.monotonic import MonotonicTerm
 from huton.sim.kinds import Fault, Trigger
 from huton.sim.options import NS
-from huton.sim.report import simulate
+from huton.sim.report import EVENTS_AT_ONCE, examine, simulate
 from huton.sim.schedule import Schedule, read_schedule, write_schedule
 from huton.sim.shrinking import NothingFails, events, shrink
 from huton.sim.shrinking.calm import with_nodes
 from huton.sim.shrinking.judge import Judge, is_harsher, least
 from huton.sim.shrinking.search import search
+from huton.sim.world import World
 from tests.sim.worlds import calm_schedule
 
 
@@ -157,3 +158,10 @@ def test_the_random_search_alone_makes_a_failure_small(second_leader: None) -> N
     assert one.best.is_small
     assert one.best.schedule == other.best.schedule
     assert simulate(read_schedule(write_schedule(one.best.schedule))).check == MonotonicTerm.name
+
+
+def test_a_long_run_is_broken_off_when_the_time_is_up() -> None:
+    """A single one may take longer than all may."""
+    report = examine(World(Runs(duration_ns=600 * NS).schedule(1)), out_of_time=lambda: True)
+
+    assert (report.events, report.failure) == (EVENTS_AT_ONCE, None)

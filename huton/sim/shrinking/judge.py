@@ -8,6 +8,8 @@ from typing import Final, TypeVar
 
 import attrs
 
+from huton.sim.checks import CHECKS
+from huton.sim.checks.clients import Linearizability
 from huton.sim.kinds import Fault
 from huton.sim.options import MS, NS, Options
 from huton.sim.report import Report, examine
@@ -30,6 +32,9 @@ LONGER: Final = 2
 
 LATER_NS: Final = NS
 """How much later than the best a candidate may fail."""
+
+QUICK_CHECKS: Final = tuple(check for check in CHECKS if check is not Linearizability)
+"""For a failure before the end of its run: there that one may search for many seconds."""
 
 OWN_WORDS: Final = ("core-assertion", "unhandled-error")
 """Checks that fire for many reasons: the evidence says for which."""
@@ -70,6 +75,7 @@ class Judge:
 
     Args:
         clock: seconds that were spent.
+        ends_at: when all is over, also a run that is under way, except the first.
 
     Attributes:
         ends_at: when nothing more is tried, by that clock.
@@ -81,11 +87,13 @@ class Judge:
     def __init__(self, schedule: Schedule, clock: Callable[[], float], ends_at: float) -> None:
         self._clock = clock
         self.ends_at = ends_at
-        self._tried: set[Schedule] = set()
+        self._over_at: Final = ends_at
+        self._tried = {schedule}
         self._first: Final = schedule.options
-        self.runs = 0
+        self.runs = 1
         self.seeds = 1
-        found = self._run(schedule, None, 1 << 62)
+        world = World(schedule)
+        found = _failure_of(world, examine(world))
         self._kind = () if found is None else kind_of(found.report)
         self.best: Found = found  # type: ignore[assignment]  # Who asks looks at ``fails`` first.
         self.fails: Final = found is not None
@@ -119,7 +127,7 @@ class Judge:
             other = attrs.evolve(candidate, seed=seed)
             if other == best.schedule or self.out_of_time():
                 return False
-            found = self._run(other, until, max(EVENTS_MIN, LONGER * best.report.events))
+            found = self._run(other, until)
             # What happens once the faults have ended can't be made small message by message.
             late = found is not None and found.healed and not best.healed
             if found is None or late or (calls_max is not None and len(found.calls) > calls_max):
@@ -135,27 +143,32 @@ class Judge:
         """Return the messages of the best run that arrive, until the faults end; to note them takes time."""
         world = World(self.best.schedule)
         fates = world.network.fates = Fates(self.best.schedule.fates)
-        examine(world)
+        examine(world, out_of_time=self.out_of_time)
         return [fate for fate in fates.seen if fate.arrives]
 
-    def _run(self, schedule: Schedule, until: int | None, events_max: int) -> Found | None:
+    def _run(self, schedule: Schedule, until: int | None) -> Found | None:
         if schedule in self._tried:
             return None
         self._tried.add(schedule)
         self.runs += 1
-        world = World(schedule)
-        report = examine(world, until=until, events_max=events_max)
-        if report.failure is None:
-            return None
-        return Found(
-            schedule=schedule,
-            report=report,
-            calls=tuple(world.script.done),
-            messages=world.network.delivered,
-            struck=tuple([attrs.evolve(fault, at=at, when=None, after_ns=0, every_ns=0) for at, fault in world.struck]),
-            healed=world.healed,
-            over=world.now >= world.ends_at,
-        )
+        world = World(schedule, checks=CHECKS if self.best.over else QUICK_CHECKS)
+        most = max(EVENTS_MIN, LONGER * self.best.report.events)
+        report = examine(world, until=until, events_max=most, out_of_time=lambda: self._clock() >= self._over_at)
+        return _failure_of(world, report)
+
+
+def _failure_of(world: World, report: Report) -> Found | None:
+    if report.failure is None:
+        return None
+    return Found(
+        schedule=world.schedule,
+        report=report,
+        calls=tuple(world.script.done),
+        messages=world.network.delivered,
+        struck=tuple([attrs.evolve(fault, at=at, when=None, after_ns=0, every_ns=0) for at, fault in world.struck]),
+        healed=world.healed,
+        over=world.now >= world.ends_at,
+    )
 
 
 def kind_of(report: Report) -> tuple[str, ...]:

@@ -31,7 +31,7 @@ LARGE_BY: Final = 0.9
 """After these shares the time is left to messages and round numbers: if the rest is small by then, and if it is not."""
 
 OVER_BY: Final = 0.97
-"""After this share no run begins any more."""
+"""After this share the last run is broken off."""
 
 Step = Callable[[Judge], object]
 
@@ -92,7 +92,7 @@ def shrink(schedule: Schedule, *, budget_s: float = BUDGET_S, clock: Callable[[]
         NothingFails: it does not fail.
     """
     begun = clock()
-    judge = Judge(schedule, clock, begun + budget_s)
+    judge = Judge(schedule, clock, begun + OVER_BY * budget_s)
     if not judge.fails:
         raise NothingFails("this run is well: there is nothing to be made small")
     first = judge.best
