@@ -79,7 +79,9 @@ class Runs:
         faults = [name for name in FAULTS if TIER_OF.get(name, self.tier) == self.tier]
         templates = [template for name in self.profiles for template in load_profile(name).templates]
         named = {name for template in templates for name in (*template.do, *template.when, *template.until)}
-        return tuple(name for name in (*EVENTS, *faults) if name in named or named.issuperset(faults))
+        # On connections only strangers send nonsense, and it never gets as far as a member's core.
+        events = [name for name in EVENTS if (name, self.tier) != ("message_refused", "wire")]
+        return tuple(name for name in (*events, *faults) if name in named or named.issuperset(faults))
 
 
 @attrs.define

@@ -112,7 +112,8 @@ def test_no_more_is_expected_than_the_profiles_bring_about() -> None:
     assert "fill_disk" not in both and "storage_full" not in both
     for tier in TIERS:
         of_tier = [fault for fault in FAULTS if TIER_OF.get(fault, tier) == tier]
-        assert Runs(profiles=("calm", "swarm"), tier=tier).expected == (*EVENTS, *of_tier)
+        events = [event for event in EVENTS if tier == "core" or event != "message_refused"]
+        assert Runs(profiles=("calm", "swarm"), tier=tier).expected == (*events, *of_tier)
 
 
 # ------------------------------------------------------------------ broken off, and gone on with
