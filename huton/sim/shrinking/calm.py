@@ -23,6 +23,7 @@ __all__ = [
     "fail_earlier",
     "fewer_members",
     "fitting",
+    "forget_soon",
     "healing",
     "leap",
     "quieter",
@@ -121,6 +122,12 @@ def sharpen(judge: Judge) -> None:
         schedule = judge.best.schedule
         if _get(schedule.options, path) not in (_get(CALM, path), smallest):
             judge.accepts(with_option(schedule, path, smallest), seeds=LEAP_SEEDS)
+
+
+def forget_soon(judge: Judge) -> None:
+    """Where a watch goes wrong, have members remember hardly any changes: then a few are more than it can take."""
+    if (judge.best.report.check or "").startswith("watched"):
+        judge.accepts(with_option(judge.best.schedule, ("recent_bytes_max",), 1), seeds=LEAP_SEEDS)
 
 
 # ------------------------------------------------------------------ members

@@ -35,7 +35,14 @@ OVER_BY: Final = 0.97
 
 Step = Callable[[Judge], object]
 
-FIRST_STEPS: Final[tuple[Step, ...]] = (calm.be_patient, calm.cut_end, calm.leap, calm.quieter, calm.fail_earlier)
+FIRST_STEPS: Final[tuple[Step, ...]] = (
+    calm.forget_soon,
+    calm.be_patient,
+    calm.cut_end,
+    calm.leap,
+    calm.quieter,
+    calm.fail_earlier,
+)
 """While clients still think for themselves."""
 
 STEPS: Final[tuple[Step, ...]] = (
