@@ -684,7 +684,7 @@ def test_a_snapshot_holds_what_the_commands_make(world: World) -> None:
     assert last <= core(leader).applied
     world.checks.restored(world.members["n1"], snapshot_of(world, last), state)
 
-    with fires("snapshot-equals-replay", f"a state of {last - 1} "):
+    with fires("snapshot-equals-replay", f"a saved state as of entry {last - 1} "):
         world.checks.restored(world.members["n1"], snapshot_of(world, last - 1), state)
     transaction = leader.replica._applied.overlay.begin()
     transaction.put(b"planted", b"by nobody")
@@ -701,7 +701,7 @@ def test_a_process_finds_the_state_that_its_log_has_made(world: World) -> None:
 
     leader.crash()
     leader.storage._state.change([(b"planted", b"by nobody")])
-    with fires("snapshot-equals-replay", "found a state of 0 "):
+    with fires("snapshot-equals-replay", "found a saved state as of entry 0 "):
         leader.start()
 
 

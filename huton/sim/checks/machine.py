@@ -91,8 +91,21 @@ class SnapshotEqualsReplay(Check):
         self._compare(member, snapshot.index, state, "restored")
 
     def _compare(self, member: SimMember, index: Index, state: StateReader, how: str) -> None:
-        if list(state.scan(FIRST_KEY, None)) != self.replay.state_at(index):
-            raise self.fail(f"{member.name} {how} a state of {index} that is not that")
+        found, expected = list(state.scan(FIRST_KEY, None)), self.replay.state_at(index)
+        if found != expected:
+            what = _difference(dict(found), dict(expected))
+            raise self.fail(f"{member.name} {how} a saved state as of entry {index} that {what}")
+
+
+def _difference(found: dict[bytes, bytes], expected: dict[bytes, bytes]) -> str:
+    """Say what is wrong with the records that were *found*."""
+    kinds = {
+        "has records that the log up to there has deleted, or never written": found.keys() - expected.keys(),
+        "lacks records that the log up to there has written": expected.keys() - found.keys(),
+        "has other values than the log gives": {key for key in found if expected.get(key, found[key]) != found[key]},
+    }
+    said = [f"{kind} ({len(keys)}, such as {max(keys)!r})" for kind, keys in kinds.items() if keys]
+    return ", and ".join(said) or "has its records out of order"
 
 
 class EqualStates(Check):

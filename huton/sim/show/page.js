@@ -8,13 +8,18 @@ const RIGHT = 40, LANE = 84, ROW = 18, MOST = 1500;
 const ROLES = ["follows", "asks for pre-votes", "asks for votes", "leads", "down"];
 const LINES = ["follows", "asks", "asks", "leads", "down"];
 const lanes = at("lanes");
-let now = data.failed ? last : data.view[0], wanted = "", even = data.few, lost = !data.silent, from = 0, to = 1;
+let now = data.failed ? last : data.view[0], wanted = "", even = data.few || data.failed, lost = !data.silent, from = 0, to = 1;
+
+// Even steps of a failure are those of its story: many a check fires after seconds in which nothing but heartbeats came.
+const toldAt = new Set([last, ...data.story.map((line) => line[0])]);
+const isTold = (time) => !data.failed || data.programs || toldAt.has(time);
 
 // Where little happens at long intervals, each thing that arrives gets as much room as any other; beside people's
 // programs it is what they ask for and are told.
 const knots = [...new Set([
   first, last, ...data.requests.map((request) => request[0]), ...data.faults.map((fault) => fault[0]),
-  ...(data.programs ? data.requests.map((request) => request[4] ?? last) : data.messages.flatMap((message) => message[3])),
+  ...(data.programs ? data.requests.map((request) => request[4] ?? last) : data.messages.flatMap((message) => message[3].filter(isTold))),
+  ...(data.failed && !data.programs ? data.requests.map((request) => request[4] ?? last) : []),
 ])].filter((time) => time >= first && time <= last).sort((one, other) => one - other);
 
 function scale(time) {
@@ -168,6 +173,7 @@ function drawMember(name, member) {
 function drawMessages() {
   let some = data.messages.filter((message) => (lost || message[3].length) && inView(message[0], Math.max(message[0], ...message[3])));
   if (data.programs && even) some = some.filter((message) => message[5] === 2);
+  if (even) some = some.filter((message) => (message[3].length ? message[3] : [message[0]]).some(isTold));
   const all = some.length;
   // Heartbeats go first, and then what led to nothing.
   if (some.length > MOST) some = some.filter((message) => message[5] === 2 || message[7]);
@@ -185,6 +191,7 @@ function drawMessages() {
       explain(draw(lanes, "path", {class: "hit", d: `M${x} ${y1}L${x + 4} ${y}`}), sent, `lost: ${text}`);
     }
     arrived.forEach((time, number) => {
+      if (even && !isTold(time)) return;
       const d = `M${place(sent)} ${y1}L${Math.max(place(time), place(sent) + 1)} ${y2}`;
       const again = late || number ? " late" : "";
       draw(lanes, "path", {class: `arrow${kind ? "" : " usual"}${again}${lit ? " lit" : ""}${found}`, d, "marker-end": "url(#head)"});

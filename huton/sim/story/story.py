@@ -145,6 +145,8 @@ def tell_story(chronicle: Chronicle, report: Report, world: World) -> Story:
     lines = _together(_ordered(chronicle))
     # Of a failure the end matters, of any other run the beginning.
     lines = _shortened(lines) if check else _said_once([line for line in lines if line.changes][:BEGINNING_MAX])
+    if check and world.schedule.fates and world.options.network.loss == 1:
+        lines = [Line(0, "the network loses all messages but those that it takes to fail"), *lines]
     title = f"{check}: {say_text(report.evidence)}" if check else "nothing went wrong"
     last = _wrong_step(chronicle, report) if check else None
     end = [] if last is None else [f"the last step: {last.name} {say_deeds(last)}"]
