@@ -59,8 +59,8 @@ class Case:
 
 CASES: Final = (
     *(Case(operation, clients) for clients in (64, 256) for operation in ("put", "get")),
-    Case("put-128", 16),
     *(Case(operation, 1, at) for operation in ("put", "get") for at in ("leader", "follower")),
+    Case("put-128", 16),
 )
 
 
@@ -100,7 +100,11 @@ def compare(
             clusters[system] = stack.enter_context(start(place))
         for cluster in clusters.values():
             fill(program, cluster)
-        found = in_turns(program, clusters, CASES, rounds, seconds)
+        # etcd keeps each revision, and reads more slowly after the many of the last case: that has rounds of its own.
+        found = {
+            **in_turns(program, clusters, CASES[:-1], rounds, seconds),
+            **in_turns(program, clusters, CASES[-1:], rounds, seconds),
+        }
         idle = _idle(clusters, 2 * seconds)
         pauses: dict[str, dict[str, list[float]]] = {end: {system: [] for system in clusters} for end in STRIKES}
         for number in range(rounds):
