@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-__all__ = ["Aside", "Job", "Wait", "begin", "in_order"]
+__all__ = ["Aside", "Job", "Wait", "begin", "in_order", "when_done"]
 
 T = TypeVar("T")
 
@@ -103,6 +103,14 @@ class Job(Generic[T]):
 def begin(work: Awaitable[T], ended: Callable[[T], object]) -> None:
     """Run *work* up to where it first waits; it goes on by itself, and *ended* gets what it returns."""
     Job(work, ended).go_on()
+
+
+def when_done(work: Awaitable[Any], ended: Callable[[Any], None]) -> None:
+    """The same; *ended* gets an error, too, in the place of a result."""
+    if isinstance(work, Wait):
+        work.begin(ended)
+    else:
+        Job(work, ended, ended).go_on()
 
 
 async def in_order(jobs: Sequence[Callable[[], Awaitable[None]]]) -> None:

@@ -12,16 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 import trio
 
-from huton.env import Poller, Watched
+from huton.env import Poller
 from huton.loop.bell import Bell
 from huton.loop.coroutines import Aside, Job, Wait
-from huton.loop.owner import Closed
+from huton.loop.wire import Wire
 
-__all__ = ["Gong", "Passes", "Wire"]
+__all__ = ["Gong", "Passes"]
 
 T = TypeVar("T")
 
@@ -34,11 +35,18 @@ PASSES_MAX: Final = 4
 """How many passes may follow one another before anything else has its turn in the event loop: to wait with trio costs
 as much as to serve a client."""
 
-
 LINGER_S: Final = 0.001
 """How long passes wait themselves for what arrives next, where they may: whoever was answered often asks again at once,
 and members answer each other. To have trio wait for that takes longer than to serve it. The system counts whole
 milliseconds, so it may be two; tasks whose turn had come at the same time wait as long."""
+
+BUSY_S: Final = 0.004
+BUSY_PASSES_MAX: Final = 64
+"""How long, and how often, they go on like that while no task has anything to do. What arrives for a task, such as a
+connection or a request over HTTP, is not seen meanwhile."""
+
+TASKS_S: Final = 1.0
+"""For so long after a task has asked for something, passes expect the next one to, and go on for ``LINGER_S`` only."""
 
 
 class Passes:
@@ -55,7 +63,9 @@ class Passes:
         self._wires: dict[Wire, None] = {}
         self._actions: list[Action] = []
         self._late_actions: list[Action] = []
+        self._last_actions: list[Action] = []
         self._bell = Bell()
+        self._asked_at = -inf
         self._under_way = False
         self._over = False
 
@@ -79,18 +89,37 @@ class Passes:
         while True:
             await self._poller.wait()
             self.take()
-            until = trio.current_time() + LINGER_S  # noqa: TID251  # what trio's scopes go by
-            for _ in range(PASSES_MAX):
-                if not self.take(wait_s=_time_left(until) if self._may_linger() else 0.0):
-                    break
 
     async def _act(self) -> None:
         while True:
             await self._bell.wait()
+            self._asked_at = _time()
             self._carry_out()
+            self._give_way()
 
-    def take(self, last: Action | None = None, wait_s: float = 0.0) -> bool:
-        """Make a pass now, with *last* after what has arrived, or does so in *wait_s*; return whether anything had."""
+    def take(self, last: Action | None = None) -> None:
+        """Make a pass now, with *last* after what has arrived; and further ones while more arrives."""
+        self._pass(last, 0.0)
+        now = _time()
+        are_tasks_idle = now - self._asked_at > TASKS_S
+        if (last is None or are_tasks_idle) and self._may_linger():
+            self._linger(now + (BUSY_S if are_tasks_idle else LINGER_S))
+        elif last is None:
+            for _ in range(PASSES_MAX):
+                if not self._pass(None, 0.0):
+                    break
+        self._give_way()
+
+    def _linger(self, until: float) -> None:
+        for number in range(1, BUSY_PASSES_MAX + 1):
+            # To ask trio takes as long as to serve a client, so that is not done for each pass.
+            if not self._pass(None, 0.0) and not (_is_free(until) and self._pass(None, LINGER_S)):
+                return
+            if not number % PASSES_MAX and not _is_free(until):
+                return
+
+    def _pass(self, last: Action | None, wait_s: float) -> bool:
+        """Make one pass, once something has arrived or *wait_s* are over; return whether anything had."""
         # Nothing has to be rung for: it is looked at below.
         self._under_way = True
         try:
@@ -102,6 +131,11 @@ class Passes:
         self._carry_out()
         return found
 
+    def _give_way(self) -> None:
+        actions, self._last_actions = self._last_actions, []
+        for action in actions:
+            action()
+
     def soon(self, action: Action) -> None:
         """Do *action* in this pass, after those that were asked for before; or in one that begins now."""
         self._actions.append(action)
@@ -111,6 +145,12 @@ class Passes:
     def late(self, action: Action) -> None:
         """Do *action* when all that is to be done ``soon`` is done."""
         self._late_actions.append(action)
+        if not self._under_way:
+            self._bell.ring()
+
+    def last(self, action: Action) -> None:
+        """Do *action* when tasks have their turn again, which may be some passes from now."""
+        self._last_actions.append(action)
         if not self._under_way:
             self._bell.ring()
 
@@ -150,7 +190,7 @@ class Passes:
 
     def wire(self, stream: trio.abc.Stream) -> Wire:
         """Return *stream* for those who go on in passes. To be closed before the stream is."""
-        wire = Wire(self, stream)
+        wire = Wire(stream, self.soon, self._forget)
         if self._over:
             wire.lose()
         else:
@@ -158,16 +198,20 @@ class Passes:
             self._wires[wire] = None
         return wire
 
-    def forget(self, wire: Wire) -> None:
-        """*wire* is closed."""
+    def _forget(self, wire: Wire) -> None:
         self._wires.pop(wire, None)
 
 
-def _time_left(until: float) -> float:
-    """Return for how many seconds no task has anything to do, up to that time."""
+def _time() -> float:
+    return trio.current_time()  # noqa: TID251  # what trio's scopes go by
+
+
+def _is_free(until: float) -> bool:
+    """Return whether it is before that time, and no task has anything to do for ``LINGER_S``, as far as can be seen."""
+    if _time() >= until:
+        return False
     found = trio.lowlevel.current_statistics()
-    left = until - trio.current_time()  # noqa: TID251  # what trio's scopes go by
-    return 0.0 if found.tasks_runnable or found.seconds_to_next_deadline < left else max(left, 0.0)
+    return not found.tasks_runnable and not found.run_sync_soon_queue_size and found.seconds_to_next_deadline > LINGER_S
 
 
 class _Errand(Generic[T]):
@@ -252,108 +296,3 @@ class Gong:
 
     def _begin(self, resume: Callable[[None], None]) -> None:
         self._resume = resume
-
-
-class Wire:
-    """A connection that is read and written in passes; through TLS, or where nothing polls, by a task all the same.
-
-    One function may receive at a time, and one may send.
-
-    Attributes:
-        stream: what is underneath.
-        watched: the same for passes; None if there is no such thing.
-    """
-
-    def __init__(self, passes: Passes, stream: trio.abc.Stream) -> None:
-        self.stream: Final = stream
-        self.watched: Watched | None = None
-        self._passes = passes
-        self._lost = False
-        self._receiver: Callable[[bytes | Exception], None] | None = None
-        self._bytes_max = 0
-        # Ends the wait of a task that receives.
-        self._waiting: trio.CancelScope | None = None
-
-    def receive(self, bytes_max: int) -> Awaitable[bytes | bytearray]:
-        """Return, once it is awaited, what arrives next, up to *bytes_max*.
-
-        That is nothing if the other side has hung up, or after ``wake``.
-
-        Raises:
-            BrokenResourceError: the connection broke.
-            Closed: the node was closed.
-        """
-        if self.watched is None and not self._lost:
-            return Aside(partial(self._receive_by_task, bytes_max))
-        self._bytes_max = bytes_max
-        return Wait(self._begin)
-
-    def _begin(self, resume: Callable[[bytes | Exception], None]) -> None:
-        if self.watched is None:
-            resume(Closed("this node is closed"))
-            return
-        self._receiver = resume
-        try:
-            self.watched.listen(self._arrived)
-        except Exception as error:
-            self._resume(error)
-
-    async def _receive_by_task(self, bytes_max: int) -> bytes | bytearray:
-        with trio.CancelScope() as self._waiting:
-            return await self.stream.receive_some(bytes_max)
-        return b""
-
-    def wake(self) -> None:
-        """Have whoever receives go on with nothing, in this pass; what arrives is there the next time."""
-        if self._receiver is not None and self.watched is not None:
-            self.watched.listen(None)
-            resume, self._receiver = self._receiver, None
-            self._passes.soon(partial(resume, b""))
-        elif self._waiting is not None:
-            self._waiting.cancel()
-
-    def _arrived(self) -> None:
-        assert self.watched is not None
-        data: bytes | Exception | None
-        try:
-            data = self.watched.receive(self._bytes_max)
-        except Exception as error:
-            # Whoever polls does it for everybody.
-            data = error
-        if data is not None:
-            self.watched.listen(None)
-            self._resume(data)
-
-    def _resume(self, data: bytes | Exception) -> None:
-        resume, self._receiver = self._receiver, None
-        assert resume is not None
-        resume(data)
-
-    async def send(self, data: bytes) -> None:
-        """Send *data*, and wait as long as it is not taken.
-
-        Raises:
-            BrokenResourceError: the connection broke.
-        """
-        rest = self.send_now(data)
-        if rest:
-            await Aside(partial(self.stream.send_all, rest))
-
-    def send_now(self, data: bytes) -> bytes | memoryview:
-        """Send as much of *data* as is taken at once, and return the rest."""
-        sent = 0 if self.watched is None else self.watched.send(data)
-        return b"" if sent == len(data) else memoryview(data)[sent:]
-
-    def lose(self) -> None:
-        """The node is closed: nothing arrives any more."""
-        self._lost = True
-        self.close()
-
-    def close(self) -> None:
-        """Be done with it; the stream stays open. Idempotent."""
-        self._passes.forget(self)
-        if self.watched is not None:
-            self.watched.close()
-            self.watched = None
-        if self._receiver is not None:
-            self._resume(Closed("this node is closed"))

@@ -18,7 +18,9 @@ from huton.address import parse_address
 from huton.config import Tls
 from huton.env import Env
 from huton.errors import ConfigError, RemoteError
-from huton.loop.passes import Gong, Passes, Wire
+from huton.loop.passes import Passes
+from huton.loop.wire import Wire
+from huton.node.line import FLUSH_S, Line
 from huton.node.unforeseen import describe, types_in
 from huton.peers import Close, Connection, Dial, Flush, HandOver, Peers, Report, Save
 from huton.raft.types import Member, NodeId
@@ -31,44 +33,10 @@ log = logging.getLogger("huton.links")
 RECEIVE_BYTES: Final = 1 << 18
 """The most that is taken from a connection at a time."""
 
-FLUSH_S: Final = 5.0
-"""How long the last words on a connection may take."""
-
 ReceiveSnapshot = Callable[[trio.abc.Stream, FrameReader, NodeId, Frame], Awaitable[None]]
 
 
 ServeProgram = Callable[[trio.abc.Stream, FrameReader, Frame], Awaitable[None]]
-
-
-class _Line:
-    """The socket under a connection.
-
-    Attributes:
-        unsent: struck when there is something to be sent, or when it is to be closed.
-        writes: whether it stands, so that something can be sent.
-        closing: whether it is to be closed once everything is sent.
-        given: why it is somebody else's now, if it is.
-        scope: ends it.
-        taken: set once it is over, or ``stream`` belongs to whoever has asked for it.
-    """
-
-    def __init__(self, passes: Passes) -> None:
-        self.unsent = Gong(passes)
-        self.writes = False
-        self.closing = False
-        self.given: HandOver | None = None
-        self.scope = trio.CancelScope()
-        self.taken = trio.Event()
-        self.stream: trio.abc.Stream | None = None
-
-    def close(self) -> None:
-        """Send what is left, and close it."""
-        if self.writes:
-            self.closing = True
-            self.scope.deadline = trio.current_time() + FLUSH_S  # noqa: TID251  # what trio's scopes go by
-            self.unsent.ring()
-        else:
-            self.scope.cancel()
 
 
 class Links:
@@ -102,7 +70,8 @@ class Links:
         self._receive_snapshot = receive_snapshot
         self._serve_program = serve_program
         self._tls = tls
-        self._lines: dict[Connection, _Line] = {}
+        self._lines: dict[Connection, Line] = {}
+        self._unflushed: list[Connection] = []
         self._nursery: trio.Nursery | None = None
         self._nap = trio.CancelScope()
         self._nap_until: int | None = None
@@ -171,7 +140,7 @@ class Links:
         connection = self._peers.connect(self._env.clock.now(), to, lambda: line.taken.set())
         if connection is None:
             return None
-        line = self._lines[connection] = _Line(self._passes)
+        line = self._lines[connection] = Line(self._passes)
         self._carry_out()
         try:
             await line.taken.wait()
@@ -191,11 +160,11 @@ class Links:
         late = False
         for effect in self._peers.take_effects():
             if isinstance(effect, Flush):
-                self._lines[effect.connection].unsent.ring()
+                self._flush_soon(effect.connection)
                 continue
             late = True
             if isinstance(effect, Dial):
-                line = self._lines.setdefault(effect.connection, _Line(self._passes))
+                line = self._lines.setdefault(effect.connection, Line(self._passes))
                 self._nursery.start_soon(self._dial, effect.connection, line)
             elif isinstance(effect, Close):
                 self._lines[effect.connection].close()
@@ -207,6 +176,24 @@ class Links:
                 _log(effect)
         if late:
             self._look_at_clock()
+
+    def _flush_soon(self, connection: Connection) -> None:
+        """Have all leave together that is said in this round of the pass."""
+        if not self._unflushed:
+            self._passes.soon(self._flush)
+        self._unflushed.append(connection)
+
+    def _flush(self) -> None:
+        connections, self._unflushed = self._unflushed, []
+        for connection in connections:
+            line = self._lines.get(connection)
+            if line is None:
+                continue
+            try:
+                line.flush(connection)
+            except Exception as error:
+                self._fail(connection, error)
+                line.scope.cancel()
 
     def _look_at_clock(self) -> None:
         """Wake up the clock if something is due before it would."""
@@ -234,7 +221,7 @@ class Links:
     async def _accept(self, stream: trio.abc.Stream) -> None:
         """Serve one accepted connection to its end; nothing that happens on it leaves this function."""
         connection = self._peers.accept(self._env.clock.now(), self._env.network.caller_of(stream))
-        line = self._lines[connection] = _Line(self._passes)
+        line = self._lines[connection] = Line(self._passes)
         self._carry_out()  # Somebody may have to make room.
         self._wake_by(connection.deadline)
         try:
@@ -256,7 +243,7 @@ class Links:
             del self._lines[connection]
             await _close(stream)
 
-    async def _dial(self, connection: Connection, line: _Line) -> None:
+    async def _dial(self, connection: Connection, line: Line) -> None:
         """Make a connection, and serve it to its end, or up to where whoever has asked for it takes it over."""
         stream: trio.abc.Stream | None = None
         try:
@@ -282,7 +269,7 @@ class Links:
                 await _close(stream)
 
     async def _serve(
-        self, connection: Connection, line: _Line, stream: trio.abc.Stream, *, dialled: bool = False
+        self, connection: Connection, line: Line, stream: trio.abc.Stream, *, dialled: bool = False
     ) -> None:
         """Read and write until the connection is over, or somebody else's."""
         if isinstance(stream, trio.SSLStream):
@@ -302,7 +289,7 @@ class Links:
                 await self._passes.go(self._read(connection, line, wire))
                 nursery.cancel_scope.cancel()
 
-    async def _read(self, connection: Connection, line: _Line, wire: Wire) -> None:
+    async def _read(self, connection: Connection, line: Line, wire: Wire) -> None:
         clock, peers = self._env.clock, self._peers
         try:
             while line.given is None:
@@ -315,17 +302,22 @@ class Links:
         except trio.BrokenResourceError as error:
             self._end_broken(connection, error)
 
-    async def _write(self, connection: Connection, line: _Line, wire: Wire) -> None:
+    async def _write(self, connection: Connection, line: Line, wire: Wire) -> None:
         try:
             while True:
+                line.wire = wire
                 await line.unsent.wait()
-                while data := connection.take():
+                line.wire = None
+                while data := bytes(line.rest) or connection.take():
+                    line.rest = b""
                     await wire.send(data)
                 if line.closing:
                     line.scope.cancel()
         except trio.BrokenResourceError as error:
             self._end_broken(connection, error)
             line.scope.cancel()
+        finally:
+            line.wire = None
 
     def _end(self, connection: Connection, reason: str) -> None:
         """Tell the peers that *connection* is over, if they don't know."""

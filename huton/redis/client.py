@@ -7,7 +7,7 @@ to its beginning wait, both sides would wait for ever.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +19,7 @@ from huton.serving.unfinished import shared_unfinished
 from huton.serving.unread import SHORT_BYTES
 
 if TYPE_CHECKING:
-    from huton.loop.passes import Wire
+    from huton.loop.wire import Wire
     from huton.redis.session import Session
     from huton.serving.listening import Caller
 
@@ -146,6 +146,16 @@ class Client:
                 return
             rest = [bytes(left)]
         await Aside(partial(self._send_and_listen, rest))
+
+    def reply_and_listen(self, reply: bytes, receiver: Callable[[bytes | Exception], None]) -> bytes | None:
+        """See ``huton.redis.line``."""
+        if self._pieces or not self._caller.known:
+            return reply
+        rest = self._wire.send_now(reply)
+        if rest:
+            return bytes(rest)
+        self._wire.listen(RECEIVE_BYTES, receiver)
+        return None
 
     async def _send_and_listen(self, pieces: Sequence[bytes]) -> None:
         broken: trio.BrokenResourceError | None = None

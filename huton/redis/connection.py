@@ -83,19 +83,25 @@ class Connection:
         self._commands += self._parser.feed(data)
         self.session.door.commands += len(self._commands)
 
-    def alone(self) -> Command | None:
-        """Return the next command, if nothing else has come, and neither a password nor MULTI is in its way."""
+    @property
+    def is_plain(self) -> bool:
+        """Whether what comes next is a command, and neither a password nor MULTI is in its way."""
         session, parser = self.session, self._parser
-        if len(self._commands) != 1 or session.queue is not None or not session.known or session.closing:
-            return None
-        return None if parser.stranger or parser.partial or parser.failure is not None else self._commands[0]
+        if self._commands or session.queue is not None or not session.known or session.closing:
+            return False
+        return not parser.stranger and not parser.partial and parser.failure is None
 
-    def reply_alone(self, kind: Kind, reply: Reply) -> None:
-        """Answer that command, without a run."""
+    def keep(self, reply: bytes) -> None:
+        """Have *reply* sent, to a command that was answered elsewhere."""
+        self._out.append(reply)
+        self._out_bytes += len(reply)
+
+    def refuse(self, kind: Kind, error: RequestError) -> None:
+        """Answer such a command with *error*."""
+        self.session.door.commands += 1
         self._kind = kind
-        self.reply([reply])
-        self._commands = []
-        self._done = self.session.begun_bytes = 0
+        self.reply([self.session.door.failure_of(error)])
+        self._done = 0
 
     def next_run(self, now: int) -> Run | None:
         """Return what the node has to carry out next, or None if replies have to be sent first, or bytes to come."""

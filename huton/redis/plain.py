@@ -1,50 +1,181 @@
 """The short way of a ``GET`` or a ``SET`` without options that comes by itself, as most commands do.
 
-To find out what a command is and what may go with it takes as long as all else that is done for it. Whatever is out of
-the ordinary is left to ``huton.redis.pipeline``, which answers these two in the same way.
+To find out what a command is and what may go with it, and to wake the conversation for it and again for its answer,
+takes longer than all else that is done for it. So these two are answered by plain calls, one after the other, while the
+conversation waits. Whatever is out of the ordinary is left to it; it answers these two in the same way.
 """
 
 from __future__ import annotations
 
-from functools import partial
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
 
+from huton.api.tally import Kind
 from huton.errors import RemoteError, RequestError
 from huton.kv.answers import Revised, decode_answer
 from huton.kv.commands import Set, encode_command
 from huton.kv.keyspace import get_value
 from huton.kv.limits import KEY_BYTES_MAX
+from huton.loop.coroutines import Wait, when_done
 from huton.redis.connection import Connection
-from huton.redis.protocol import OK, Command
+from huton.redis.line import Line
+from huton.redis.protocol import LONE_BYTES_MAX, encode
 from huton.serving.unread import SHORT_BYTES
 
-__all__ = ["answer_plainly"]
+__all__ = ["Plain"]
 
-LENGTHS: Final = {b"GET": 2, b"get": 2, b"SET": 3, b"set": 3}
+BEGINNING: Final = len(b"*2\r\n$3\r\nGET\r\n")
+GETS: Final = (b"*2\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nget\r\n")
+SETS: Final = (b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nset\r\n")
+
+KEY_LENGTHS: Final = {length: b"$%d" % length for length in range(1, KEY_BYTES_MAX + 1)}
 
 
-async def answer_plainly(connection: Connection, command: Command) -> bool:
-    """Answer *command*, which has come alone, if it is one of the two; return whether it is answered."""
-    session = connection.session
-    port = session.port
-    if LENGTHS.get(command[0], 0) != len(command) or not 0 < len(command[1]) <= KEY_BYTES_MAX or not port.data_version:
-        return False
-    reads = len(command) == 2
-    try:
-        if reads:
-            await port.confirm_read()
-            value = get_value(port.state(), session.bucket, command[1])
-            if value is not None and len(value) > SHORT_BYTES and session.door.unread.size:
-                return False  # It may have to wait until other long replies are taken.
-            connection.reply_alone("read", value)
-        elif len(command[2]) <= port.value_bytes_max:
-            write = partial(encode_command, Set(session.bucket, command[1], command[2]))
-            answer = decode_answer(await port.submit(write))
+class Plain:
+    """The short way for one client.
+
+    Args:
+        connection: gets what is for the usual way: commands, and replies that have yet to be sent.
+        line: to the client.
+    """
+
+    def __init__(self, connection: Connection, line: Line) -> None:
+        self._connection = connection
+        self._session = session = connection.session
+        self._port = session.port
+        self._door = session.door
+        self._requests = session.door.tally.requests
+        # Bound once: all of this is for each command.
+        self._reply_and_listen = line.reply_and_listen
+        self._on_data: Callable[[Any], None] = self._arrived
+        self._on_read: Callable[[Any], None] = self._end_read
+        self._on_write: Callable[[Any], None] = self._end_write
+        self._resume: Callable[[Exception | None], None] = _nobody
+        # The read that is under way, as it came, and its key.
+        self._data = b""
+        self._key = b""
+
+    def receive(self, data: bytes) -> Awaitable[None] | None:
+        """Take in *data*, for which a hungry connection has waited; return what to wait for if it goes the short way.
+
+        That ends when there is something to be done for the conversation, or it has to ask the line again.
+        """
+        if data.startswith(GETS + SETS) and self._connection.is_plain and self._port.data_version:
+            self._data = data
+            return Wait(self._begin)
+        self._connection.receive(data)
+        return None
+
+    def close(self) -> None:
+        """Let go of itself: or else only the collector would find what the connection still holds."""
+        self._on_data = self._on_read = self._on_write = self._resume = _nobody
+
+    def _begin(self, resume: Callable[[Exception | None], None]) -> None:
+        self._resume = resume
+        self._arrived(self._data)
+
+    def _leave(self, error: Exception | None = None) -> None:
+        """Have the conversation go on, with *error* if there is one."""
+        resume, self._resume, self._data = self._resume, _nobody, b""
+        resume(error)
+
+    # ------------------------------------------------------------------ commands
+
+    def _arrived(self, data: bytes | Exception) -> None:
+        if not isinstance(data, bytes):
+            self._leave(data)
+            return
+        try:
+            begun = self._read(data) if data.startswith(GETS) else data.startswith(SETS) and self._write(data)
+        except Exception as error:
+            self._fail("read" if data.startswith(GETS) else "write", error)
+            return
+        if not begun:
+            self._hand_over(data)
+
+    def _read(self, data: bytes) -> bool:
+        pieces = data[BEGINNING:].split(b"\r\n", 2)
+        if len(pieces) < 3 or pieces[2] or pieces[0] != KEY_LENGTHS.get(len(pieces[1])):
+            return False
+        self._data, self._key = data, pieces[1]
+        when_done(self._port.confirm_read(), self._on_read)
+        return True
+
+    def _write(self, data: bytes) -> bool:
+        pieces = data[BEGINNING:].split(b"\r\n", 3)
+        if len(pieces) < 4 or len(data) > LONE_BYTES_MAX or pieces[0] != KEY_LENGTHS.get(len(pieces[1])):
+            return False
+        value = pieces[3][:-2]
+        if pieces[2] != b"$%d" % len(value) or not pieces[3].endswith(b"\r\n"):
+            return False
+        if len(value) > self._port.value_bytes_max:
+            return False
+        when_done(self._port.submit(encode_command(Set(self._session.bucket, pieces[1], value))), self._on_write)
+        return True
+
+    def _hand_over(self, data: bytes) -> None:
+        """Leave *data* to the usual way. If it is nothing, the line says the same again, or there are messages."""
+        try:
+            if data:
+                self._connection.receive(data)
+        except Exception as error:
+            self._leave(error)
+        else:
+            self._leave()
+
+    # ------------------------------------------------------------------ replies
+
+    def _end_read(self, result: object) -> None:
+        if isinstance(result, Exception):
+            self._fail("read", result)
+            return
+        try:
+            value = get_value(self._port.state(), self._session.bucket, self._key)
+        except Exception as error:
+            self._fail("read", error)
+            return
+        if value is None:
+            self._reply("read", b"".join(encode(None, self._session.protocol)))
+        elif len(value) <= SHORT_BYTES:
+            self._reply("read", b"$%d\r\n%b\r\n" % (len(value), value))
+        else:
+            # It may have to wait until other long replies are taken.
+            self._hand_over(self._data)
+
+    def _end_write(self, result: bytes | Exception) -> None:
+        if not isinstance(result, bytes):
+            self._fail("write", result)
+            return
+        try:
+            answer = decode_answer(result)
             if not isinstance(answer, Revised):
                 raise RemoteError(f"{type(answer).__name__} is no answer to Set")
-            connection.reply_alone("write", OK)
+        except RemoteError as error:
+            self._leave(error)
         else:
-            return False
-    except RequestError as error:
-        connection.reply_alone("read" if reads else "write", session.door.failure_of(error))
-    return True
+            self._reply("write", b"+OK\r\n")
+
+    def _fail(self, kind: Kind, error: Exception) -> None:
+        """Tell the client of *error*, or, if it is none of its request, the conversation."""
+        if not isinstance(error, RequestError):
+            self._leave(error)
+            return
+        try:
+            self._connection.refuse(kind, error)
+        except Exception as another:
+            self._leave(another)
+        else:
+            self._leave()
+
+    def _reply(self, kind: Kind, reply: bytes) -> None:
+        self._door.commands += 1
+        self._requests[kind] += 1
+        session = self._session
+        rest = reply if session.messages or session.closing else self._reply_and_listen(reply, self._on_data)
+        if rest is not None:
+            self._connection.keep(rest)
+            self._leave()
+
+
+def _nobody(_: object) -> None:
+    """The conversation does not wait."""

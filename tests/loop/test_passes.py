@@ -16,7 +16,7 @@ from huton.errors import NoLeader, Overloaded, RequestError
 from huton.loop import poller
 from huton.loop.coroutines import Aside, Wait
 from huton.loop.owner import Closed
-from huton.loop.passes import Gong, Passes
+from huton.loop.passes import BUSY_PASSES_MAX, Gong, Passes
 from huton.node.environment import real_env
 from tests.node.cluster import local_cluster, until
 from tests.serving.doors import open_doors, read_until
@@ -76,9 +76,10 @@ async def test_who_always_has_more_to_do_holds_up_nobody() -> None:
 
 
 class Patient:
-    """A poller that notes how long it may wait, and always finds something."""
+    """A poller that notes how long it may wait, and always finds something; if it *has_to_wait*, only then."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_to_wait: bool = False) -> None:
+        self.has_to_wait = has_to_wait
         self.waits: list[float] = []
         self.enough = lambda: None
 
@@ -89,7 +90,7 @@ class Patient:
         self.waits.append(wait_s)
         if len(self.waits) == 12:
             self.enough()
-        return True
+        return bool(wait_s) or not self.has_to_wait
 
     def close(self) -> None:
         pass
@@ -97,7 +98,7 @@ class Patient:
 
 @pytest.mark.parametrize("others", ["idle", "due", "not asked"])
 def test_the_loop_waits_for_connections_only_while_nobody_else_wants_it(others: str) -> None:
-    poller = Patient()
+    poller = Patient(has_to_wait=True)
 
     async def look() -> None:
         async with trio.open_nursery() as nursery:
@@ -114,6 +115,19 @@ def test_the_loop_waits_for_connections_only_while_nobody_else_wants_it(others: 
     # What has arrived already is looked at first.
     assert not poller.waits[0]
     assert any(poller.waits) is (others == "idle")
+
+
+@pytest.mark.parametrize("may_linger", [True, False])
+def test_tasks_have_their_turn_while_something_arrives_all_the_time(may_linger: bool) -> None:
+    """What is to be done before that is done once for many passes, and only where nobody else wants the loop."""
+    poller, seen = Patient(), []
+
+    async def look() -> None:
+        passes = Passes(poller, lambda: may_linger)
+        passes.take(partial(passes.last, lambda: seen.append(len(poller.waits))))
+
+    trio.run(look, clock=trio.testing.MockClock())
+    assert seen == [1 + BUSY_PASSES_MAX if may_linger else 1]
 
 
 @pytest.mark.parametrize("polled", [True, False])

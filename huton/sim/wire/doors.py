@@ -58,7 +58,7 @@ def open_door(world: World, streams: Streams, member: SimMember) -> None:
 
 
 class _Line:
-    """What lies between a conversation and its client: what ``huton.redis.conversation`` calls a ``Line``.
+    """What lies between a conversation and its client: what ``huton.redis.line`` calls a ``Line``.
 
     Attributes:
         over: whether the conversation has ended.
@@ -70,6 +70,7 @@ class _Line:
         self._port = port
         self._end = end
         self._received: deque[bytes] = deque()
+        self._is_gone = False
         self._reader: Callable[[bytes], None] | None = None
         self._writer: Callable[[None], None] | None = None
         streams.hold(end)
@@ -85,15 +86,24 @@ class _Line:
         self._streams.close(self._end)
 
     async def receive(self, hurry: bool) -> bytes:
-        def wait(resume: Callable[[bytes | Exception], None]) -> None:
-            if self._received:
-                resume(self._received.popleft())
-            else:
-                self._reader = resume
-                self._streams.read(self._end)
-
-        received: bytes = await Wait(wait)
+        received: bytes = await Wait(self._listen)
         return received
+
+    def _listen(self, receiver: Callable[[bytes | Exception], None]) -> None:
+        if self._received:
+            receiver(self._received.popleft())
+        elif self._is_gone:
+            receiver(b"")
+        else:
+            self._reader = receiver
+            self._streams.read(self._end)
+
+    def reply_and_listen(self, reply: bytes, receiver: Callable[[bytes | Exception], None]) -> bytes | None:
+        self._write(reply)
+        if self._end.blocked or not self._end.alive:
+            return b""
+        self._listen(receiver)
+        return None
 
     def wake(self) -> None:
         if self._reader is not None:
@@ -106,17 +116,22 @@ class _Line:
         self._port.later(lambda: self._hand_over(data), self._end.name)
 
     def _hand_over(self, data: bytes) -> None:
+        self._is_gone |= not data
         self._received.append(data)
         if self._reader is not None:
             reader, self._reader = self._reader, None
             reader(self._received.popleft())
 
-    async def send(self, pieces: Sequence[bytes]) -> None:
+    def _write(self, data: bytes) -> None:
         end = self._end
-        if end.alive:
-            self._streams.write(end, b"".join(pieces))
+        if end.alive and data:
+            self._streams.write(end, data)
             if end.unread > UNREAD_BYTES_MAX:
                 raise Violation("replies-kept", f"{end.host} keeps {end.unread} bytes for a client that takes nothing")
+
+    async def send(self, pieces: Sequence[bytes]) -> None:
+        end = self._end
+        self._write(b"".join(pieces))
         while end.alive and end.blocked:
             await Wait[None](self._wait_for_room)
         if not end.alive:
