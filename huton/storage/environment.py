@@ -16,10 +16,10 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final, NoReturn, cast
+from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, cast
 
 import lmdb
 
@@ -28,6 +28,9 @@ from huton.forks import check_fork, leave_in_children, notice_fork
 from huton.storage.pages import MAGIC_BYTES, format_of, is_whole
 
 __all__ = ["DATA_FILE", "READERS_MAX", "Environment", "make_environment"]
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 READERS_MAX: Final = 254
 """Read transactions open at once in one environment, which are unfinished scans; one more is a ``StorageError``."""
@@ -123,12 +126,11 @@ class Environment:
         except lmdb.Error as error:
             raise self.translate(error) from error
 
-    @contextmanager
-    def write_beside(self) -> Iterator[None]:
-        """A write to a file that belongs to this environment: an error of the disk counts for both."""
+    def write_beside(self, write: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Call *write*, for a file that belongs to this environment: an error of the disk counts for both."""
         self._check_writable()
         try:
-            yield
+            return write(*args)
         except OSError as error:
             self._failure = error
             raise

@@ -50,7 +50,7 @@ Item = tuple[bytes, bytes]
 
 def journal_form(version: int) -> int:
     """Return which version of data has brought the journals that are begun in this one, 0 if it has none."""
-    return max((since for since in (JOURNAL_SINCE, MARKED_SINCE) if since <= version), default=0)
+    return MARKED_SINCE if version >= MARKED_SINCE else JOURNAL_SINCE if version >= JOURNAL_SINCE else 0
 
 
 class Journal:

@@ -99,8 +99,7 @@ class Log:
 
     def _prepare(self, first: Index) -> None:
         """Make sure that all is on the disk, and that LMDB finds its way from entry *first* on."""
-        with self._environment.write_beside():
-            self._journal.write_anew()
+        self._environment.write_beside(self._journal.write_anew)
         with tree_of(self._environment) as tree:
             tree.check_pages(layout.entry_key(first))
 
@@ -124,15 +123,16 @@ class Log:
 
     def _add_to_journal(self, batch: Sequence[Persist], added: Sequence[list[Item]], ends: LogEnds) -> bool:
         """Write *batch* to the journal if it adds entries, and does nothing else; return whether it was written."""
-        if ends.hard_state != self.ends.hard_state or ends.base != self.ends.base or self._outdated:
-            return False
-        if any(persist.truncate_from is not None for persist in batch):
+        for persist in batch:
+            if persist.truncate_from is not None:
+                return False
+        # Mostly they are the very same, which takes no call to find out.
+        if (ends.hard_state, ends.base) != (self.ends.hard_state, self.ends.base) or self._outdated:
             return False
         items = added[0] if len(added) == 1 else list(chain.from_iterable(added))
         if not items:
             return False
-        with self._environment.write_beside():
-            return self._journal.add(items)
+        return self._environment.write_beside(self._journal.add, items)
 
     @property
     def _outdated(self) -> bool:
@@ -145,9 +145,8 @@ class Log:
         begins = bool(recent) or self._outdated
         mark = self._journal.new_mark(self._directory.version)
         if begins and number == 0:
-            with self._environment.write_beside():
-                self._journal.make()
-                sync_directory(self._directory.path)
+            self._environment.write_beside(self._journal.make)
+            self._environment.write_beside(sync_directory, self._directory.path)
         with self._environment.write() as transaction, transaction.cursor() as cursor:
             _append(cursor, list(recent.items()))
             if ends.hard_state != self.ends.hard_state:
