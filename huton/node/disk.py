@@ -20,6 +20,7 @@ from huton.errors import CorruptRecord, NoRoom, StorageError
 from huton.loop.bell import Bell
 from huton.loop.passes import Passes
 from huton.node.durations import Durations
+from huton.node.pace import Paced
 from huton.raft.effects import DropSnapshot, Persist, PersistSnapshot, ReadLog
 from huton.raft.events import LogRead, RoomChanged, SnapshotReceived
 from huton.raft.types import NodeId, Term
@@ -37,6 +38,9 @@ ROOM_POLL_NS: Final = 1_000_000_000
 ROOM_AGE_NS: Final = 20_000_000
 """How old an answer may be: in that time nobody fills what is held in reserve."""
 
+BUSY_NS: Final = 20_000_000
+"""A node that has written to its log within this time is taken for busy."""
+
 RELEASE_POLL_NS: Final = 1_000_000_000
 """How often it is asked whether a view still shows a state that was replaced."""
 
@@ -52,6 +56,7 @@ class Disk:
         happened_now: takes in everything that has happened, and then these events, before it returns.
         failed: ends this run because of an error, and returns what to raise. The number is the seq of the oldest
             ``Persist`` that is lost, 0 for none.
+        has_time: returns, in any thread, whether nobody is going to wait for the checkpoint under way.
 
     Attributes:
         syncs: how long the log took to be written and synced.
@@ -66,6 +71,7 @@ class Disk:
         happened: Callable[[Event], None],
         happened_now: Callable[..., None],
         failed: Callable[[int, Exception], StorageError],
+        has_time: Callable[[], bool] = lambda: False,
     ) -> None:
         self.syncs: Final = Durations()
         self._env = env
@@ -74,6 +80,8 @@ class Disk:
         self._happened = happened
         self._happened_now = happened_now
         self._failed = failed
+        self._has_time = has_time
+        self._written_at = 0
         self._queue = DiskQueue()
         self._writes_bell = Bell()
         # Whether a pass is to look for what has to be written.
@@ -258,7 +266,7 @@ class Disk:
                 return None
             raise
         self.syncs.add(self._env.clock.now() - begun)
-        self._room = left
+        self._room, self._written_at = left, begun
         return left
 
     def _ask_for_room(self, now: int) -> Room:
@@ -359,7 +367,10 @@ class Disk:
         if not checkpoint_fits(effect, self._storage.room()):
             return None
         try:
-            self._storage.checkpoint(effect.changes, effect.snapshot, effect.outline)
+            self._storage.checkpoint(Paced(effect.changes, self._may_pause), effect.snapshot, effect.outline)
         except NoRoom:
             return None
         return self._storage.room()
+
+    def _may_pause(self) -> bool:
+        return self._env.clock.now() - self._written_at < BUSY_NS and self._has_time()

@@ -25,6 +25,7 @@ from huton.node.callers import Caller, Result, TaskCaller
 from huton.node.disk import Disk
 from huton.node.durations import Durations
 from huton.node.refused_messages import RefusedMessages
+from huton.node.timers import Timers
 from huton.raft.effects import DropSnapshot, MessageRefused, Persist, PersistSnapshot, ReadLog
 from huton.raft.events import PeerRestarted, PeerUnreachable, PersistFailed, SnapshotSent, Timeout
 from huton.raft.types import NodeId, RequestId, Term
@@ -44,16 +45,13 @@ from huton.replica import (
     Submit,
     ViewReady,
 )
-from huton.replica.commit_notices import CommitNotices
+from huton.replica.outbox import Outbox
 from huton.storage.interface import Storage
 from huton.wire import PeerMessage, spoken
 
 __all__ = ["ReplicaDriver"]
 
 log = logging.getLogger("huton.node")
-
-LATE_NS: Final = 20_000_000
-"""Who wakes up so much later than it wanted to has stood still, or the whole machine has."""
 
 
 class ReplicaDriver:
@@ -101,11 +99,17 @@ class ReplicaDriver:
         self.applies: Final = Durations()
         self.refused: Final = RefusedMessages()
         disk = self.disk = Disk(
-            env, passes, storage, happened=self.happened, happened_now=self._happened_now, failed=self._disk_failed
+            env,
+            passes,
+            storage,
+            happened=self.happened,
+            happened_now=self._happened_now,
+            failed=self._disk_failed,
+            has_time=replica.has_time_for_checkpoint,
         )
         self._env = env
         self._passes = passes
-        self._notices = CommitNotices(send)
+        self._outbox = Outbox(replica.raft.state, send)
         self._speaks = speaks
         # When the turn began.
         self._now = 0
@@ -124,10 +128,7 @@ class ReplicaDriver:
         self._begun: dict[RequestId, int] = {}
         # Those whose requests have ended, until they are told.
         self._ends: list[tuple[Caller, Result]] = []
-        self._nap = trio.CancelScope()
-        self._nap_until = 0
-        # The replica's deadline as of the last turn.
-        self._due = replica.deadline()
+        self._timers = Timers(env.clock, passes, replica, self._outbox)
         self._over = False
         # Any: Callable[[T], None] per T, which a mapping can't say.
         self._carriers: Final[dict[type[Effect], Callable[[Any], None]]] = {
@@ -230,7 +231,7 @@ class ReplicaDriver:
         self._take_turn_soon()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._keep_time)
+                nursery.start_soon(self._timers.run, self._do_what_is_due)
                 nursery.start_soon(self.disk.run)
         finally:
             self._over = True
@@ -259,6 +260,8 @@ class ReplicaDriver:
         applied = self.replica.raft.state.applied
         events, self._inbox = self._inbox, []
         for event in events:
+            if isinstance(event, Receive):
+                self._outbox.spares.hear(now, event.sender, event.message)
             self._step(now, event)
         if self._submits:
             submits, self._submits = self._submits, []
@@ -278,19 +281,8 @@ class ReplicaDriver:
         if self.replica.raft.state.applied != applied:
             self.applies.add(self._env.clock.now() - now)
         self.replica.watchers.look(now, busy=bool(self._writers))
-        self._due = self.replica.deadline()
-        deadline = self._deadline()
-        if deadline is not None and deadline < self._nap_until:
-            self._nap.cancel()
-
-    def _deadline(self) -> int | None:
-        """Return when something is due; None once the disk has failed."""
-        due = self._due
-        if due is not None:
-            for other in (self._notices.deadline, self.replica.watchers.deadline()):
-                if other is not None and other < due:
-                    due = other
-        return due
+        self._outbox.release(now)
+        self._timers.may_have_moved()
 
     def _step(self, now: int, event: Event) -> None:
         if self._over:
@@ -298,25 +290,12 @@ class ReplicaDriver:
         for effect in self.replica.step(now, event):
             self._carriers[type(effect)](effect)
 
-    async def _keep_time(self) -> None:
-        """Make a pass whenever something is due."""
-        while (deadline := self._deadline()) is not None:
-            self._nap_until = deadline
-            with trio.CancelScope() as self._nap:
-                await self._env.clock.sleep_until(deadline)
-            # Nobody else moves the deadline now: until the next nap a turn has nothing to cut short.
-            self._nap_until = 0
-            if self._env.clock.now() > deadline + LATE_NS:
-                # After a pause of the whole process the leader's messages may lie unread beside the alarm.
-                # They go first, or every pause would end in an election.
-                await trio.lowlevel.checkpoint()
-            self._passes.take(self._do_what_is_due)
-
     def _do_what_is_due(self) -> None:
-        """Send the notices that are due, and say ``Timeout`` if the replica's deadline has passed."""
+        """Send what was held back, and say ``Timeout`` if the replica's deadline has passed."""
         now = self._env.clock.now()
-        self._notices.release(now)
-        if self._due is not None and self._due <= now:
+        self._outbox.release(now)
+        due = self.replica.deadline()
+        if due is not None and due <= now:
             self._happened_now(Timeout())
         else:
             self.replica.watchers.look(now, busy=bool(self._writers))
@@ -324,7 +303,7 @@ class ReplicaDriver:
     # ------------------------------------------------------------------ effects
 
     def _carry_send(self, effect: Send[PeerMessage]) -> None:
-        self._notices.send(self._now, effect.to, spoken(effect.message, self._speaks(effect.to)))
+        self._outbox.send(self._now, effect.to, spoken(effect.message, self._speaks(effect.to)))
 
     def _carry_answer(self, effect: Answer) -> None:
         writer = self._writers.pop(effect.id, None)

@@ -146,6 +146,11 @@ class AppliedState:
 
     # ------------------------------------------------------------------ checkpoints
 
+    @property
+    def has_time(self) -> bool:
+        """Whether the next one would not be due yet if that under way were done."""
+        return self.filled < 2 / PARTS
+
     def is_checkpoint_due(self, *, full: bool) -> bool:
         """Return whether to begin a checkpoint: once there is enough to write, or a restart would take long.
 

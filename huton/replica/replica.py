@@ -127,6 +127,10 @@ class Replica:
         """Cluster time now, as far as this node has heard of it; what ``state`` shows may be of before."""
         return max(self.raft.state.stamp, self._applied.overlay.stamp)
 
+    def has_time_for_checkpoint(self) -> bool:
+        """Return whether nobody is about to wait for the one under way; other threads may ask, too."""
+        return self._applied.has_time
+
     def status(self) -> Status:
         """Return an immutable view of the core."""
         return self.raft.status()

@@ -1,0 +1,141 @@
+"""Let followers wait a little whose answers no request needs, and send them what has come together by then.
+
+A commit, or a round of leadership confirmation, takes the quickest majority. A client that makes one request after the
+other would wake the remaining followers all the same, each time, and have them sync, and the leader would read their
+answers. So who has last answered when all was decided is *spare*. If a quicker one fails or slows down, a request takes
+``HOLD_NS`` longer, and the spare one is the first to answer. A network may be late, too, and lose messages (D5).
+
+Among the variants of Paxos this is known as *thrifty*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from huton.raft.messages import AppendEntries, AppendEntriesReply
+from huton.raft.progress import Progress
+from huton.raft.quorum import acknowledged_by_majority
+from huton.raft.state import RaftState
+from huton.raft.types import NodeId
+from huton.wire import ForwardReads, ForwardWrites, PeerMessage
+
+__all__ = ["ASKED_NS", "HELD_BYTES_MAX", "HOLD_NS", "Spares"]
+
+HOLD_NS: Final = 5_000_000
+"""How long a message waits at most."""
+
+HELD_BYTES_MAX: Final = 16 << 10
+"""Entries for one follower leave once they are more; so whoever catches up waits for nothing."""
+
+ASKED_NS: Final = 100_000_000
+"""So long after a follower has passed on a request it gets entries at once: its callers wait for its own copy."""
+
+
+class Spares:
+    """Messages on their way to the peers.
+
+    Invariant: those who are not spare were a majority, with the leader, when the last one became spare.
+
+    Args:
+        state: of the core, to look at.
+        send: tries to deliver a message.
+
+    Attributes:
+        deadline: when ``release`` is due; None while nothing is held back.
+    """
+
+    def __init__(self, state: RaftState, send: Callable[[NodeId, PeerMessage], None]) -> None:
+        self._state = state
+        self._send = send
+        self._spare: dict[NodeId, None] = {}
+        self._asked_at: dict[NodeId, int] = {}
+        self._rounds: dict[NodeId, int] = {}
+        self._held: dict[NodeId, list[AppendEntries]] = {}
+        self._held_bytes: dict[NodeId, int] = {}
+        self._term = state.current_term
+        self.deadline: int | None = None
+
+    def hear(self, now: int, sender: NodeId, message: object) -> None:
+        """Note what *sender* says, before the core takes it in."""
+        state = self._state
+        progress = state.progress.get(sender)
+        if progress is None:
+            return
+        if isinstance(message, AppendEntriesReply):
+            if _is_needed(state, progress, message):
+                self._spare.pop(sender, None)
+            elif sender not in self._spare and _is_news(progress, message):
+                self._do_without(sender)
+        elif isinstance(message, ForwardWrites | ForwardReads):
+            self._asked_at[sender] = now
+
+    def _do_without(self, peer: NodeId) -> None:
+        """*peer* has answered when others had."""
+        state = self._state
+        others = {other: 1 for other in state.progress if other != peer and other not in self._spare}
+        others[state.id] = 1
+        if not acknowledged_by_majority(state.quorums, others, 0):
+            self._spare.clear()
+        self._spare[peer] = None
+
+    def send(self, now: int, to: NodeId, message: PeerMessage) -> None:
+        """Send *message*, after what was held back for the same peer, or hold it back, too."""
+        if isinstance(message, AppendEntries) and self._may_wait(now, to, message):
+            held = self._held.setdefault(to, [])
+            if held and not held[-1].entries:
+                held.pop()  # The next one says as much.
+            held.append(message)
+            if self.deadline is None:
+                self.deadline = now + HOLD_NS
+            return
+        if to in self._held:
+            self._release(to)
+        self._send(to, message)
+
+    def _may_wait(self, now: int, to: NodeId, message: AppendEntries) -> bool:
+        if message.term != self._term:
+            self._term = message.term
+            self._spare.clear()
+            self._asked_at.clear()
+            self._rounds.clear()
+        before, self._rounds[to] = self._rounds.get(to), message.round
+        if to not in self._spare:
+            return False
+        if not message.entries:
+            # Heartbeats are what members go by, and commit notices have waited already.
+            return message.round != before
+        if to in self._asked_at and now - self._asked_at[to] < ASKED_NS:
+            return False
+        size = self._held_bytes.get(to, 0)
+        for entry in message.entries:
+            size += len(entry.data)
+        if size > HELD_BYTES_MAX:
+            return False
+        self._held_bytes[to] = size
+        return True
+
+    def release(self, now: int) -> None:
+        """Send what has waited for long enough."""
+        if self.deadline is not None and self.deadline <= now:
+            for to in tuple(self._held):
+                self._release(to)
+
+    def _release(self, to: NodeId) -> None:
+        self._held_bytes.pop(to, None)
+        for message in self._held.pop(to):
+            self._send(to, message)
+        if not self._held:
+            self.deadline = None
+
+
+def _is_news(progress: Progress, reply: AppendEntriesReply) -> bool:
+    """Return whether *reply* is to entries or a round, and not to a heartbeat, which says nothing of who is quick."""
+    return reply.index > progress.match_index or reply.round > progress.round_acknowledged
+
+
+def _is_needed(state: RaftState, progress: Progress, reply: AppendEntriesReply) -> bool:
+    """Return whether something waits for *reply*: a commit, a round, or the search for where the logs agree."""
+    if not reply.success or reply.index > max(state.commit_index, progress.match_index):
+        return True
+    return bool(state.read_rounds) and reply.round >= state.read_rounds[0].round > progress.round_acknowledged
