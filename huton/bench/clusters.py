@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import http.client
 import json
-import os
 import re
 import shlex
 import shutil
 import socket
 import subprocess
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -102,8 +102,8 @@ class Cluster:
 
 def cpu_seconds(pid: int) -> float:
     """Return how long all threads of a process have run."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    # The clock that clock_getcpuclockid(3) names on Linux. /proc counts in ticks of 10 ms: an idle second takes less.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def program_of(text: str) -> tuple[str, ...]:
