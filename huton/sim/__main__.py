@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
+from itertools import repeat
+from pathlib import Path
 
 import click
 
@@ -15,9 +18,9 @@ from huton.sim.commands.diff import diff
 from huton.sim.commands.show import show
 from huton.sim.commands.shrink import shrink
 from huton.sim.commands.single import replay, run
-from huton.sim.exam import BUDGET_S, Exam, NoCheckout, find_mutants, sit
+from huton.sim.exam import BUDGET_S, Exam, NoCheckout, Result, examiner, find_mutants, sit
 from huton.sim.profile import NAMES, load_profile
-from huton.sim.shrinking.exam import SHARE, make_small
+from huton.sim.shrinking.exam import SHARE, Small, make_small
 
 
 @click.group(cls=Program, unsaid=UNSAID, epilog=EPILOG)
@@ -57,8 +60,14 @@ def profiles() -> None:
 )
 @click.option("--first", type=click.IntRange(0), default=0, show_default=True, help="The first seed that is tried.")
 @click.option("--shrink", "small", is_flag=True, help="Make each failure small, too, as `shrink` does.")
+@click.option(
+    "--to",
+    "directory",
+    type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
+    help="Write the small schedules, their stories and their pages to this directory.",
+)
 @jobs_option
-def mutants(names: tuple[str, ...], budget: int, first: int, jobs: int, *, small: bool) -> None:
+def mutants(names: tuple[str, ...], budget: int, first: int, jobs: int, *, small: bool, directory: Path | None) -> None:
     """Put known mistakes into huton, one at a time, and see whether they are caught.
 
     Only in a checkout: the mistakes are the patches in tests/mutants. NAMES are the beginnings of their names.
@@ -67,15 +76,22 @@ def mutants(names: tuple[str, ...], budget: int, first: int, jobs: int, *, small
         found = find_mutants(names)
     except NoCheckout as error:
         raise click.UsageError(str(error)) from None
+    if directory is not None and not small:
+        raise click.UsageError("--to is for what --shrink makes")
     exam, understood = Exam(), []
-    for result in sit(found, first=first, budget_s=budget, jobs=jobs):
+    results: Iterable[tuple[Result, Small | None]]
+    if small:
+        results = make_small(found, examiner(first=first, budget_s=budget), jobs=jobs)
+    else:
+        results = zip(sit(found, first=first, budget_s=budget, jobs=jobs), repeat(None))
+    for result, made in results:
         exam.add(result)
         click.echo(result.line())
-        # It takes much to go beyond a bound.
-        if small and result.caught and result.mutant.checks != ("bounds",):
-            made = next(make_small([result]))
+        if made is not None:
             understood.append(made.passes)
             click.echo(made.line())
+            if directory is not None:
+                made.save(directory)
     click.echo(exam.summary())
     if small:
         click.echo(f"{sum(understood)} of {len(understood)} failures became small")

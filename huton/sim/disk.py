@@ -262,8 +262,8 @@ class SimDisk:
         persisted = self.queue.restored(base)
         member.when_awake(self._write)
         self._world.happened("after_sync", member)
-        self._world.checks.restored(member, effect.snapshot, base)
         self._world.happened("snapshot_restored", member)
+        self._world.checks.restored(member, effect.snapshot, base)
         member.take(persisted)
         # A process that dies before has not answered: its sender has to hear that the stream broke.
         member.when_awake(partial(self.queue.end_received, effect.source, taken=True))

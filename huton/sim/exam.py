@@ -22,7 +22,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache
@@ -47,6 +47,7 @@ __all__ = [
     "NoCheckout",
     "Result",
     "cpu_seconds",
+    "examiner",
     "find_mutants",
     "mutated",
     "read_mutant",
@@ -192,6 +193,12 @@ def sit(mutants: Sequence[Mutant], *, first: int = 0, budget_s: int = BUDGET_S, 
         budget_s: CPU seconds for each.
         jobs: how many sit at a time.
     """
+    with ThreadPoolExecutor(jobs) as pool:
+        yield from pool.map(examiner(first=first, budget_s=budget_s), mutants)
+
+
+def examiner(*, first: int = 0, budget_s: int = BUDGET_S) -> Callable[[Mutant], Result]:
+    """Return what does that with one mutant, in any thread."""
     kept: dict[str, list[Path]] = {tier: [] for tier in RUNS}
     schedules = {file: read_schedule(read_text(file)) for file in sorted(KEPT.glob("*.jsonl"))}
     # First those that were made small for one mistake, and then the short ones: they cost next to nothing.
@@ -199,8 +206,7 @@ def sit(mutants: Sequence[Mutant], *, first: int = 0, budget_s: int = BUDGET_S, 
         schedules, key=lambda file: (schedules[file].calls is None, schedules[file].options.duration_ns)
     ):
         kept[schedules[file].options.tier].append(file)
-    with ThreadPoolExecutor(jobs) as pool:
-        yield from pool.map(lambda mutant: _sit(mutant, kept[mutant.tier], first, budget_s), mutants)
+    return lambda mutant: _sit(mutant, kept[mutant.tier], first, budget_s)
 
 
 @contextmanager

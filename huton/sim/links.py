@@ -112,7 +112,7 @@ class Links:
 
     def way(self, number: int, member: SimMember) -> tuple[Asked, Reads]:
         """Return how the client with this *number*, who is about to ask *member*, makes a transaction."""
-        port = ProcessPort(self._world, member)
+        port = ProcessPort(self._world, member, f"t{number}")
         return port, OwnCopy(port)
 
     def broke(self, source: str, target: str) -> None:

@@ -112,7 +112,7 @@ class Locker:
     async def _work(self, member: SimMember, drawn: Sequence[int]) -> None:
         """Take a lock, write, and give it back; some give up before they have it, and some vanish."""
         world, call = self._world, self._world.now
-        port, pauses, run = ProcessPort(world, member), ProcessPauses(world, member), member.run
+        port, pauses, run = ProcessPort(world, member, self.name), ProcessPauses(world, member), member.run
         name, ttl, waits, writes, gap, late, late_by, where, patience, again, vanishes, before = drawn[:12]
         token = b"%s.%d" % (self.name.encode(), self._count)
         command = Acquire(NAMES[name % 3], token, TTLS_NS[ttl % 3], member.name, self.name, waits % 4 > 0)
@@ -161,7 +161,7 @@ class Locker:
         member = self._served(where)
         if member is not None:
             attempt = Attempt.of(command, b"before " + command.token)
-            claim = Claim(ProcessPort(self._world, member), ProcessPauses(self._world, member), attempt)
+            claim = Claim(ProcessPort(self._world, member, self.name), ProcessPauses(self._world, member), attempt)
             with suppress(RequestError):
                 await self._for_a_while(claim.take(), for_ns)
             await claim.give_back()
@@ -210,7 +210,7 @@ class Locker:
         await Wait[None](lambda resume: world.after(after_ns, lambda: resume(None)))
         member = self._served(where)
         if member is not None:
-            port = ProcessPort(world, member)
+            port = ProcessPort(world, member, self.name)
             with suppress(RequestError):
                 await submit(port, holding, Locked)
             await self._write(port, IsHeld(holding.name, holding.fence), LATE)

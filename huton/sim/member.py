@@ -33,15 +33,16 @@ from huton.replica import (
     PeerReachable,
     Proposal,
     Read,
+    Receive,
     Replica,
     Send,
     Submit,
     ViewReady,
 )
-from huton.replica.commit_notices import CommitNotices
 from huton.sim.clock import SimClock
 from huton.sim.disk import SimDisk
 from huton.sim.inbox import Inbox
+from huton.sim.outbox import SimOutbox
 from huton.sim.replicas import make_replica
 from huton.sim.transfers import Transfer
 from huton.storage.interface import SnapshotWriter
@@ -90,7 +91,7 @@ class SimMember:
         self.paused_until = 0
         self.build_version = world.options.build_version
         self.protocol = world.options.protocol
-        self._notices = CommitNotices(self._deliver)
+        self._outbox: SimOutbox
         self._inbox = Inbox(world, self)
         self._last_id = 0
         self._clients: dict[RequestId, Ended] = {}
@@ -115,11 +116,11 @@ class SimMember:
             world.lose(self, str(error))
             return
         self.disk.try_all()
-        self._notices = CommitNotices(self._deliver)
         self.run += 1
         # Each process counts its requests anew, and answers to a former one may be under way.
         self._last_id = 0
         self.replica = make_replica(world, self, boot)
+        self._outbox = SimOutbox(self, self.replica, self._deliver)
         world.checks.started(self, boot)
         self._set_alarm()
 
@@ -179,6 +180,11 @@ class SimMember:
     def read(self, ended: Ended) -> None:
         """Ask for a linearizable view; *ended* is called once, when it may be read."""
         self.take(Read((self.new_request(ended),)), CLIENTS)
+
+    def asked_by(self, client: str) -> None:
+        """Have the trace know who makes the next request."""
+        if self.world.trace is not None:
+            self.world.trace.asks(self.name, RequestId(self._last_id + 1), client)
 
     def new_request(self, ended: Ended) -> RequestId:
         """Return the number of a request that is to be made; *ended* is called once."""
@@ -270,7 +276,13 @@ class SimMember:
         if replica is None:
             return
         world = self.world
-        effects = replica.step(self.clock.show(world.now), event)
+        if world.options.thrifty and isinstance(event, Receive):
+            self._outbox.hear(event.sender, event.message)
+        try:
+            effects = replica.step(self.clock.show(world.now), event)
+        except Exception:
+            world.broke_off(self, replica.raft.state, event)
+            raise
         world.stepped(self, replica.raft.state, event, effects)
         for effect in effects:
             if type(effect) is Send:
@@ -325,19 +337,7 @@ class SimMember:
         elif type(message) is RequestVoteReply and message.granted:
             world.happened("vote_granted", self, peer)
         protocol = world.links.speaks(self, world.members[peer])
-        was_due = self._notices.deadline
-        self._notices.send(world.now, effect.to, spoken(message, protocol))
-        if was_due is None and self._notices.deadline is not None:
-            world.after(self._notices.deadline - world.now, partial(self._send_notices, self._notices))
-
-    def _send_notices(self, notices: CommitNotices) -> None:
-        """Send what was held back, unless the process that has done so is over."""
-
-        def release() -> None:
-            if notices is self._notices and self.replica is not None:
-                notices.release(self.world.now)
-
-        self.when_awake(release)
+        self._outbox.send(effect.to, spoken(message, protocol))
 
     def _deliver(self, to: NodeId, message: PeerMessage) -> None:
         world, peer = self.world, self.world.names[to]

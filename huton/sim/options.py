@@ -198,11 +198,13 @@ class Options:
             window_bytes_max, uncommitted_bytes_max, requests_max, requests_bytes_max, log_entries_kept, log_bytes_kept,
             compact_entries, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and ``ReplicaConfig``.
         patience: how long a leader may be silent before the others elect another one, as a part of an election timeout.
+        thrifty: whether leaders let spare followers wait, as those of nodes do: see ``huton.replica.spares``.
         chunk_ns: the longest time that each piece of a snapshot takes on its way.
         data_version: in which version of huton's data the cluster was founded.
         build_version: which one the members can read in the beginning; an ``upgrade`` brings the newest huton.
         protocol: which version of the protocol they speak in the beginning; only in tier "core".
         absent_ns: see ``RaftConfig``.
+        survey_every: after how many steps the checks that look at everything do so again.
     """
 
     nodes: int = count(3, least=1)
@@ -221,6 +223,7 @@ class Options:
     beyond_model: bool = False
     election_timeout_ns: int = at_least(MS, 300 * MS)
     patience: float = share(least=0.1, default=1.0)
+    thrifty: bool = False
     request_timeout_ns: int = at_least(MS, 2 * NS)
     append_bytes_max: int = 1 << 20
     inflight_messages_max: int = at_least(1, 256)
@@ -240,6 +243,7 @@ class Options:
     build_version: int = at_least(1, 1)
     protocol: int = at_least(1, PROTOCOL_VERSION_MAX)
     absent_ns: int = 600 * NS
+    survey_every: int = at_least(1, 1000)
     network: NetworkOptions = attrs.Factory(NetworkOptions)
     disk: DiskOptions = attrs.Factory(DiskOptions)
     clocks: ClockOptions = attrs.Factory(ClockOptions)

@@ -43,15 +43,19 @@ class Asked(WritePort, Protocol):
 class ProcessPort:
     """One process of a member, as those see it who ask it for transactions and locks.
 
+    Args:
+        client: who asks, for the story.
+
     Attributes:
         command: what was submitted last.
     """
 
     value_bytes_max: Final = VALUE_BYTES_MAX
 
-    def __init__(self, world: World, member: SimMember) -> None:
+    def __init__(self, world: World, member: SimMember, client: str = "") -> None:
         self._world = world
         self._member = member
+        self._client = client
         self._replica = member.replica
         self.command = b""
 
@@ -110,6 +114,8 @@ class ProcessPort:
         self._check_alive()
         if _is_alone(self._world, self._member):
             raise Gone
+        if self._client:
+            self._member.asked_by(self._client)
         end = await Wait[End](ask)
         if not isinstance(end, Answer | ViewReady):
             raise Gone

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TextIO
 from huton.raft.effects import Persist, RoleChanged
 from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVoteReply
 from huton.raft.state import RaftState
-from huton.raft.types import NodeId
+from huton.raft.types import NodeId, RequestId
 from huton.replica import Answer, Effect, Event, Receive, Send
 from huton.sim.checks.contract import Violation
 from huton.sim.kinds import Fault
@@ -41,6 +41,15 @@ class Trace:
 
     def started(self, member: SimMember) -> None:
         """A process begins: nothing to write, but ``Recorder`` wants to see its core."""
+
+    def asks(self, member: str, id: RequestId, who: str) -> None:
+        """The request *id* of *member* is made for *who*: nothing to write, but a story names its clients."""
+
+    def seen(self, now: int, client: str, member: str, what: object) -> None:
+        """A client has sent *member* commands, or got a reply or a watch's batch: likewise."""
+
+    def broke_off(self, now: int, name: str, event: Event, state: RaftState) -> None:
+        """A step has ended with an error: likewise, for the error is written."""
 
     def failed(self, violation: Violation) -> None:
         """A check has fired: nothing to write, for who has asked for the run is told."""

@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+import attrs
+
+from huton.api.changes import Batch
 from huton.api.feed import Feed
 from huton.errors import RequestError
 from huton.loop.coroutines import Wait, begin
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
     from huton.sim.member import SimMember
     from huton.sim.world import World
 
-__all__ = ["Reader"]
+__all__ = ["Reader", "Watched"]
 
 KEYS: Final = ((BUCKET, b""), (BUCKET, b""), (BUCKET, b"k1"))
 EXPIRING: Final = ((BRIEF, b""), (BRIEF, b"e1"))
@@ -40,6 +43,15 @@ BUSY_NS: Final = 40 * MS
 
 PAUSE_NS: Final = 500 * MS
 """How long one that is slow takes for a batch, at most."""
+
+
+@attrs.frozen
+class Watched:
+    """What somebody has seen who watches a *prefix* of a *bucket*: a batch, or after which revision it has begun."""
+
+    bucket: bytes
+    prefix: bytes
+    what: int | Batch[bytes] | None
 
 
 class Reader:
@@ -86,10 +98,11 @@ class Reader:
                 world.not_served(self.name, call, type(error).__name__, wrote=False)
 
     async def _watch(self, member: SimMember, batches: int, pause_ns: int, page_keys: int) -> None:
-        world, port, knows = self._world, _WatchPort(self._world, member), self.knows
+        world, port, knows = self._world, _WatchPort(self._world, member, self.name), self.knows
         feed = Feed(port, knows.bucket, knows.prefix, knows.revision)
         feed.page_keys = page_keys
         await feed.open()
+        self._tell(member, knows.revision)
         try:
             count = 0
             while count < batches or not batches:
@@ -99,6 +112,7 @@ class Reader:
                     await port.woken(feed.watcher)
                     continue
                 before = knows.revision
+                self._tell(member, batch)
                 knows.learn(batch)
                 world.checks.watched(knows, member, batch, before)
                 count += 1
@@ -107,6 +121,12 @@ class Reader:
                 await self._pause(world.draws.between(0, reads, "read", self.name, self._count, count))
         finally:
             feed.close()
+
+    def _tell(self, member: SimMember, what: int | Batch[bytes] | None) -> None:
+        """Have the trace know after which revision it begins to watch, if after any, or what it gets."""
+        world, knows = self._world, self.knows
+        if world.trace is not None:
+            world.trace.seen(world.now, self.name, member.name, Watched(knows.bucket, knows.prefix, what))
 
     async def _pause(self, time_ns: int) -> None:
         await Wait[None](lambda resume: self._world.after(time_ns + 1, lambda: resume(None)))

@@ -370,6 +370,11 @@ class World:
             self._trace.stepped(self.now, member.name, event, effects, state)
         self.checks.stepped(member, state, event, effects)
 
+    def broke_off(self, member: SimMember, state: RaftState, event: Event) -> None:
+        """Have the trace know of a step that has ended with an error."""
+        if self._trace is not None:
+            self._trace.broke_off(self.now, member.name, event, state)
+
     def begins(self, fault: Fault) -> None:
         """Take into the digest and the trace that *fault* begins."""
         self.struck.append((self.now, fault))
@@ -380,6 +385,11 @@ class World:
     def tell(self, text: str) -> None:
         if self._trace is not None:
             self._trace.text(self.now, text)
+
+    @property
+    def trace(self) -> Trace | None:
+        """What is told everything, if anything is."""
+        return self._trace
 
     def digest(self) -> str:
         """Return the digest of everything that happened so far."""

@@ -219,6 +219,11 @@ class MemoryStorage:
         """The last entry that a crash now would leave, or that a state stands for."""
         return self._durable.last_index
 
+    @property
+    def durable_checkpoint_index(self) -> Index:
+        """As of which entry the state is on the disk."""
+        return self._checkpoint.index
+
     def durable_term_at(self, index: Index) -> Term | None:
         """Return the term of the entry that a crash now would leave at *index*, None where the log has none."""
         return self._durable.term_at(index)

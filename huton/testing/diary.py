@@ -54,7 +54,7 @@ class Diary(Trace):
     def asks(self, member: str, id: RequestId, who: str) -> None:
         """The request *id* of *member* is made for the program *who*."""
         if self.chronicle is not None:
-            self.chronicle.askers[member, id] = who
+            self.chronicle.asks(member, id, who)
 
     def fault(self, now: int, fault: Fault) -> None:
         self.note(now, "fault", "", fault)

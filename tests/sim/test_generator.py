@@ -58,6 +58,7 @@ def test_every_option_is_drawn() -> None:
         "grace_ns",
         "heal_at_ns",
         "beyond_model",
+        "survey_every",
         "request_timeout_ns",
     )
 

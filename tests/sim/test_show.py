@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
+from itertools import combinations
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -12,9 +15,12 @@ from huton.raft.state import RaftState
 from huton.sim.__main__ import main
 from huton.sim.checks.monotonic import MonotonicTerm
 from huton.sim.schedule import read_schedule
-from huton.sim.show import find_odds
-from huton.sim.story import record
+from huton.sim.show import find_odds, page_data, write_page
+from huton.sim.story import record, tell_story
 from tests.http.chromium import CHROMIUM, Chromium
+from tests.sim.test_story import BUSY
+
+MARKED = ("#lanes .transfer", "#lanes .culprit", "#stands .entry")
 
 BAD = "</script><img src=x onerror=document.title='broken'>{{data}}"
 RUN = "\n".join(
@@ -84,6 +90,36 @@ def test_a_reader_goes_through_a_run(page: Path, tmp_path: Path) -> None:
             browser.run(f"document.getElementById('{button}').click()")
         assert browser.run("document.images.length") == 0
         assert browser.complaints == []
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
+def test_a_failure_shows_its_snapshot_results_and_logs_and_no_words_cover_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def restored(self: MonotonicTerm, member: Any, snapshot: object, state: object) -> None:
+        raise self.fail(f"{member.name} has a snapshot")
+
+    monkeypatch.setattr(MonotonicTerm, "restored", restored, raising=False)
+    chronicle, report, world = record(read_schedule(BUSY))
+    page = tmp_path / "page.html"
+    page.write_text(write_page(page_data(chronicle, world, tell_story(chronicle, report, world))), encoding="utf-8")
+
+    with Chromium(tmp_path) as browser:
+        browser.open(page.as_uri())
+        browser.until("document.querySelectorAll('#lanes .words text').length > 0")
+        words = browser.run(
+            "[...document.querySelectorAll('#lanes .words text')].map((text) => {"
+            "const box = text.getBBox(); return [text.textContent, box.x, box.x + box.width, box.y]})"
+        )
+        drawn = [browser.run(f"document.querySelectorAll('{what}').length") for what in MARKED]
+        assert browser.run("document.getElementById('wrong').textContent").startswith("✗ the last step: n1 ")
+        assert browser.complaints == []
+
+    assert all(drawn), drawn
+    for wanted in (r"snapshot \d", r"▣ checkpoint \d", "↻ starts again", r"asks n\d: .* → "):
+        assert any(re.match(wanted, text) for text, *_ in words), wanted
+    for one, other in combinations(words, 2):
+        assert abs(one[3] - other[3]) > 9 or one[2] < other[1] + 4 or other[2] < one[1] + 4, (one, other)
 
 
 # ------------------------------------------------------------------ failures, and two runs

@@ -9,6 +9,7 @@ import attrs
 import pytest
 from click.testing import CliRunner
 
+from huton.raft.types import Role
 from huton.sim.__main__ import main
 from huton.sim.campaign import Runs
 from huton.sim.checks.monotonic import MonotonicTerm
@@ -20,6 +21,8 @@ from huton.sim.shrinking import NothingFails, events, shrink
 from huton.sim.shrinking.calm import with_nodes
 from huton.sim.shrinking.judge import Judge, is_harsher, least
 from huton.sim.shrinking.search import search
+from huton.sim.shrinking.sketches import sketch
+from huton.sim.story import record
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule
 
@@ -147,9 +150,7 @@ def test_a_fault_that_waits_comes_at_its_time(second_leader: None) -> None:
 
 def test_the_random_search_alone_makes_a_failure_small(second_leader: None) -> None:
     """And the same one each time."""
-    schedule = run_of(1)
-    busy = attrs.evolve(schedule.options, workload=attrs.evolve(schedule.options.workload, think_ns=NS // 50))
-    one, other = (Judge(attrs.evolve(schedule, options=busy), lambda: 0.0, 1.0) for _ in range(2))
+    one, other = (Judge(busy_run(), lambda: 0.0, 1.0) for _ in range(2))
     assert not one.best.is_small
 
     search(one)
@@ -165,3 +166,67 @@ def test_a_long_run_is_broken_off_when_the_time_is_up() -> None:
     report = examine(World(Runs(duration_ns=600 * NS).schedule(1)), out_of_time=lambda: True)
 
     assert (report.events, report.failure) == (EVENTS_AT_ONCE, None)
+
+
+def busy_run() -> Schedule:
+    schedule = run_of(1)
+    workload = attrs.evolve(schedule.options.workload, think_ns=NS // 50)
+    return attrs.evolve(schedule, options=attrs.evolve(schedule.options, workload=workload))
+
+
+def test_sketches_make_up_for_writes_by_smaller_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No operation can be left out by itself where it takes all of them to fill a log."""
+
+    def committed(self: MonotonicTerm, member: object, state: Any, before: int) -> None:
+        if state.log.base_index:
+            raise self.fail("a log has dropped entries")
+
+    monkeypatch.setattr(MonotonicTerm, "committed", committed, raising=False)
+    calm = calm_schedule(seed=1, log_entries_kept=20, compact_entries=20)
+    options = attrs.evolve(calm.options, disk=attrs.evolve(calm.options.disk, overlay_bytes_max=1_000))
+    one, other = (Judge(attrs.evolve(calm, options=options), lambda: 0.0, 1.0) for _ in range(2))
+    assert len(one.best.calls) > 40
+
+    sketch(one)
+    sketch(other)
+
+    assert one.best.is_small
+    assert one.best.schedule == other.best.schedule
+    assert one.best.schedule.options.log_entries_kept == 0
+    assert simulate(read_schedule(write_schedule(one.best.schedule))).check == MonotonicTerm.name
+
+
+def test_a_sketch_is_well_without_the_mistake(second_leader: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It ends with its faults, and that must not look like a cluster that does not recover."""
+    judge, tried = Judge(busy_run(), lambda: 0.0, 1.0), []
+    monkeypatch.setattr(judge, "accepts", lambda candidate, **_: tried.append(candidate))
+    monkeypatch.setattr(judge, "out_of_time", lambda: len(tried) >= 12)
+    sketch(judge)
+    monkeypatch.undo()
+
+    assert [simulate(read_schedule(write_schedule(one))).evidence for one in tried] == [""] * 12
+
+
+def test_a_check_that_looks_now_and_then_comes_to_look_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Then the story ends with the step that is wrong."""
+
+    def surveyed(self: MonotonicTerm, members: Any) -> None:
+        if self.world.leader() is not None:
+            raise self.fail("somebody leads")
+
+    monkeypatch.setattr(MonotonicTerm, "surveyed", surveyed, raising=False)
+
+    small = shrink(calm_schedule(seed=1), budget_s=3)
+
+    last = record(small.schedule)[0].steps[-1]
+    assert (last.before.role, last.after.role) == (Role.CANDIDATE, Role.LEADER)
+
+
+@pytest.mark.slow
+def test_the_exam_keeps_what_it_has_made(tmp_path: Path) -> None:
+    """For whoever wants to see whether a story can be understood."""
+    result = CliRunner().invoke(main, ["mutants", "R3-", "--shrink", "--to", str(tmp_path)])
+
+    assert result.output.endswith("1 of 1 failures became small\n")
+    assert sorted(path.suffix for path in tmp_path.iterdir()) == [".html", ".jsonl", ".txt"]
+    assert CliRunner().invoke(main, ["mutants", "R3-", "--to", str(tmp_path)]).exit_code == 2

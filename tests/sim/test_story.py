@@ -22,12 +22,13 @@ from huton.kv.commands import (
     encode_command,
 )
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs, IsHeld, RangeIs, ValueIs
+from huton.raft.types import Configuration, Member, NodeId, Part
 from huton.replica.envelopes import REGISTER, encode_batch
 from huton.sim.checks import CHECKS
 from huton.sim.kinds import FAULTS, Fault
 from huton.sim.liveness import LIVENESS
 from huton.sim.schedule import read_schedule
-from huton.sim.story import record, tell_story
+from huton.sim.story import record, sentences, tell_story
 from huton.sim.story.deeds import DONE, say_fault
 from huton.sim.story.story import BEGINNING_MAX, MESSAGES_MAX, Line, _shortened, promise_of
 from huton.sim.story.words import say_data, say_text, say_value
@@ -150,3 +151,83 @@ def test_a_very_long_story_is_cut_to_its_last_messages() -> None:
     lines = [Line(at, "said", message=True) for at in range(300_000)]
 
     assert _shortened(lines) == lines[-MESSAGES_MAX:]
+
+
+BUSY = (
+    '{"v": 2, "seed": 2, "nodes": 3, "duration": "3s", "heal_at": "2s", "grace": "1s", "operators": 0, '
+    '"data_version": 7, "build_version": 7, "log_entries_kept": 0, "compact_entries": 1, '
+    '"disk": {"overlay_bytes_max": 300}, "workload": {"clients": 1, "think": "80ms", "watchers": 2, "lockers": 1}}\n'
+    '{"id": "f1", "do": "crash", "at": "700ms", "node": "n1", "for": "700ms"}\n'
+)
+
+
+def test_all_that_a_mistake_may_be_about_is_told() -> None:
+    """Checkpoints, snapshots and restarts, and what operators, holders of locks and watchers ask for and get."""
+    chronicle, report, world = record(read_schedule(BUSY))
+
+    ordered = record(read_schedule(BUSY.replace('"operators": 0', '"operators": 1')))[0]
+
+    text = "\n".join(text for _, text in (*sentences(chronicle), *sentences(ordered)))
+
+    for words in (
+        r"begins to write a checkpoint: its state as of entry \d",
+        r"has the checkpoint of entry \d+ on its disk now",
+        r"n1 starts again, from what its disk holds: it follows nobody in term \d.*; log",
+        r"n1 has got a snapshot of entry \d+ \(term \d\) from n",
+        r"learns that the snapshot which it sent n1 in term \d was taken",
+        r"operator asks n\d: (let|remove|make|give|change)",
+        r"tells operator: (done|not done: )",
+        r"l1 asks n\d: take the lock",
+        r"w\d asks n\d: watch sim/\w*\* ",
+        r"tells w\d: up to revision \d+: k\d = c1-",
+    ):
+        assert re.search(words, text), words
+    assert "in this run: a checkpoint is due after 300 bytes of changes; a log keeps 0 " in str(
+        tell_story(chronicle, report, world)
+    )
+
+
+def test_of_those_who_watch_only_who_is_named_is_in_a_failure() -> None:
+    chronicle, report, world = record(read_schedule(BUSY))
+    seen = chronicle.seen_by_clients[-1]
+    del chronicle.steps[seen.after :]
+    failed = attrs.evolve(report, failure="safety", check="watched-whole", evidence=f"{seen.client} misses", at=seen.at)
+
+    story = tell_story(chronicle, failed, world)
+
+    assert set(re.findall(r"\bw\d\b", str(story))) == {seen.client}
+    assert story.end[0].startswith(f"the last step: {seen.node} answers {seen.client}: ")
+
+
+def test_redis_clients_are_told_in_their_own_words() -> None:
+    head = '{"v": 2, "seed": 2, "tier": "wire", "redis": 1, "duration": "2s", "workload": {"clients": 0}}'
+
+    text = "\n".join(text for _, text in sentences(record(read_schedule(head))[0]))
+
+    assert re.search(r"r1, a redis client, sends n\d: .*SET shared\d r1-", text)
+    assert re.search(r"n\d tells r1: \+OK", text)
+
+
+def test_a_history_that_is_judged_in_the_end_is_told_up_to_what_was_wrong() -> None:
+    chronicle, report, world = record(read_schedule(RUN))
+    failed = attrs.evolve(report, failure="safety", check="witness", evidence="c1 [1.1s, 1.25s] get 'k1' -> none")
+
+    assert 1_100_000_000 < tell_story(chronicle, failed, world).lines[-1].at <= 1_250_000_001
+
+
+def test_members_are_named_where_a_check_shows_a_configuration() -> None:
+    members = (Member(NodeId("n1#0123456789abcdef"), "n1:7420"), Member(NodeId("n2"), "n2:7420", Part.LEARNER))
+
+    assert say_text(f"n1 goes by {Configuration(members, 6)}") == (
+        "n1 goes by the members n1 n2 (learner) (data version 6)"
+    )
+
+
+def test_a_step_that_breaks_off_is_the_last_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What the member had taken in is all that there is to go by."""
+    monkeypatch.setattr("huton.raft.following._append_new", lambda *_: 1 // 0)
+
+    story = tell_story(*record(read_schedule(RUN)))
+
+    assert story.title.startswith("unhandled-error: ZeroDivisionError")
+    assert re.match(r"the last step: n\d hears: n\d, leader of term \d, .* breaks off with this error$", story.end[0])

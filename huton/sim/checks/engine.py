@@ -26,9 +26,6 @@ __all__ = ["Checks"]
 
 T = TypeVar("T")
 
-SURVEY_EVERY: Final = 1000
-"""Steps from one look at everything to the next."""
-
 
 class Checks:
     """All checks of one run.
@@ -46,6 +43,7 @@ class Checks:
         self._world = world
         self._seen: dict[str, Seen] = {}
         self._steps = 0
+        self._survey_every = world.options.survey_every
         self._found: Violation | None = None
         self._started = self._hooks("started")
         self._crashed = self._hooks("crashed")
@@ -154,7 +152,7 @@ class Checks:
         ):
             self._change(member, state, seen, event)
         self._steps += 1
-        if self._steps % SURVEY_EVERY == 0:
+        if self._steps % self._survey_every == 0:
             self.survey()
 
     def _change(self, member: SimMember, state: RaftState, seen: Seen, event: Event) -> None:

@@ -115,7 +115,7 @@ class Locks(Check):
             token = decoded.token if isinstance(decoded, Release) else lock.alone(decoded.attempt)
             holds = lock.token == token and now < lock.until
             if told.changed != (holds or lock.leave(token, with_those_in_front=False)):
-                raise self.fail(f"{decoded!r} is answered {told!r} at {now}, and there is {lock!r}")
+                raise self.fail(f"{command!r} is answered {told!r} at {now}, and there is {lock!r}")
             if holds:
                 lock.until = now
             return
@@ -131,7 +131,7 @@ class Locks(Check):
             ttl = decoded.ttl
             expected = lock.fence if holds else context.revision if now >= lock.free_at(decoded.token) else 0
         if told.fence != expected or (expected and told.until != now + ttl):
-            raise self.fail(f"{decoded!r} is answered {told!r}, and there is {lock!r}")
+            raise self.fail(f"{command!r} is answered {told!r}, and there is {lock!r}")
         if isinstance(decoded, Acquire):
             is_new = not lock.is_there(decoded.token, now)
             if is_new:

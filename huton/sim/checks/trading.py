@@ -82,7 +82,8 @@ class Judged(Check):
         assert isinstance(told, Transacted)
         holds = [self._holds(condition, context.stamp) for condition in decoded.conditions]
         if (told.unmet is None) != all(holds):
-            raise self.fail(f"{decoded!r} is answered {told!r} at {context.stamp}, and its conditions are {holds}")
+            done = "is carried out" if told.unmet is None else "is refused"
+            raise self.fail(f"{command!r} {done} at time {context.stamp}, and its conditions are {holds}")
         for operation in decoded.then if told.unmet is None else ():
             self._carry_out(operation, context)
 

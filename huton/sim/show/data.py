@@ -13,10 +13,13 @@ from huton.raft.types import Role
 from huton.replica import Answer, Send
 from huton.replica.envelopes import decode_commands
 from huton.sim.options import MS, NS, show_duration
+from huton.sim.show.marks import marks_of, transfers_of
 from huton.sim.story.chronicle import Chronicle, Sent, Stand, Step
+from huton.sim.story.clients import say_seen, say_what
 from huton.sim.story.deeds import say_changes, say_fault
+from huton.sim.story.messages import say_briefly, say_members, say_message
 from huton.sim.story.story import Story
-from huton.sim.story.words import say_briefly, say_message, say_name, say_request, say_result
+from huton.sim.story.words import say_name, say_request, say_result
 from huton.sim.world import World
 from huton.wire import ForwardWrites
 
@@ -51,6 +54,8 @@ def page_data(
     return {
         "title": story.title,
         "promise": story.promise,
+        "setting": story.setting,
+        "culprit": numbers.get(story.culprit),
         "run": ", ".join(
             (
                 f"seed {schedule.seed}",
@@ -68,7 +73,14 @@ def page_data(
         "members": list(world.everybody),
         "stands": [list(_stands(chronicle, steps, name)) for name in world.everybody],
         "messages": [_message(sent, numbers, lit) for sent in chronicle.sent if sent.at >= begins],
-        "requests": list(_requests(chronicle, begins)),
+        "marks": marks_of(chronicle, steps, numbers),
+        "transfers": transfers_of(steps, numbers),
+        "requests": [request for request in _requests(chronicle, begins) if story.speaks_of(request[1])],
+        "seen": [
+            [seen.at, seen.client, say_what(seen), say_seen(seen)]
+            for seen in chronicle.seen_by_clients
+            if seen.at >= begins and story.speaks_of(seen.client)
+        ],
         "faults": [
             [moment.at, min(ends, moment.at + moment.fault.for_ns), say_fault(moment.fault)]
             for moment in chronicle.moments
@@ -111,17 +123,17 @@ def _past(steps: Sequence[Step]) -> frozenset[int]:
 def _stands(chronicle: Chronicle, steps: Sequence[Step], name: str) -> Iterator[list[Any]]:
     """Yield where a member stands, from when on; a single time is the end of its process."""
     ends = [moment.at for moment in chronicle.moments if (moment.name, moment.what) == (name, "crashed")]
+    stands = [(one.at, one.stand) for one in chronicle.moments if one.name == name and one.stand is not None]
+    stands += [(step.at, step.after) for step in steps if step.name == name]
     last: list[Any] = []
-    for step in steps:
-        if step.name != name:
-            continue
-        while ends and ends[0] < step.at:
+    for at, after in sorted(stands, key=lambda timed: timed[0]):
+        while ends and ends[0] < at:
             last = []
             yield [ends.pop(0)]
-        stand = _stand(step.after)
+        stand = _stand(after)
         if stand != last:
             last = stand
-            yield [step.at, *stand]
+            yield [at, *stand]
     for at in ends:
         yield [at]
 
@@ -138,6 +150,9 @@ def _stand(stand: Stand) -> list[Any]:
         stand.disk_index,
         stand.disk_term,
         say_name(stand.disk_vote),
+        stand.terms,
+        stand.checkpoint,
+        say_members(stand.configuration),
     ]
 
 
@@ -168,7 +183,8 @@ def _requests(chronicle: Chronicle, begins: int) -> Iterator[list[Any]]:
         text = say_request(request)
         told = say_result(request) if request.told is not None else "never told"
         refused = isinstance(request.result, Answer) and isinstance(request.result.result, RequestError)
-        effect = effects.get(number) if request.command is not None else None if refused else request.told
+        decided = None if refused or request.order is not None else request.told
+        effect = effects.get(number) if request.command is not None else decided
         link = (request.at, request.client, request.node, text, request.told)
         yield [*link, told, effect, request.over, int(refused)]
 

@@ -2,12 +2,13 @@
 const data = JSON.parse(document.getElementById("data").textContent);
 const at = (id) => document.getElementById(id);
 const [first, last] = data.range;
-const clients = [...new Set(data.requests.map((request) => request[1] || "others"))].sort();
+const clients = [...new Set([...data.requests.map((request) => request[1] || "others"), ...data.seen.map((seen) => seen[1])])].sort();
 const LEFT = Math.max(70, ...clients.map((client) => 16 + 6.5 * Math.min(36, client.length)));
-const RIGHT = 40, LANE = 84, ROW = 18, MOST = 1500;
+const RIGHT = 60, LANE = 112, ROW = 18, MOST = 1500, IN_VIEW = 22;
 const ROLES = ["follows", "asks for pre-votes", "asks for votes", "leads", "down"];
 const LINES = ["follows", "asks", "asks", "leads", "down"];
 const lanes = at("lanes");
+let words = null;
 let now = data.failed ? last : data.view[0], wanted = "", even = data.few || data.failed, lost = !data.silent, from = 0, to = 1;
 
 // Even steps of a failure are those of its story: many a check fires after seconds in which nothing but heartbeats came.
@@ -20,6 +21,7 @@ const knots = [...new Set([
   first, last, ...data.requests.map((request) => request[0]), ...data.faults.map((fault) => fault[0]),
   ...(data.programs ? data.requests.map((request) => request[4] ?? last) : data.messages.flatMap((message) => message[3].filter(isTold))),
   ...(data.failed && !data.programs ? data.requests.map((request) => request[4] ?? last) : []),
+  ...(data.programs ? [] : [...data.marks.filter((mark) => !mark[3]), ...data.transfers, ...data.seen].map((thing) => thing[0])),
 ])].filter((time) => time >= first && time <= last).sort((one, other) => one - other);
 
 function scale(time) {
@@ -37,6 +39,7 @@ const width = () => Math.max(320, lanes.clientWidth) - LEFT - RIGHT;
 const place = (time) => LEFT + (scale(time) - from) / (to - from) * width();
 const inView = (begin, end) => scale(end) >= from && scale(begin) <= to;
 const leftOf = (time) => Math.max(LEFT, place(time)), rightOf = (time) => Math.min(LEFT + width(), place(time));
+const cut = (text, most) => text.length > most ? `${text.slice(0, most - 1)}…` : text;
 const matches = (text) => wanted !== "" && text.toLowerCase().includes(wanted);
 
 // Everything that users have written goes through here: it is text, and never markup.
@@ -46,6 +49,16 @@ function draw(parent, name, attributes, text) {
   if (text !== undefined) node.textContent = text;
   parent.append(node);
   return node;
+}
+
+// Words go to the first of some heights at which no others are, and within the picture; or nowhere.
+let taken = [];
+function label(text, x, heights, kind = "small") {
+  const length = 6.1 * text.length, left = Math.max(LEFT - 30, Math.min(x, LEFT + width() + RIGHT - length - 4));
+  const y = heights.find((one) => !taken.some((box) => Math.abs(box[2] - one) < 11 && box[0] < left + length && left < box[1]));
+  if (y === undefined) return null;
+  taken.push([left - 3, left + length + 3, y]);
+  return draw(words, "text", {class: kind, x: left, y}, text);
 }
 
 function explain(node, time, text) {
@@ -69,14 +82,14 @@ function pack(things, begin, end, most) {
 
 const endOf = (request) => request[4] ?? request[7] ?? last;
 const top0 = 26 + pack(data.faults, (fault) => fault[0], (fault) => fault[1], 6) * ROW;
-const lane = (member) => top0 + 30 + member * LANE;
+const lane = (member) => top0 + 44 + member * LANE;
 const bottom = top0 + 10 + data.members.length * LANE;
 const firstRow = {};
 let height = bottom;
 for (const client of clients) {
   const own = data.requests.filter((request) => (request[1] || "others") === client);
   firstRow[client] = height;
-  height += ROW * pack(own, (request) => request[0], endOf, 4);
+  height += 2 * ROW * pack(own, (request) => request[0], endOf, 4) + (data.seen.some((seen) => seen[1] === client) ? 3 * ROW : 6);
 }
 height += 14;
 
@@ -84,6 +97,7 @@ const moments = [
   ...data.messages.filter((message) => message[5] > 0 || message[7]).flatMap((message) => message[3].map((time) => [time, message[4]])),
   ...data.requests.map((request) => [request[0], `${request[1] || "a client"} asks ${request[2]}: ${request[3]}`]),
   ...data.faults.map((fault) => [fault[0], fault[2]]),
+  ...data.seen.map((seen) => [seen[0], seen[3]]),
   ...data.story,
 ].sort((one, other) => one[0] - other[0]);
 
@@ -104,15 +118,24 @@ function drawAll() {
   lanes.setAttribute("height", height);
   const marker = draw(draw(lanes, "defs", {}), "marker", {id: "head", viewBox: "0 0 8 8", refX: 7, refY: 4, markerWidth: 7, markerHeight: 7, markerUnits: "userSpaceOnUse", orient: "auto"});
   draw(marker, "path", {d: "M0 0L8 4L0 8z"});
+  taken = [];
+  words = draw(lanes, "g", {class: "words"});
   drawTimes();
   drawFaults();
+  // Who comes first gets the room for words.
   data.members.forEach(drawMember);
+  drawMarks(0);
+  drawTransfers();
   drawMessages();
+  drawMarks(1);
   drawRequests();
+  drawSeen();
   if (data.failed && inView(last, last)) {
     draw(lanes, "line", {class: "failed", x1: place(last), x2: place(last), y1: 16, y2: height});
     draw(lanes, "text", {x: place(last) - 4, y: 12, "text-anchor": "end"}, "✗ failed");
+    if (data.culprit !== null) draw(lanes, "circle", {class: "culprit", cx: place(last), cy: lane(data.culprit), r: 12});
   }
+  lanes.append(words);
   draw(lanes, "line", {class: "now", id: "line", y1: 0, y2: height});
   drawNow();
 }
@@ -153,20 +176,39 @@ function drawFaults() {
 function drawMember(name, member) {
   const y = lane(member), all = data.stands[member];
   draw(lanes, "text", {x: 8, y: y + 4, "font-weight": 700}, name);
-  let shown = "", labelled = -100;
+  const texts = [];
   for (let number = 0; number < all.length; number++) {
     const stand = all[number], begin = stand[0], end = number + 1 < all.length ? all[number + 1][0] : last;
     if (!inView(begin, end)) continue;
     const x1 = leftOf(begin), x2 = rightOf(end), role = stand.length > 1 ? stand[1] : 4;
     draw(lanes, "line", {class: LINES[role], x1, x2: Math.max(x2, x1 + 1), y1: y, y2: y});
     if (role < 4 && stand[5] > stand[8]) draw(lanes, "rect", {class: "unsynced", x: x1, y: y + 7, width: Math.max(3, x2 - x1), height: 6});
-    const label = role === 4 ? "✗ down" : `${role === 3 ? "★ " : role ? "? " : ""}${ROLES[role]}, term ${stand[2]}`;
-    if (label !== shown && (x1 - labelled > 6 * shown.length || role > 2)) {
-      // What is over before it can be read gives way to what matters more.
-      if (x1 - labelled <= 6 * shown.length) lanes.querySelector(`.of${member}:last-of-type`)?.remove();
-      draw(lanes, "text", {class: `small of${member}`, x: x1 + 3, y: y - 10}, label);
-      [shown, labelled] = [label, x1];
-    }
+    const text = role === 4 ? "✗ down" : `${role === 3 ? "★ " : role ? "? " : ""}${ROLES[role]}, term ${stand[2]}`;
+    if (text !== texts.at(-1)?.[0]) texts.push([text, x1, role]);
+  }
+  // Where there isn't room for all, to lead and to be down matter most, and then what is later.
+  for (const [text, x] of texts.reverse().sort((one, other) => (other[2] > 2) - (one[2] > 2))) label(text, x + 3, [y - 11], "role");
+}
+
+function drawMarks(usual) {
+  const some = data.marks.filter((mark) => mark[3] === usual && inView(mark[0], mark[0]));
+  if (usual && some.length > 120) return;
+  for (const [time, member, text] of some.slice(-200).reverse()) {
+    const x = place(time), y = lane(member);
+    if (!label(text, x + 3, [y + 26, y + 38, y - 24], usual ? "mark" : "mark rare") && usual) continue;
+    explain(draw(lanes, "circle", {class: `dot${matches(text) ? " match" : ""}`, cx: x, cy: y, r: 3.5}), time, `${data.members[member]} ${text}`);
+  }
+}
+
+function drawTransfers() {
+  for (const [sent, source, target, arrived, text] of data.transfers) {
+    if (!inView(sent, arrived ?? sent)) continue;
+    const down = Math.sign(target - source), y1 = lane(source) + 7 * down;
+    const [x, y] = arrived === null ? [place(sent) + 8, y1 + 40 * down] : [Math.max(place(arrived), place(sent) + 1), lane(target) - 7 * down];
+    const arrow = draw(lanes, "path", {class: "arrow transfer", d: `M${place(sent)} ${y1}L${x} ${y}`, "marker-end": "url(#head)"});
+    const said = arrived === null ? `${text} for ${data.members[target]}, never there` : text;
+    explain(arrow, sent, `${data.members[source]} sends a ${said}`);
+    label(said, x + 4, (arrived === null ? [8, 20, -8] : [-30, -42, -18]).map((by) => y + by * down), "mark rare");
   }
 }
 
@@ -181,7 +223,7 @@ function drawMessages() {
   some = some.slice(-MOST);
   at("found").textContent = all > some.length ? `${all - some.length} messages are not drawn: go closer` : "";
   const labels = some.length < 60;
-  for (const [sent, source, target, arrived, text, kind, late, lit, short] of some) {
+  for (const [sent, source, target, arrived, text, kind, late, lit, short] of some.reverse()) {
     const found = matches(text) ? " match" : "", down = Math.sign(target - source);
     const y1 = lane(source) + 7 * down, y2 = lane(target) - 7 * down;
     if (!arrived.length) {
@@ -196,29 +238,36 @@ function drawMessages() {
       const again = late || number ? " late" : "";
       draw(lanes, "path", {class: `arrow${kind ? "" : " usual"}${again}${lit ? " lit" : ""}${found}`, d, "marker-end": "url(#head)"});
       explain(draw(lanes, "path", {class: "hit", d}), time, number ? `once more: ${text}` : text);
-      if (labels) {
-        // Above what the member's line says of itself, and within the picture.
-        const x = place(time), y = down > 0 ? y2 - 17 : y2 + 14, outside = x > LEFT + width() - 50;
-        draw(lanes, "text", {class: "small", x: outside ? x - 4 : x + 4, y, "text-anchor": outside ? "end" : "start"}, short);
-      }
+      // Beside the arrow, on its last stretch.
+      const x = place(time) - 0.3 * (place(time) - place(sent)) * LANE / Math.abs(y2 - y1);
+      if (labels) label(short, x + 4, (down > 0 ? [-30, -42, -54, -18] : [44, 56, 32, 20]).map((by) => y2 + by));
     });
   }
 }
 
 function drawRequests() {
   for (const client of clients) draw(lanes, "text", {x: 8, y: firstRow[client] + 12}, client);
-  for (const request of data.requests) {
+  const some = data.requests.filter((request) => inView(request[0], endOf(request)));
+  for (const request of some.reverse()) {
     const [asked, client, node, what, told, answer, effect, , refused] = request;
-    const end = endOf(request);
-    if (!inView(asked, end)) continue;
-    const text = `${client || "a client"} asks ${node}: ${what}; told: ${answer}`;
-    const x = leftOf(asked), y = firstRow[client || "others"] + request.row * ROW + 2;
+    const end = endOf(request), text = `${client || "a client"} asks ${node}: ${what}; told: ${answer}`;
+    const x = leftOf(asked), y = firstRow[client || "others"] + request.row * 2 * ROW + 2;
     const kind = `call${told === null ? " open" : ""}${matches(text) ? " match" : ""}`;
     const length = Math.max(4, rightOf(end) - x);
     explain(draw(lanes, "rect", {class: kind, x, y, width: length, height: ROW - 5}), asked, text);
-    if (length > 60) draw(lanes, "text", {class: "small", x: x + 10, y: y + 10}, what.slice(0, length / 6 - 2));
+    if (some.length < 100) label(`asks ${node}: ${cut(what, 70)} → ${cut(answer, 50)}`, x, [y + 24, y + 36, y + 10]);
     if (refused && inView(end, end)) draw(lanes, "path", {class: "cross", d: `M${rightOf(end) - 8} ${y + 3}l6 6m0-6l-6 6`});
     if (effect !== null && inView(effect, effect)) draw(lanes, "path", {class: "effect", d: `M${place(effect)} ${y + 1}l5 5-5 5-5-5z`});
+  }
+}
+
+// What redis clients send and get, and who watches.
+function drawSeen() {
+  const some = data.seen.filter((seen) => inView(seen[0], seen[0])).slice(-200);
+  for (const [time, client, what, text] of some.length > 12 ? some.reverse() : some) {
+    const x = place(time), y = firstRow[client] + 8;
+    explain(draw(lanes, "circle", {class: `dot${matches(text) ? " match" : ""}`, cx: x, cy: y, r: 3.5}), time, text);
+    label(cut(what, 90), x + 3, [0, 1, 2, 3, 4].map((row) => y + 18 + row * 12));
   }
 }
 
@@ -238,6 +287,18 @@ function drawOdds() {
 
 // ------------------------------------------------------------------ one moment
 
+// The end of a log, as boxes with the number and the term of each entry.
+function entries(end, terms, commit, disk) {
+  const before = end - terms.length;
+  return [end ? before ? `…${before} ` : "" : "empty", ...terms.map((term, number) => {
+    const box = document.createElement("span"), of = document.createElement("sub"), index = before + number + 1;
+    box.className = `entry${index <= commit ? " committed" : ""}${index > disk ? " unwritten" : ""}`;
+    of.textContent = term;
+    box.append(index, of);
+    return box;
+  })];
+}
+
 function drawNow() {
   at("now").value = now;
   at("clock").textContent = seconds(now);
@@ -249,13 +310,14 @@ function drawNow() {
     const stand = standAt(member, now), row = document.createElement("tr"), head = document.createElement("th");
     head.textContent = name;
     row.append(head);
-    const [, role, term, leader, vote, log, commit, applied, disk, diskTerm, diskVote] = stand ?? [];
+    const [, role, term, leader, vote, log, commit, applied, disk, diskTerm, diskVote, terms, checkpoint, members] = stand ?? [];
     const cells = stand === undefined || stand.length < 2
-      ? [stand ? "✗ down" : "not started", "", "", "", "", "", ""]
-      : [role === 0 ? `follows ${leader}` : role === 3 ? "★ leads" : ROLES[role], term, vote, log, commit, applied,
-        `entries up to ${disk}${log > disk ? " ⚠ fewer than in its log" : ""}, term ${diskTerm}, vote: ${diskVote}`];
+      ? [stand ? "✗ down" : "not started", "", "", "", "", "", "", ""]
+      : [role === 0 ? `follows ${leader}` : role === 3 ? "★ leads" : ROLES[role], term, vote, "", commit, applied,
+        `entries up to ${disk}, term ${diskTerm}, vote: ${diskVote}${checkpoint ? `, checkpoint ${checkpoint}` : ""}`, members];
     for (const text of cells) row.insertCell().textContent = text;
     if (role === 3) row.cells[1].className = "leading";
+    if (terms) row.cells[4].append(...entries(log, terms, commit, disk));
     return row;
   }));
   let current = null;
@@ -287,7 +349,7 @@ const zoom = (factor, around = scale(now)) => look(around - (around - from) * fa
 function begin() {
   at("even").setAttribute("aria-pressed", even);
   at("lost").setAttribute("aria-pressed", lost);
-  if (!even) look(...data.view); else if (data.failed) look(scale(last) - 24, scale(last)); else look(0, 24);
+  if (!even) look(...data.view); else if (data.failed) look(scale(last) - IN_VIEW, scale(last)); else look(0, IN_VIEW);
 }
 
 function next(step, some = moments) {
@@ -299,7 +361,8 @@ function next(step, some = moments) {
 
 at("title").textContent = data.title;
 at("promise").textContent = data.promise ? `Promised: ${data.promise}` : "";
-at("run").textContent = data.run;
+at("run").textContent = data.setting ? `${data.run}. In this run: ${data.setting}.` : data.run;
+at("wrong").textContent = data.culprit === null ? "" : `✗ ${data.end[0]}`;
 at("last").textContent = data.end.join("\n");
 Object.assign(at("now"), {min: first, max: last});
 for (const [time, text] of data.story) {
@@ -359,5 +422,3 @@ lanes.addEventListener("pointerdown", (event) => {
 addEventListener("resize", () => { drawAll(); drawOdds(); });
 begin();
 drawOdds();
-// What went wrong in the end is in view before anybody asks.
-if (data.failed && data.end[0]?.startsWith("the last step")) at("said").textContent = data.end[0];

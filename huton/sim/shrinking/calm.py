@@ -22,10 +22,12 @@ __all__ = [
     "end_at_once",
     "fail_earlier",
     "fewer_members",
+    "fewer_of_each",
     "fitting",
     "forget_soon",
     "healing",
     "leap",
+    "look_closely",
     "quieter",
     "sharpen",
     "sooner",
@@ -53,8 +55,11 @@ SMALLEST: Final[Mapping[tuple[str, ...], int]] = {
 }
 """Limits that a run may come to, and how small they may be."""
 
-KEPT: Final = ("nodes", "tier", "duration_ns", "grace_ns", "heal_at_ns")
+KEPT: Final = ("nodes", "tier", "duration_ns", "grace_ns", "heal_at_ns", "survey_every")
 """What is made small by other means; a cluster that gets less time to recover would fail without a mistake."""
+
+SURVEYS_MAX: Final = 300
+"""How often checks look at everything in a run at most."""
 
 LEAP_SEEDS: Final = 5
 """With how many seeds something is tried after which most runs are otherwise."""
@@ -128,6 +133,27 @@ def forget_soon(judge: Judge) -> None:
     """Where a watch goes wrong, have members remember hardly any changes: then a few are more than it can take."""
     if (judge.best.report.check or "").startswith("watched"):
         judge.accepts(with_option(judge.best.schedule, ("recent_bytes_max",), 1), seeds=LEAP_SEEDS)
+
+
+COUNTS: Final = (("workload", "watchers"), ("workload", "burst"), ("workload", "keys"))
+
+
+def fewer_of_each(judge: Judge) -> None:
+    """Where it takes some watchers, keys, or writes at once, have as few as possible."""
+    for path in COUNTS:
+        for count in (1, 2, 3):
+            schedule = judge.best.schedule
+            if _get(schedule.options, path) <= count:
+                break
+            judge.accepts(with_option(schedule, path, count), seeds=judge.seeds, no_larger=True)
+
+
+def look_closely(judge: Judge) -> None:
+    """Have checks that look at everything do so often: then a run fails in the step that is wrong, or soon after."""
+    best = judge.best
+    every = 1 + best.report.events // SURVEYS_MAX
+    if best.report.failure == "safety" and every < best.schedule.options.survey_every:
+        judge.accepts(with_option(best.schedule, ("survey_every",), every), before=best.report.at - 1)
 
 
 # ------------------------------------------------------------------ members

@@ -10,7 +10,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
@@ -18,9 +18,10 @@ from typing import Final
 import attrs
 
 from huton.sim.campaign import collect_seldom
-from huton.sim.exam import Result, mutated, schedule_of
+from huton.sim.exam import Mutant, Result, mutated, schedule_of
 from huton.sim.report import simulate
 from huton.sim.schedule import read_schedule, write_schedule
+from huton.sim.show import page_data, write_page
 from huton.sim.shrinking.shrink import BUDGET_S, shrink
 from huton.sim.story import record, tell_story
 
@@ -43,7 +44,7 @@ class Small:
         faults, operations, messages: how many are left; messages are those that its story tells of.
         well: whether the same run is well without the mistake.
         schedule: the small one, as text.
-        story: what happens in it.
+        story, page: what happens in it, told and drawn.
     """
 
     name: str
@@ -54,12 +55,18 @@ class Small:
     well: bool
     schedule: str
     story: str
+    page: str
 
     @property
     def passes(self) -> bool:
         """Whether it was small in time, and shows the mistake."""
         few = self.faults <= FAULTS_MAX and self.operations <= OPERATIONS_MAX and self.messages <= MESSAGES_MAX
         return few and self.well and self.cpu_s <= BUDGET_S
+
+    def save(self, directory: Path) -> None:
+        """Write schedule, story and page to *directory*, under the mutant's name."""
+        for suffix, text in (("jsonl", self.schedule), ("txt", self.story + "\n"), ("html", self.page)):
+            (directory / f"{self.name}.{suffix}").write_text(text, encoding="utf-8")
 
     def line(self) -> str:
         """Return it as one line of the scoreboard."""
@@ -68,10 +75,18 @@ class Small:
         return f"  {'small' if self.passes else 'NOT SMALL'} after {self.cpu_s:.1f}s: {left}{rest}"
 
 
-def make_small(results: Sequence[Result], *, jobs: int = 1) -> Iterator[Small]:
-    """Make the failures of *results* small, each of a mutant that was caught, and yield what became of them."""
+def make_small(
+    mutants: Sequence[Mutant], examine: Callable[[Mutant], Result], *, jobs: int = 1
+) -> Iterator[tuple[Result, Small | None]]:
+    """Yield how each of *mutants* did, and what became of its failure; None if there is none, or it takes much."""
+
+    def both(mutant: Mutant) -> tuple[Result, Small | None]:
+        result = examine(mutant)
+        # It takes much to go beyond a bound.
+        return result, _make_small(result) if result.caught and mutant.checks != ("bounds",) else None
+
     with ThreadPoolExecutor(jobs) as pool:
-        yield from pool.map(_make_small, results)
+        yield from pool.map(both, mutants)
 
 
 def _make_small(result: Result) -> Small:
@@ -105,6 +120,7 @@ def _shrink_here(file: Path) -> dict[str, object]:
         "cpu_s": round(small.cpu_s, 2),
         "schedule": write_schedule(small.schedule),
         "story": str(story),
+        "page": write_page(page_data(chronicle, world, story)),
     }
 
 

@@ -110,6 +110,7 @@ class Judge:
         before: int | None = None,
         calls_max: int | None = None,
         no_larger: bool = False,
+        to_the_end: bool = False,
     ) -> bool:
         """Return whether *candidate* fails likewise, and is the best from now on.
 
@@ -118,18 +119,19 @@ class Judge:
             before: when it has to fail at the latest; not long after the best one otherwise.
             calls_max: how many operations clients may have begun until then; None for any number.
             no_larger: whether it may neither have more in it than the best, nor as much and take much longer.
+            to_the_end: whether it may fail at any time if it is small: some checks look only now and then.
         """
         best = self.best
         if best.report.failure == "liveness" and is_harsher(candidate.options, self._first):
             return False
-        until = before or (None if best.healed else best.report.at + LATER_NS)
+        until = before or (None if best.healed or to_the_end else best.report.at + LATER_NS)
         for seed in range(candidate.seed, candidate.seed + seeds):
             other = attrs.evolve(candidate, seed=seed)
             if other == best.schedule or self.out_of_time():
                 return False
             found = self._run(other, until)
             # What happens once the faults have ended can't be made small message by message.
-            late = found is not None and found.healed and not best.healed
+            late = found is not None and found.healed and not best.healed and not (to_the_end and found.is_small)
             if found is None or late or (calls_max is not None and len(found.calls) > calls_max):
                 continue
             if no_larger and (found.excess, found.report.events) > (best.excess, best.report.events * 9 // 8):

@@ -7,21 +7,19 @@ well. What fails and is no larger is kept, which leads to runs in which the fail
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from collections.abc import Callable
+from typing import Final
 
 import attrs
 
-from huton.sim.draws import Draws
 from huton.sim.kinds import Fault, Trigger
 from huton.sim.schedule import Schedule
 from huton.sim.shrinking import calm
+from huton.sim.shrinking.dice import Dice
 from huton.sim.shrinking.events import written_down
 from huton.sim.shrinking.judge import FEW, Found, Judge
 
 __all__ = ["search"]
-
-T = TypeVar("T")
 
 TRIES: Final = 400
 """How many candidates are drawn before other means have their turn again."""
@@ -32,43 +30,13 @@ OFTEN: Final = 0.3
 TROUBLES: Final = (("network", "loss"), ("network", "double"), ("network", "straggle"), ("disk", "slow"))
 
 
-class _Dice:
-    """Chance that is the same each time that a failure is made small."""
-
-    def __init__(self, seed: int) -> None:
-        self._draws = Draws(seed)
-        self._count = 0
-
-    def fraction(self) -> float:
-        self._count += 1
-        return self._draws.fraction(self._count)
-
-    def below(self, end: int) -> int:
-        return int(self.fraction() * end)
-
-    def choice(self, options: Sequence[T]) -> T:
-        return options[self.below(len(options))]
-
-    def fewer(self, items: Sequence[T]) -> tuple[T, ...]:
-        """Return *items* without the first ones, some in a row, or any: a single one, or nearly all."""
-        many = min(len(items), 1 + int(self.fraction() ** 2 * len(items)))
-        if len(items) > 2 * FEW and self.below(2):
-            # Short runs cost next to nothing.
-            many = len(items) - int(len(items) ** self.fraction())
-        way = self.below(3)
-        first = self.below(len(items) - many + 1) if way else 0
-        places = range(len(items))
-        gone = set(self._draws.shuffled(places, self._count)[:many] if way == 2 else places[first : first + many])
-        return tuple([item for place, item in enumerate(items) if place not in gone])
-
-
-Move = Callable[[Schedule, Found, _Dice], Schedule]
+Move = Callable[[Schedule, Found, Dice], Schedule]
 """Returns a schedule with one thing changed; it is that of the failure, but for what other moves have done."""
 
 
 def search(judge: Judge) -> None:
     """Look for a smaller failure until it is small."""
-    dice = _Dice(judge.runs)
+    dice = Dice(judge.runs)
     for _ in range(TRIES):
         best = judge.best
         if best.is_small or judge.out_of_time():
@@ -90,7 +58,7 @@ def search(judge: Judge) -> None:
 # ------------------------------------------------------------------ less
 
 
-def _drop_calls(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _drop_calls(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     calls = schedule.calls or ()
     if not calls:
         return schedule
@@ -103,11 +71,11 @@ def _drop_calls(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
     return attrs.evolve(schedule, calls=tuple([call for call in calls if call.client != client]))
 
 
-def _drop_faults(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _drop_faults(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     return attrs.evolve(schedule, faults=dice.fewer(schedule.faults))
 
 
-def _cut_time(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _cut_time(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     """Leave out a stretch of time with its operations; its faults come at the cut."""
     heal_at = schedule.options.heal_at_ns
     start, end = sorted([dice.below(min(found.report.at, heal_at)) for _ in range(2)])
@@ -124,11 +92,11 @@ def _cut_time(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
 # ------------------------------------------------------------------ otherwise
 
 
-def _other_seed(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _other_seed(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     return attrs.evolve(schedule, seed=dice.below(100_000))
 
 
-def _other_call(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _other_call(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     """Have one operation be another one, go to another member, or come at another time."""
     calls = [*(schedule.calls or ())]
     if calls:
@@ -144,17 +112,17 @@ def _other_call(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
     return attrs.evolve(schedule, calls=tuple(sorted(calls, key=lambda call: call.at)))
 
 
-def _calmer(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _calmer(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     special = calm.special_in(schedule.options)
     return calm.with_calm(schedule, special, dice.fewer(special))
 
 
-def _fewer_members(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _fewer_members(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     nodes = schedule.options.nodes
     return calm.with_nodes(schedule, 3 if nodes > 3 else 1 + dice.below(nodes))
 
 
-def _faults_as_they_came(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _faults_as_they_came(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     """Have the last faults come when they did, however little else happens."""
     struck = [fault for fault in found.struck if not found.healed or (fault.at or 0) < schedule.options.heal_at_ns]
     last = struck[-1 - dice.below(max(FEW, len(schedule.faults))) :]
@@ -163,7 +131,7 @@ def _faults_as_they_came(schedule: Schedule, found: Found, dice: _Dice) -> Sched
     return calm.fitting(attrs.evolve(schedule, faults=tuple(unique.values())))
 
 
-def _less_patient_faults(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _less_patient_faults(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     """Have faults wait for fewer events."""
 
     def sooner(trigger: Trigger | None) -> Trigger | None:
@@ -175,7 +143,7 @@ def _less_patient_faults(schedule: Schedule, found: Found, dice: _Dice) -> Sched
     return attrs.evolve(schedule, faults=tuple(map(changed, schedule.faults)))
 
 
-def _smaller_limits(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _smaller_limits(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     special = calm.special_in(schedule.options)
     for path, smallest in calm.SMALLEST.items():
         if dice.fraction() < (0.7 if path in special else 0.1):
@@ -183,12 +151,12 @@ def _smaller_limits(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
     return schedule
 
 
-def _more_trouble(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _more_trouble(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     """Have what chance does to some messages or writes happen to many."""
     return calm.with_option(schedule, dice.choice(TROUBLES), OFTEN)
 
 
-def _other_burst(schedule: Schedule, found: Found, dice: _Dice) -> Schedule:
+def _other_burst(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     return calm.with_option(schedule, ("workload", "burst"), dice.choice((1, 3, 10)))
 
 

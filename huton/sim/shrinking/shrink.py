@@ -13,6 +13,7 @@ from huton.sim.schedule import Schedule
 from huton.sim.shrinking import calm, events
 from huton.sim.shrinking.judge import Judge
 from huton.sim.shrinking.search import search
+from huton.sim.shrinking.sketches import sketch
 
 __all__ = ["BUDGET_S", "NothingFails", "Shrunk", "shrink"]
 
@@ -23,7 +24,7 @@ ROUNDS: Final = 5
 """How often everything is tried again at most, as long as it helps."""
 
 FOR_A_STEP: Final = 0.025
-FOR_A_SEARCH: Final = 0.3
+FOR_A_SEARCH: Final = 0.15
 """The shares of the time that one of the means may take at once: where it is slow, another one makes runs shorter."""
 
 SMALL_BY: Final = 0.7
@@ -36,6 +37,7 @@ OVER_BY: Final = 0.97
 Step = Callable[[Judge], object]
 
 FIRST_STEPS: Final[tuple[Step, ...]] = (
+    calm.look_closely,
     calm.forget_soon,
     calm.be_patient,
     calm.cut_end,
@@ -49,14 +51,18 @@ STEPS: Final[tuple[Step, ...]] = (
     # What clients do takes most of the time, so it comes first.
     events.write_down,
     events.fewer_calls,
+    sketch,
     search,
     calm.calm_down,
     calm.sharpen,
     events.fewer_faults,
     events.faults_in_time,
     events.write_at_once,
+    sketch,
     search,
     calm.fewer_members,
+    calm.fewer_of_each,
+    calm.look_closely,
     calm.cut_end,
     calm.sooner,
     events.plainer_faults,
@@ -115,6 +121,7 @@ def shrink(schedule: Schedule, *, budget_s: float = BUDGET_S, clock: Callable[[]
         if judge.best is before:
             break
         events.fewer_messages(judge)
+    calm.look_closely(judge)
     events.rounder(judge)
     calm.end_at_once(judge)
     best = judge.best
@@ -134,7 +141,7 @@ def _reduce(judge: Judge, clock: Callable[[], float], begun: float, budget_s: fl
 
     def take(step: Step) -> bool:
         now, end = clock(), begun + budget_s * (SMALL_BY if judge.best.is_small else LARGE_BY)
-        judge.ends_at = min(end, now + budget_s * (FOR_A_SEARCH if step is search else FOR_A_STEP))
+        judge.ends_at = min(end, now + budget_s * (FOR_A_SEARCH if step in (search, sketch) else FOR_A_STEP))
         if now < end:
             step(judge)
         return now < end

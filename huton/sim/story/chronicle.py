@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 import attr
 
+from huton.raft.effects import ChangeEnded
+from huton.raft.events import ChangeMembers, TransferLeadership
 from huton.raft.state import RaftState
-from huton.raft.types import Index, NodeId, Role, Term
+from huton.raft.types import Configuration, Index, NodeId, RequestId, Role, Term
 from huton.replica import Answer, ClientWrite, Effect, Event, Proposal, Read, Receive, Send, Submit, ViewReady
 from huton.sim.checks import Check, Violation
 from huton.sim.history import history_of
@@ -23,13 +25,15 @@ from huton.wire import PeerMessage
 if TYPE_CHECKING:
     from huton.sim.member import SimMember
 
-__all__ = ["Chronicle", "Moment", "Request", "Sent", "Stand", "Step", "record"]
+__all__ = ["Chronicle", "Moment", "Request", "Seen", "Sent", "Stand", "Step", "record"]
 
 TOLD: Final = (
     *("crashed", "restarted", "member_lost", "damage_found", "lost_unsynced", "removed", "snapshot_restored"),
     *("checkpoint_done", "compacted", "write_deferred", "link_lost"),
 )
 """The events that a step does not show."""
+
+TERMS_MAX: Final = 12
 
 WAITING_MAX: Final = 1_000
 """How many messages of one link are remembered that may still arrive; older ones arrive from nowhere."""
@@ -42,6 +46,9 @@ class Stand:
     Attributes:
         synced: up to where it takes its log for synced.
         disk_index, disk_term, disk_vote: what its disk holds: the last entry, the term, and for whom it has voted.
+        base: the last entry that its log has dropped.
+        terms: those of the last entries of its log, ``TERMS_MAX`` at most.
+        checkpoint: as of which entry its disk holds the state.
     """
 
     role: Role
@@ -56,6 +63,10 @@ class Stand:
     disk_index: Index
     disk_term: Term
     disk_vote: NodeId | None
+    base: Index
+    terms: tuple[int, ...]
+    checkpoint: Index
+    configuration: Configuration
 
 
 @attr.s(auto_attribs=True, eq=False, slots=True)
@@ -87,6 +98,7 @@ class Request:
         told, result: when it was told what; None if it never was.
         over: when the process that it has asked died, before it was told anything.
         key, value: what it has read, if that is known.
+        order: what an operator wants; it has no command.
     """
 
     at: int
@@ -94,10 +106,11 @@ class Request:
     node: str
     command: bytes | None
     told: int | None = None
-    result: Answer | ViewReady | None = None
+    result: Answer | ViewReady | ChangeEnded | None = None
     over: int | None = None
     key: bytes | None = None
     value: bytes | None = None
+    order: ChangeMembers | TransferLeadership | None = None
 
 
 @attr.s(auto_attribs=True, eq=False, slots=True)
@@ -110,6 +123,7 @@ class Step:
         cause: the message that was taken in, if one was and it is known.
         asked, told: the requests that began and ended with it.
         sent: what it sends.
+        is_whole: whether it has ended without an error.
     """
 
     number: int
@@ -123,6 +137,7 @@ class Step:
     asked: list[Request]
     told: list[Request]
     sent: list[Sent] = attr.Factory(list)
+    is_whole: bool = True
 
 
 @attr.s(auto_attribs=True, eq=False, slots=True)
@@ -131,19 +146,36 @@ class Moment:
 
     Attributes:
         name: to whom; "" for everybody.
+        stand: of a process that has begun.
     """
 
     at: int
     name: str
     what: str
     fault: Fault | None = None
+    stand: Stand | None = None
+
+
+@attr.s(auto_attribs=True, eq=False, slots=True)
+class Seen:
+    """What a client has sent to a member, or got from it, besides requests and their answers: see ``Trace.seen``.
+
+    Attributes:
+        after: how many steps there had been.
+    """
+
+    at: int
+    after: int
+    client: str
+    node: str
+    what: object
 
 
 class Chronicle(Trace):
     """Keeps everything that happens.
 
     Attributes:
-        steps, moments, sent, requests: each in the order in which they came.
+        steps, moments, sent, requests, seen_by_clients: each in the order in which they came.
         broken: the check that has fired, if one has.
         askers: who makes a request of a member, by their name and number, where no client of the simulator does.
     """
@@ -154,6 +186,7 @@ class Chronicle(Trace):
         self.moments: Final[list[Moment]] = []
         self.sent: Final[list[Sent]] = []
         self.requests: Final[list[Request]] = []
+        self.seen_by_clients: Final[list[Seen]] = []
         self.broken: type[Check] | None = None
         self.askers: Final[dict[tuple[str, int], str]] = {}
         self._members: dict[str, SimMember] = {}
@@ -169,6 +202,8 @@ class Chronicle(Trace):
 
     def happened(self, now: int, event: str, name: str) -> None:
         if event == "crashed":
+            for key in [key for key in self.askers if key[0] == name]:
+                del self.askers[key]
             for key in [key for key in self._open if key[0] == name]:
                 self._open.pop(key).over = now
         if event in TOLD:
@@ -180,6 +215,21 @@ class Chronicle(Trace):
     def started(self, member: SimMember) -> None:
         self._members[member.name] = member
         self._stands.pop(member.name, None)
+        self.note_start(member)
+
+    def note_start(self, member: SimMember) -> None:
+        """Add where *member* stands to the moment at which it came back, if that has just been."""
+        last = self.moments[-1] if self.moments else None
+        if last is None or last.stand is not None or member.replica is None:
+            return
+        if (last.name, last.what, last.at) == (member.name, "restarted", member.world.now):
+            last.stand = _stand(member, member.replica.raft.state)
+
+    def asks(self, member: str, id: RequestId, who: str) -> None:
+        self.askers[member, id] = who
+
+    def seen(self, now: int, client: str, member: str, what: object) -> None:
+        self.seen_by_clients.append(Seen(now, len(self.steps), client, member, what))
 
     def stepped(self, now: int, name: str, event: Event, effects: Sequence[Effect], state: RaftState) -> None:
         member = self._members[name]
@@ -207,6 +257,10 @@ class Chronicle(Trace):
                 self.sent.append(sent)
                 self._waiting.setdefault((name, target), deque(maxlen=WAITING_MAX)).append(sent)
 
+    def broke_off(self, now: int, name: str, event: Event, state: RaftState) -> None:
+        self.stepped(now, name, event, (), state)
+        self.steps[-1].is_whole = False
+
     def _find(self, name: str, event: Receive[PeerMessage], world: World) -> Sent | None:
         """Return which message it is that has arrived: the very same, or one that says the same."""
         waiting = self._waiting.get((world.names.get(event.sender, ""), name), ())
@@ -221,6 +275,10 @@ class Chronicle(Trace):
             commands: list[tuple[int, bytes | None]] = [(id, _data(proposal)) for id, proposal in event.requests]
         elif isinstance(event, Read):
             commands = [(id, None) for id in event.requests]
+        elif isinstance(event, ChangeMembers | TransferLeadership):
+            order = self._open[name, event.id] = Request(now, "operator", name, None, order=event)
+            self.requests.append(order)
+            return [order]
         else:
             return []
         done = world.script.done
@@ -235,7 +293,7 @@ class Chronicle(Trace):
     def _tell(self, now: int, name: str, effects: Sequence[Effect]) -> list[Request]:
         told = []
         for effect in effects:
-            if isinstance(effect, Answer | ViewReady):
+            if isinstance(effect, Answer | ViewReady | ChangeEnded):
                 request = self._open.pop((name, effect.id), None)
                 if request is not None:
                     request.told, request.result = now, effect
@@ -251,7 +309,8 @@ def _data(proposal: Proposal) -> bytes:
 
 def _stand(member: SimMember, state: RaftState) -> Stand:
     storage = member.storage
-    hard_state = storage.durable_hard_state
+    hard_state, log = storage.durable_hard_state, state.log
+    first = max(log.base_index, log.last_index - TERMS_MAX) + 1
     return Stand(
         role=state.role,
         term=state.current_term,
@@ -265,6 +324,10 @@ def _stand(member: SimMember, state: RaftState) -> Stand:
         disk_index=storage.durable_last_index,
         disk_term=hard_state.term,
         disk_vote=hard_state.voted_for,
+        base=log.base_index,
+        terms=tuple([log.term_at(Index(index)) or 0 for index in range(first, log.last_index + 1)]),
+        checkpoint=storage.durable_checkpoint_index,
+        configuration=state.configuration,
     )
 
 
@@ -273,6 +336,9 @@ def record(schedule: Schedule) -> tuple[Chronicle, Report, World]:
     chronicle = Chronicle()
     world = World(schedule, chronicle)
     report = examine(world, trace=chronicle)
+    for member in world.members.values():
+        # A check may have fired as it began.
+        chronicle.note_start(member)
     _note_reads(chronicle, world)
     return chronicle, report, world
 

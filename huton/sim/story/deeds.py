@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from huton.raft.effects import (
+    ChangeEnded,
+    ConfigurationChanged,
     DropSnapshot,
     MessageRefused,
     Persist,
@@ -17,6 +19,7 @@ from huton.raft.effects import (
 )
 from huton.raft.events import (
     LogRead,
+    PeerRestarted,
     PeerUnreachable,
     PersistDeferred,
     Persisted,
@@ -42,9 +45,10 @@ from huton.replica import (
 from huton.sim.kinds import EVERYBODY, Fault
 from huton.sim.options import show_duration
 from huton.sim.story.chronicle import Stand, Step
-from huton.sim.story.words import say_answer, say_entries, say_message, say_name
+from huton.sim.story.messages import say_entries, say_members, say_message
+from huton.sim.story.words import say_answer, say_name
 
-__all__ = ["say_changes", "say_deeds", "say_fault", "say_stand"]
+__all__ = ["say_changes", "say_deeds", "say_fault", "say_news", "say_stand"]
 
 ROLES: Final[Mapping[Role, str]] = {
     Role.FOLLOWER: "follows",
@@ -54,15 +58,18 @@ ROLES: Final[Mapping[Role, str]] = {
 }
 
 
-def say_stand(stand: Stand) -> str:
-    """Return where a member stands, in memory and on its disk."""
+def say_stand(stand: Stand, *, members: bool = False) -> str:
+    """Return where a member stands, in memory and on its disk; and whom it takes for the *members*, if asked."""
     role = f"follows {say_name(stand.leader)}" if stand.role is Role.FOLLOWER else ROLES[stand.role]
     vote = f", has voted for {say_name(stand.voted_for)}" if stand.voted_for else ""
     log = f"log up to {stand.last_index} (term {stand.last_term})" if stand.last_index else "log empty"
+    log += f", dropped up to {stand.base}" if stand.base else ""
     disk_vote = f", vote for {say_name(stand.disk_vote)}" if stand.disk_vote else ", no vote"
+    state = f", the state as of entry {stand.checkpoint}" if stand.checkpoint else ""
+    others = f"; its members are {say_members(stand.configuration)}" if members else ""
     return (
         f"{role} in term {stand.term}{vote}; {log}, committed {stand.commit}, applied {stand.applied}; "
-        f"on its disk: entries up to {stand.disk_index}, term {stand.disk_term}{disk_vote}"
+        f"on its disk: entries up to {stand.disk_index}, term {stand.disk_term}{disk_vote}{state}{others}"
     )
 
 
@@ -80,11 +87,38 @@ def say_changes(step: Step) -> list[str]:
         found.append("leads no more")
     elif before is not None and after.term != before.term:
         found.append(f"enters term {after.term}")
-    if before is not None and after.commit > before.commit:
-        found.append(f"takes all up to entry {after.commit} for committed")
+    if before is not None:
+        found += _progress(before, after)
     for effect in step.effects:
         found.extend(_writes(effect, known=known))
-    return _synced(step) + found
+    return [*say_news(step), *_synced(step), *dict.fromkeys(found)]
+
+
+def _progress(before: Stand, after: Stand) -> list[str]:
+    commits, applies = after.commit > before.commit, after.applied > before.applied
+    if commits and applies and after.commit == after.applied:
+        return [f"commits and applies all up to entry {after.commit}"]
+    committed = [f"takes all up to entry {after.commit} for committed"] if commits else []
+    return [*committed, f"applies all up to entry {after.applied}"] if applies else committed
+
+
+def say_news(step: Step) -> list[str]:
+    """Return what the member has learnt, if that was neither a message nor a request, and is rare enough to be told."""
+    match step.event:
+        case Checkpointed(snapshot=snapshot):
+            return [f"has the checkpoint of entry {snapshot.index} on its disk now"]
+        case SnapshotReceived(sender=sender, term=term, snapshot=snapshot):
+            of = f"entry {snapshot.index} (term {snapshot.term})"
+            return [f"has got a snapshot of {of} from {say_name(sender)}, leader of term {term}"]
+        case SnapshotSent(peer=peer, term=term, taken=taken):
+            how = "was taken" if taken else "broke off, or was refused"
+            return [f"learns that the snapshot which it sent {say_name(peer)} in term {term} {how}"]
+        case RoomChanged(enough=enough):
+            return ["learns that its disk has room again" if enough else "learns that its disk is full"]
+        case PeerRestarted(peer=peer):
+            return [f"learns that {say_name(peer)} was started again"]
+        case _:
+            return []
 
 
 def _synced(step: Step) -> list[str]:
@@ -107,6 +141,10 @@ def _writes(effect: Effect, *, known: bool) -> list[str]:
         return [f"begins to replace its log and state by a snapshot of entry {effect.snapshot.index}"]
     if isinstance(effect, SendSnapshot):
         return [f"begins to send {say_name(effect.to)} a snapshot"]
+    if isinstance(effect, Checkpoint):
+        return [f"begins to write a checkpoint: its state as of entry {effect.snapshot.index}"]
+    if isinstance(effect, DropSnapshot):
+        return ["has no use for it"]
     if not isinstance(effect, Persist):
         return []
     found = []
@@ -116,7 +154,7 @@ def _writes(effect: Effect, *, known: bool) -> list[str]:
         vote = f" and its vote for {say_name(effect.hard_state.voted_for)}" if effect.hard_state.voted_for else ""
         found.append(f"begins to write term {effect.hard_state.term}{vote} to its disk")
     if effect.entries:
-        entries = "that" if known else say_entries(effect.first_index, effect.entries)
+        entries = "the new entries" if known else say_entries(effect.first_index, effect.entries)
         found.append(f"begins to write {entries} to its disk")
     if effect.compact_to is not None:
         found.append(f"drops the beginning of its log, up to entry {effect.compact_to.index}")
@@ -124,21 +162,17 @@ def _writes(effect: Effect, *, known: bool) -> list[str]:
 
 
 TAKEN: Final[Mapping[type, str]] = {
-    Checkpointed: "has its state on its disk, up to some entry",
     LogRead: "has read entries of its log",
     PeerReachable: "has a connection to another member",
     PeerUnreachable: "has lost the connection to another member",
-    PersistDeferred: "learns that its disk has no room for what it wrote",
     PersistFailed: "learns that its disk has failed",
-    RoomChanged: "learns how much room its disk has",
+    PersistDeferred: "learns that its disk has no room for what it wrote",
     SnapshotPersisted: "has the snapshot on its disk",
-    SnapshotSent: "is done with sending a snapshot",
 }
 """What a member may learn otherwise."""
 
 ASKED_FOR: Final[Mapping[type, str]] = {
-    Checkpoint: "begins to write its state to its disk",
-    DropSnapshot: "has no use for a snapshot",
+    ConfigurationChanged: "goes by other members from now on",
     MessageRefused: "refuses that message",
     ReadLog: "begins to read entries of its log",
     Removed: "is no member any more",
@@ -155,25 +189,27 @@ def say_deeds(step: Step) -> str:
         took = "learns that its disk has what it wrote"
     elif isinstance(event, Timeout):
         took = "finds that a time has passed that it waited for"
-    elif isinstance(event, SnapshotReceived):
-        took = f"has got a snapshot of entry {event.snapshot.index} from {say_name(event.sender)}"
+    elif news := say_news(step):
+        took = news[0]
     elif step.asked:
         took = f"is asked by {step.asked[0].client or 'a client'}"
     else:
         took = TAKEN.get(type(event), f"takes in {type(event).__name__}")
-    deeds, said = say_changes(step), []
+    deeds, said = [deed for deed in say_changes(step) if deed != took], []
     for effect in step.effects:
         if isinstance(effect, Send):
             said.append(say_message(step.name, say_name(effect.to), effect.message))
-        elif isinstance(effect, Answer | ViewReady):
+        elif isinstance(effect, Answer | ViewReady | ChangeEnded):
             said.append(f"{step.name} tells a client: {say_answer(effect)}")
-        elif not isinstance(effect, Persist | PersistSnapshot | SendSnapshot | RoleChanged):
+        elif not isinstance(effect, Persist | PersistSnapshot | SendSnapshot | Checkpoint | DropSnapshot | RoleChanged):
             deeds.append(ASKED_FOR.get(type(effect), f"asks for: {type(effect).__name__}"))
     then = f"; it {' and '.join(deeds)}" if deeds else ""
+    if not step.is_whole:
+        return f"{took}{then}; there the step breaks off with this error"
     return (
         "\n".join((took + then, *(f"  at once {told}" for told in said)))
         if said or deeds
-        else f"{took}, and does nothing"
+        else f"{took}, and sends and writes nothing"
     )
 
 

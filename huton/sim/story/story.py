@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from inspect import getdoc
-from itertools import takewhile
+from itertools import groupby, takewhile
 from typing import Final
 
 import attrs
@@ -13,21 +13,27 @@ import attrs
 from huton.errors import RequestError
 from huton.raft.effects import Persist
 from huton.raft.events import Persisted
-from huton.raft.messages import AppendEntries
+from huton.raft.messages import AppendEntries, AppendEntriesReply
 from huton.raft.types import Index, Role
 from huton.replica import Answer, Receive
 from huton.sim.checks import CHECKS, Check
 from huton.sim.options import MS, NS
 from huton.sim.report import Report
 from huton.sim.story.chronicle import Chronicle, Moment, Step
+from huton.sim.story.clients import is_news, say_seen, say_what
 from huton.sim.story.deeds import say_changes, say_deeds, say_fault, say_stand
-from huton.sim.story.words import say_entries, say_message, say_name, say_request, say_result, say_text
+from huton.sim.story.messages import say_entries, say_message
+from huton.sim.story.setting import say_setting
+from huton.sim.story.words import say_name, say_request, say_result, say_text
 from huton.sim.world import World
 
 __all__ = ["MESSAGES_MAX", "Line", "Story", "promise_of", "sentences", "tell_story"]
 
 MESSAGES_MAX: Final = 20
 """How many messages a story tells of; of more, those that changed something, and then the last."""
+
+LAST_MESSAGES: Final = 2
+"""So many of the last ones are told in any case."""
 
 LINES_MANY: Final = 40
 """A longer story leaves out what gets to disks."""
@@ -63,7 +69,7 @@ PROMISES: Final[Mapping[str, str]] = {
 EVENTS: Final[Mapping[str, str]] = {
     "crashed": "{name}'s process dies",
     "lost_unsynced": "{name} loses what it had not synced",
-    "restarted": "{name} is back, with what its disk holds",
+    "restarted": "{name} starts again, from what its disk holds",
     "member_lost": "{name}'s disk is lost, or found damaged: it is gone for good",
     "damage_found": "{name} finds something damaged",
     "removed": "{name} learns that it is no member any more, and ends",
@@ -86,7 +92,7 @@ class Line:
         changes: whether anybody stands elsewhere after it.
         without: what is told if there is no room for the message.
         entries: what it says of entries, which need not be said twice.
-        usual: whether it may be left out where there is much to tell.
+        usual: whether it may be left out where there is much to tell; a message goes before all others.
         like: what it has in common with others of the same moment, of which one stands for all.
     """
 
@@ -107,17 +113,21 @@ class Story:
     Attributes:
         title: which check fired, and what it saw.
         promise: what should hold.
+        setting: which limits are not the usual ones.
         lines: what happened, in order.
         end: the step in which the promise broke, and where members stood then.
         failed: whether anything went wrong.
+        culprit: the member in whose step, or start, it did; "" if that isn't known.
         of_programs: whether it did so in people's programs: then what they ask for matters more than messages.
     """
 
     title: str
     promise: str
     lines: tuple[Line, ...]
+    setting: str = ""
     end: tuple[str, ...] = ()
     failed: bool = True
+    culprit: str = ""
     of_programs: bool = False
 
     @property
@@ -125,10 +135,15 @@ class Story:
         """How many messages it tells of."""
         return sum(line.message for line in self.lines)
 
+    def speaks_of(self, client: str) -> bool:
+        """Return whether *client* is told of."""
+        return not self.failed or self.of_programs or _matters(client, self.title)
+
     def __str__(self) -> str:
         told = (f"  {line.at / NS:.3f}s  {line.text}" for line in self.lines)
         promised = [f"promised: {self.promise}"] if self.promise else []
-        return "\n".join((self.title, *promised, "", *told, "", *self.end))
+        setting = [f"in this run: {self.setting}"] if self.setting else []
+        return "\n".join((self.title, *promised, *setting, "", *told, "", *self.end))
 
 
 def promise_of(check: str, kind: type[Check] | None = None) -> str:
@@ -142,63 +157,108 @@ def promise_of(check: str, kind: type[Check] | None = None) -> str:
 def tell_story(chronicle: Chronicle, report: Report, world: World) -> Story:
     """Return what led to the failure that *report* is about, or, if there was none, what happened."""
     check = report.check or ""
-    lines = _together(_ordered(chronicle))
+    lines = _together(_ordered(chronicle, report))
     # Of a failure the end matters, of any other run the beginning.
-    lines = _shortened(lines) if check else _said_once([line for line in lines if line.changes][:BEGINNING_MAX])
+    if check:
+        lines = _shortened([line for line in lines if line.at <= _end_of(report)])
+    else:
+        lines = _said_once([line for line in lines if line.changes][:BEGINNING_MAX])
     if check and world.schedule.fates and world.options.network.loss == 1:
         lines = [Line(0, "the network loses all messages but those that it takes to fail"), *lines]
-    title = f"{check}: {say_text(report.evidence)}" if check else "nothing went wrong"
-    last = _wrong_step(chronicle, report) if check else None
-    end = [] if last is None else [f"the last step: {last.name} {say_deeds(last)}"]
+    culprit, deed = _wrong_step(chronicle, report) if check else ("", "")
+    return Story(
+        title=f"{check}: {say_text(report.evidence)}" if check else "nothing went wrong",
+        promise=promise_of(check, chronicle.broken) if check else "",
+        setting=say_setting(world.options),
+        lines=tuple(lines),
+        end=(*([f"the last step: {culprit} {deed}"] if culprit else []), *_stands(chronicle, report, world)),
+        failed=bool(check),
+        culprit=culprit,
+    )
+
+
+def _end_of(report: Report) -> int:
+    """Return when all had happened that the check speaks of: what clients saw is judged when the run is over."""
+    ends = re.findall(r"\[[\d.]+s, ([\d.]+)s\]", report.evidence)
+    return round(max(map(float, ends)) * NS) + 1 if ends else report.at
+
+
+def _stands(chronicle: Chronicle, report: Report, world: World) -> Iterator[str]:
+    """Yield where each member stands in the end."""
+    changed = any(request.order is not None for request in chronicle.requests)
     for name, member in world.members.items():
-        step = next((step for step in reversed(chronicle.steps) if step.name == name), None)
-        if step is not None:
-            links = (
-                f"; it reaches {' '.join(sorted(member.linked)) or 'nobody'}" if report.failure == "liveness" else ""
-            )
-            end.append(f"  {name}: {say_stand(step.after) + links if member.replica is not None else 'is down'}")
-    promise = promise_of(check, chronicle.broken) if check else ""
-    return Story(title=title, promise=promise, lines=tuple(lines), end=tuple(end), failed=bool(check))
+        stands = [(step.at, step.after) for step in chronicle.steps if step.name == name][-1:]
+        stands += [(one.at, one.stand) for one in chronicle.moments if one.name == name and one.stand is not None][-1:]
+        if stands:
+            stand = say_stand(max(stands, key=lambda timed: timed[0])[1], members=changed)
+            links = f"; it reaches {' '.join(sorted(member.linked)) or 'nobody'}" * (report.failure == "liveness")
+            yield f"  {name}: {stand + links if member.replica is not None else 'is down'}"
 
 
-def _wrong_step(chronicle: Chronicle, report: Report) -> Step | None:
-    """Return the step with which the run failed, if it was one: of a member that the check speaks of, if it does."""
+def _wrong_step(chronicle: Chronicle, report: Report) -> tuple[str, str]:
+    """Return who made the step with which the run failed, and what that was; nothing if it was none.
+
+    It is one of a member that the check speaks of, if it does.
+    """
     named = re.findall(r"\bn\d+\b", report.evidence)
-    steps = takewhile(lambda step: step.at == report.at, reversed(chronicle.steps))
-    return next((step for step in steps if not named or step.name in named), None)
+    for seen in chronicle.seen_by_clients[-1:]:
+        if seen.at == report.at and seen.after == len(chronicle.steps) and seen.client in report.evidence.split():
+            return seen.node, f"answers {seen.client}: {say_what(seen)}"
+    for step in takewhile(lambda step: step.at == report.at, reversed(chronicle.steps)):
+        if not named or step.name in named or not step.is_whole:
+            return step.name, say_deeds(step)
+    for moment in takewhile(lambda moment: moment.at == report.at, reversed(chronicle.moments)):
+        if moment.what in ("restarted", "snapshot_restored") and (not named or moment.name in named):
+            return moment.name, _moment(moment).removeprefix(f"{moment.name} ")
+    return "", ""
 
 
 def sentences(chronicle: Chronicle) -> list[tuple[int, str]]:
     """Return all that happened, and when."""
-    return [(line.at, line.text) for line in _ordered(chronicle)]
+    return [(line.at, line.text) for line in _ordered(chronicle, None)]
 
 
-def _ordered(chronicle: Chronicle) -> list[Line]:
-    return [line for _, line in sorted(_lines(chronicle), key=lambda numbered: numbered[0])]
+def _ordered(chronicle: Chronicle, report: Report | None) -> list[Line]:
+    return [line for _, line in sorted(_lines(chronicle, report), key=lambda numbered: numbered[0])]
 
 
-def _lines(chronicle: Chronicle) -> Iterator[tuple[tuple[int, int, int], Line]]:
-    """Yield sentences, each with its place."""
+def _lines(chronicle: Chronicle, report: Report | None) -> Iterator[tuple[tuple[int, int, float], Line]]:
+    """Yield sentences, each with its place; if *report* is about a failure, of the clients that may matter to it."""
+
+    def is_told(client: str) -> bool:
+        return report is None or report.check is None or _matters(client, report.evidence)
+
     for number, moment in enumerate(chronicle.moments):
         text = _moment(moment)
         if text:
             yield (moment.at, 1, number), Line(moment.at, text)
     for step in chronicle.steps:
-        for line in _step(step):
+        for line in _step(step, is_told):
             yield (step.at, 0, step.number), line
+    for seen in chronicle.seen_by_clients:
+        if is_told(seen.client):
+            usual = not is_news(seen) and report is not None and seen.at < report.at
+            yield (seen.at, 0, seen.after - 0.5), Line(seen.at, say_seen(seen), usual=usual)
+
+
+def _matters(client: str, evidence: str) -> bool:
+    """Return whether *client* may have to do with a failure: who only watches has not, unless it is named."""
+    return not re.fullmatch(r"w\d+", client) or re.search(rf"\b{client}\b", evidence) is not None
 
 
 def _moment(moment: Moment) -> str:
     if moment.fault is not None:
         return say_fault(moment.fault)
+    if moment.stand is not None:
+        return f"{EVENTS[moment.what].format(name=moment.name)}: it {say_stand(moment.stand)}"
     if moment.what in EVENTS:
         return EVENTS[moment.what].format(name=moment.name)
     return moment.what if moment.what.startswith("all faults end") else ""
 
 
-def _step(step: Step) -> Iterator[Line]:
+def _step(step: Step, is_told: Callable[[str], bool]) -> Iterator[Line]:
     changes = say_changes(step)
-    for request in step.asked:
+    for request in [request for request in step.asked if is_told(request.client)]:
         asks = f"{request.client or 'a client'} asks {step.name}"
         yield Line(step.at, f"{asks}: {say_request(request)}", like=f"{asks} {request.command is None}")
     if isinstance(step.event, Receive) and (step.cause is not None or changes):
@@ -216,15 +276,23 @@ def _step(step: Step) -> Iterator[Line]:
             changes=bool(changes),
             without=f"{step.name} is elected, and leads in term {step.after.term}" if elected else "",
             entries=_entries(step),
+            usual=not changes and _is_routine(step.event.message),
         )
     elif changes:
-        usual = isinstance(step.event, Persisted) and len(changes) == 1
+        usual = isinstance(step.event, Persisted) and len(changes) == 1 and changes[0].endswith("on its disk now")
         like = f"{step.name} writes" if step.asked else ""
         yield Line(step.at, f"{step.name} {' and '.join(changes)}", entries=_entries(step), usual=usual, like=like)
-    for request in step.told:
+    for request in [request for request in step.told if is_told(request.client)]:
         tells = f"{step.name} tells {request.client or 'a client'}"
         failed = isinstance(request.result, Answer) and isinstance(request.result.result, RequestError)
         yield Line(step.at, f"{tells}: {say_result(request)}", like=f"{tells} {request.command is None} {failed}")
+
+
+def _is_routine(message: object) -> bool:
+    """Return whether *message* is one of those that go back and forth all the time."""
+    return (isinstance(message, AppendEntries) and not message.entries) or (
+        isinstance(message, AppendEntriesReply) and message.success
+    )
 
 
 def _together(lines: Sequence[Line]) -> list[Line]:
@@ -243,19 +311,33 @@ def _together(lines: Sequence[Line]) -> list[Line]:
 
 
 def _shortened(lines: list[Line]) -> list[Line]:
-    """Leave out messages that have changed nothing, and the oldest, until the rest can be read."""
+    """Leave out the oldest messages, first those that have changed nothing, until the rest can be read."""
     messages = [number for number, line in enumerate(lines) if line.message]
     if len(messages) > MESSAGES_MAX:
-        kept = [number for number in messages if lines[number].changes][-MESSAGES_MAX:]
-        dropped = set(messages).difference(kept)
+        last = messages[-LAST_MESSAGES]
+
+        def worth(number: int) -> tuple[bool, bool, int]:
+            return number >= last, not lines[number].usual, number + (len(lines) if lines[number].changes else 0)
+
+        kept = sorted(messages, key=worth)[-MESSAGES_MAX:]
+        dropped = set(messages).difference([number for number in kept if number >= last or not lines[number].usual])
         lines = [
             Line(line.at, line.without) if number in dropped else line
             for number, line in enumerate(lines)
             if line.without or number not in dropped
         ]
     if len(lines) > LINES_MANY:
-        lines = [line for line in lines if not line.usual]
-    return _said_once(lines[-LINES_MAX:])
+        lines = [line for number, line in enumerate(lines) if line.message or not line.usual or number > len(lines) - 6]
+    return _said_once(_without_repeats(lines)[-LINES_MAX:])
+
+
+def _without_repeats(lines: Sequence[Line]) -> list[Line]:
+    """Have the last one stand for those that say the same, one after the other."""
+    found = []
+    for _, same in groupby(lines, key=lambda line: line.text if not line.message else line):
+        *before, last = same
+        found.append(attrs.evolve(last, text=f"{last.text} ({len(before) + 1} times)") if before else last)
+    return found
 
 
 def _entries(step: Step) -> tuple[str, ...]:

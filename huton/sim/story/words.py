@@ -1,4 +1,4 @@
-"""Commands, answers and messages in words."""
+"""Commands and answers in words."""
 
 from __future__ import annotations
 
@@ -12,30 +12,19 @@ import msgspec
 from huton.errors import CommandFailed, RemoteError, RequestError
 from huton.kv import answers, commands, conditions
 from huton.kv.commands import decode_command
-from huton.raft.configurations import decode_configuration
-from huton.raft.messages import (
-    AppendEntries,
-    AppendEntriesReply,
-    PreVote,
-    PreVoteReply,
-    RequestVote,
-    RequestVoteReply,
-    TimeoutNow,
-)
-from huton.raft.types import Entry, EntryKind, Index, NodeId
+from huton.raft.effects import ChangeEnded
+from huton.raft.events import ChangeMembers, TransferLeadership
+from huton.raft.types import NodeId, Part
 from huton.replica import Answer, ViewReady
 from huton.replica.envelopes import BEGIN_CLIENT, REGISTER, decode_commands, is_about_clients
 from huton.sim.options import MS, show_duration
 from huton.sim.story.chronicle import Request
 from huton.sim.workload import BUCKET
-from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
 
 __all__ = [
     "say_answer",
-    "say_briefly",
     "say_data",
-    "say_entries",
-    "say_message",
+    "say_list",
     "say_name",
     "say_request",
     "say_result",
@@ -75,7 +64,12 @@ def say_text(evidence: str) -> str:
         except CommandFailed:
             return f"'{say_value(data)}'" if data else "''"
 
-    return re.sub(r"#[0-9a-f]{8,}", "", re.sub(r"""b'(?:[^'\\]|\\.)*'|b"(?:[^"\\]|\\.)*\"""", decoded, evidence))
+    def member(match: re.Match[str]) -> str:
+        return match[1] if match[2] == "VOTER" else f"{match[1]} ({match[2].lower()})"
+
+    text = re.sub(r"#[0-9a-f]{8,}", "", re.sub(r"""b'(?:[^'\\]|\\.)*'|b"(?:[^"\\]|\\.)*\"""", decoded, evidence))
+    text = re.sub(r"Member\(id='(\w+)', address='[^']*', part=<Part\.(\w+): \d>\),?", member, text)
+    return re.sub(r"Configuration\(members=\((.*?)\), version=(\d+)\)", r"the members \1 (data version \2)", text)
 
 
 # ------------------------------------------------------------------ commands
@@ -87,7 +81,7 @@ def say_data(data: bytes) -> str:
         return "begin a session"
     groups = decode_commands(data)
     found = [data] if groups is None else [command for _, _, several in groups for _, command in several]
-    return _list([_say_command(command) for command in found], "; ") or "nothing"
+    return say_list([_say_command(command) for command in found], "; ") or "nothing"
 
 
 def _say_command(data: bytes) -> str:
@@ -99,7 +93,7 @@ def _say_command(data: bytes) -> str:
         return say_value(data)
 
 
-def _list(texts: Sequence[str], between: str = ", ") -> str:
+def say_list(texts: Sequence[str], between: str = ", ") -> str:
     more = len(texts) - SHOWN_COMMANDS
     shown = between.join(texts[:SHOWN_COMMANDS])
     return f"{shown}{between}and {more} more" if more > 0 else shown
@@ -119,7 +113,7 @@ def _lives(ttl: int | None) -> str:
 
 
 def _items(command: commands.SetMany | commands.Store) -> str:
-    return _list([f"{_place(command, key)} = {say_value(value)}" for key, value in command.items])
+    return say_list([f"{_place(command, key)} = {say_value(value)}" for key, value in command.items])
 
 
 def _only(only_if: object, revision: int | None = None) -> str:
@@ -135,9 +129,9 @@ def _expire(command: commands.Expire) -> str:
 
 
 def _transaction(command: commands.Transaction) -> str:
-    asked = _list([_condition(one) for one in command.conditions], " and ")
-    then = _list([_command(one) for one in command.then], "; ") or "nothing"
-    otherwise = f"; or else {_list([_command(one) for one in command.otherwise], '; ')}" if command.otherwise else ""
+    asked = say_list([_condition(one) for one in command.conditions], " and ")
+    then = say_list([_command(one) for one in command.then], "; ") or "nothing"
+    otherwise = f"; or else {say_list([_command(one) for one in command.otherwise], '; ')}" if command.otherwise else ""
     return f"if {asked}: {then}{otherwise}" if asked else then
 
 
@@ -158,7 +152,7 @@ WORDS: Final[Mapping[type, Callable[[Any], str]]] = {
     commands.Set: lambda one: f"set {_place(one)} = {say_value(one.value)}{_only(one.only_if)}",
     commands.SetMany: lambda one: f"set {_items(one)}",
     commands.Store: lambda one: f"set {_items(one)}{_lives(one.ttl)}{_only(one.only_if, one.expected_revision)}",
-    commands.Delete: lambda one: f"delete {_list([_place(one, key) for key in one.keys])}",
+    commands.Delete: lambda one: f"delete {say_list([_place(one, key) for key in one.keys])}",
     commands.CompareAndSet: lambda one: (
         f"set {_place(one)} = {say_value(one.value)}{_only(None, one.expected_revision)}"
     ),
@@ -193,9 +187,21 @@ def _value(value: object) -> str:
 
 def say_request(request: Request) -> str:
     """Return what a client asks for."""
+    if request.order is not None:
+        return _order(request.order)
     if request.command is not None:
         return say_data(request.command) if request.command else "write"
     return "read" if request.key is None else f"read {say_value(BUCKET)}/{say_value(request.key)}"
+
+
+def _order(order: ChangeMembers | TransferLeadership) -> str:
+    if isinstance(order, TransferLeadership):
+        return f"let {'somebody else' if order.to is None else say_name(order.to)} lead"
+    wishes = [f"{WISHES.get(member.part, 'take in')} {say_name(member.id)}" for member in order.put]
+    return ", ".join([*wishes, *(f"remove {say_name(id)}" for id in order.remove)]) or "change nothing"
+
+
+WISHES: Final = {Part.VOTER: "give a vote to", Part.LEARNER: "make a learner of", Part.JOINING: "add the voter"}
 
 
 def say_result(request: Request) -> str:
@@ -206,12 +212,14 @@ def say_result(request: Request) -> str:
     return f"{value} ({say_answer(request.result)})"
 
 
-def say_answer(result: Answer | ViewReady | None) -> str:
+def say_answer(result: Answer | ViewReady | ChangeEnded | None) -> str:
     """Return what a client is told."""
     if result is None:
         return "nothing, for the process has died"
     if isinstance(result, ViewReady):
-        return f"as of entry {result.index}"
+        return f"read as of entry {result.index}"
+    if isinstance(result, ChangeEnded):
+        return "done" if result.reason is None else f"not done: {result.reason.value}"
     if isinstance(result.result, RequestError):
         return str(result.result) or type(result.result).__name__
     try:
@@ -232,139 +240,3 @@ def _answer(answer: answers.Answer) -> str:
     if isinstance(answer, answers.Incremented):
         return f"done, it is {answer.value} now"
     return f"done, {answer.count} deleted" if isinstance(answer, answers.Deleted) else _fields(answer)
-
-
-# ------------------------------------------------------------------ entries and messages
-
-
-def say_entries(first: Index, entries: Sequence[Entry]) -> str:
-    """Return which entries they are, and what they say."""
-    if not entries:
-        return "nothing"
-    which = f"entry {first}" if len(entries) == 1 else f"entries {first} to {first + len(entries) - 1}"
-    return f"{which} ({_list([_entry(entry) for entry in entries], '; ')})"
-
-
-def _entry(entry: Entry) -> str:
-    if entry.kind is EntryKind.NOOP:
-        return "empty"
-    if entry.kind is EntryKind.CONFIGURATION:
-        members = decode_configuration(entry.data).members
-        parts = ("" if member.part == 1 else f" ({member.part.name.lower()})" for member in members)
-        names = [say_name(member.id) + part for member, part in zip(members, parts, strict=True)]
-        return f"the members are {' '.join(names)}"
-    return say_data(entry.data)
-
-
-def _log(message: PreVote | RequestVote) -> str:
-    if not message.last_log_index:
-        return "its log is empty"
-    return f"its log ends with entry {message.last_log_index} of term {message.last_log_term}"
-
-
-def _append(target: str, message: AppendEntries) -> str:
-    committed = f"all up to {message.leader_commit} is committed" if message.leader_commit else "nothing is committed"
-    if not message.entries:
-        return f"tells {target} that it leads{_round(message)}, and that {committed}"
-    entries = say_entries(Index(message.prev_log_index + 1), message.entries)
-    after = f" to go behind entry {message.prev_log_index} of term {message.prev_log_term}"
-    return f"sends {target} {entries}{after if message.prev_log_index else ''}{_round(message)}"
-
-
-def _round(message: AppendEntries) -> str:
-    """Return what a leader asks besides: reads wait until a majority has heard it."""
-    return f" (round {message.round}: does a majority still hear me?)" if message.round else ""
-
-
-OUTCOMES: Final[Mapping[OutcomeStatus, str]] = {
-    OutcomeStatus.DONE: "done",
-    OutcomeStatus.APPLIED: "done",
-    OutcomeStatus.FAILED: "refused by the state",
-    OutcomeStatus.UNKNOWN: "nobody knows whether it happened",
-    OutcomeStatus.NOT_LEADER: "not done, for it does not lead",
-}
-
-
-def _outcome(status: OutcomeStatus) -> str:
-    return OUTCOMES.get(status, f"not done: {status.name.lower().replace('_', ' ')}")
-
-
-def _reply(source: str, target: str, message: AppendEntriesReply) -> str:
-    heard = f", and has heard round {message.round}" if message.round else ""
-    if message.success and not message.index:
-        return f"{source} answers {target}{heard}"
-    if message.success:
-        return f"{source} tells {target} that it has all entries up to {message.index} on its disk{heard}"
-    return f"{source} tells {target} that their logs differ at entry {message.index} (term {message.term})"
-
-
-def _request_vote(source: str, target: str, message: RequestVote) -> str:
-    handed = ", as the leader has asked it to" if message.handed_over else ""
-    return f"{source} asks {target} for its vote in term {message.term}{handed} ({_log(message)})"
-
-
-def _read_answers(source: str, target: str, message: ReadAnswers) -> str:
-    indexes = [f"entry {index}" if index else "somebody else has to say" for _, index in message.answers]
-    return f"{source} tells {target} what a read has to see: {_list(indexes)}"
-
-
-SENTENCES: Final[Mapping[type, Callable[[str, str, Any], str]]] = {
-    PreVote: lambda source, target, message: (
-        f"{source} asks {target} whether it would get its vote in term {message.term} ({_log(message)})"
-    ),
-    PreVoteReply: lambda source, target, message: (
-        f"{source} tells {target} that it would{'' if message.granted else ' not'} get its vote"
-    ),
-    RequestVote: _request_vote,
-    RequestVoteReply: lambda source, target, message: (
-        f"{source} {'votes for' if message.granted else 'has no vote for'} {target} in term {message.term}"
-    ),
-    AppendEntries: lambda source, target, message: (
-        f"{source}, leader of term {message.term}, {_append(target, message)}"
-    ),
-    AppendEntriesReply: _reply,
-    TimeoutNow: lambda source, target, message: (
-        f"{source}, leader of term {message.term}, asks {target} to lead from now on"
-    ),
-    ForwardWrites: lambda source, target, message: (
-        f"{source} passes on to {target}: {_list([say_data(data) for _, data in message.requests], '; ')}"
-    ),
-    WriteAnswers: lambda source, target, message: (
-        f"{source} tells {target} of what it passed on: "
-        f"{_list([_outcome(outcome.status) for _, outcome in message.answers])}"
-    ),
-    ForwardReads: lambda source, target, message: f"{source} asks {target} which entry a read has to see",
-    ReadAnswers: _read_answers,
-}
-
-
-def say_briefly(message: PeerMessage) -> str:
-    """Return a few letters for what *message* says, as a label."""
-    match message:
-        case PreVote() | RequestVote():
-            return f"{'would you ' if isinstance(message, PreVote) else ''}vote? T{message.term}"
-        case PreVoteReply() | RequestVoteReply():
-            return "yes" if message.granted else "no"
-        case AppendEntries() if message.entries:
-            first, last = message.prev_log_index + 1, message.prev_log_index + len(message.entries)
-            return f"entry {first}" if first == last else f"entries {first}-{last}"
-        case AppendEntries():
-            return f"I lead, {message.leader_commit}"
-        case AppendEntriesReply():
-            return f"have {message.index}" if message.success else f"differ at {message.index}"
-        case _:
-            return BRIEFLY[type(message)]
-
-
-BRIEFLY: Final[Mapping[type, str]] = {
-    ForwardWrites: "please write",
-    WriteAnswers: "written",
-    ForwardReads: "read at?",
-    ReadAnswers: "read at",
-    TimeoutNow: "lead!",
-}
-
-
-def say_message(source: str, target: str, message: PeerMessage) -> str:
-    """Return what *source* tells *target*, as a sentence without its end."""
-    return SENTENCES[type(message)](source, target, message)

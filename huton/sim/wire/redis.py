@@ -197,6 +197,7 @@ class RedisClient:
             commands = [
                 self._command(number, what) for number, what in enumerate(drawn[: 1 + size * PIPELINE_MAX // SMALL])
             ]
+        self._tell(commands)
         self._streams.write(end, b"".join(map(encode_command, commands)))
         if size % HANGS_UP == 0:
             world.after(drawn[-1] % (20 * MS), lambda: self._hang_up(end))
@@ -324,6 +325,7 @@ class RedisClient:
         for reply in self._replies.feed(data):
             if end is not self._end:
                 return
+            self._tell(reply)
             if not self._sent:
                 if reply.kind != b"-":
                     raise Violation("replies", f"{self.name} gets {reply}, and has asked for nothing")
@@ -331,6 +333,10 @@ class RedisClient:
             self._take(self._sent.popleft(), reply)
         if end is self._end and not self._sent:
             self._later()
+
+    def _tell(self, what: list[tuple[bytes, ...]] | Reply) -> None:
+        if self._world.trace is not None:
+            self._world.trace.seen(self._world.now, self.name, self._home, what)
 
     def _take(self, sent: Sent, reply: Reply) -> None:
         """Compare a reply with its command, and write it down."""

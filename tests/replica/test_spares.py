@@ -1,0 +1,85 @@
+"""Followers whose answers nobody needs get their messages a little later, and all of them."""
+
+from __future__ import annotations
+
+import pytest
+
+from huton.raft.messages import AppendEntries
+from huton.replica import Receive
+from huton.replica.spares import ASKED_NS, HELD_BYTES_MAX, HOLD_NS
+from huton.sim.options import MS, NS
+from huton.sim.schedule import read_schedule
+from huton.sim.story import record
+
+HEAD = (
+    '{"v": 2, "seed": 5, "scripted": true, "nodes": %d, "duration": "3s", "heal_at": "3s", "thrifty": %s, '
+    '"data_version": 7, "build_version": 7, "network": {"delay": "200us", "ordered": true}, "disk": {"sync": "200us"},'
+    '"workload": {"clients": 1, "burst": %d}}\n'
+)
+CALL = '{"client": "c1", "does": "operation %d", "at": "%dms", "node": "%s"}\n'
+
+
+def run(*, nodes=3, thrifty=True, at_leader=True, burst=1, calls=50, cut_off=None):
+    """Return what happens to a request each 2 ms from 1 s on, and who leads."""
+    head = HEAD % (nodes, str(thrifty).lower(), burst)
+    world = record(read_schedule(head))[2]
+    leader = world.leader().name
+    asked = leader if at_leader else next(name for name in world.everybody if name != leader)
+    lines = [CALL % (number, 1000 + 2 * number, asked) for number in range(calls)]
+    if cut_off:
+        lines.append(f'{{"id": "f1", "do": "pause", "at": "1050ms", "node": "{cut_off}", "for": "100ms"}}\n')
+    chronicle, report, _ = record(read_schedule(head + "".join(lines)))
+    assert report.failure is None
+    return chronicle, leader, asked
+
+
+def delays(chronicle, name: str) -> list[int]:
+    """Return how long entries took to *name*, once the first answers have come."""
+    sent = [one for one in chronicle.sent if isinstance(one.message, AppendEntries) and one.message.entries]
+    return [one.arrived[0] - one.at for one in sent if one.target == name and one.at > NS + 10 * MS]
+
+
+def slowest(chronicle) -> int:
+    return max(request.told - request.at for request in chronicle.requests if request.at > NS + 10 * MS)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_those_beyond_a_majority_are_woken_less_often_and_no_request_waits(nodes: int) -> None:
+    def wakes(chronicle) -> int:
+        arrivals = [step for step in chronicle.steps if isinstance(step.event, Receive) and step.at > NS]
+        return len({(step.name, step.at // MS) for step in arrivals if step.at < NS + 100 * MS and step.name != leader})
+
+    (thrifty, leader, _), (eager, _, _) = run(nodes=nodes), run(nodes=nodes, thrifty=False)
+
+    assert wakes(thrifty) < 0.85 * wakes(eager)
+    assert slowest(thrifty) < MS
+    assert max(delay for number in range(nodes) for delay in delays(thrifty, f"n{number + 1}")) < HOLD_NS + MS
+
+
+def test_a_spare_one_takes_the_place_of_one_that_stands_still() -> None:
+    """Whichever it is, a request waits once."""
+    _, leader, _ = run()
+    for name in {"n1", "n2", "n3"} - {leader}:
+        chronicle, _, _ = run(cut_off=name)
+        slow = [
+            request for request in chronicle.requests if request.told - request.at > MS and request.at > NS + 10 * MS
+        ]
+        assert slowest(chronicle) < HOLD_NS + MS
+        assert len(slow) <= 3
+
+
+def test_a_follower_whose_callers_wait_gets_entries_at_once() -> None:
+    chronicle, _, asked = run(at_leader=False)
+
+    assert ASKED_NS > 2 * MS
+    assert max(delays(chronicle, asked)) < MS
+
+
+def test_much_data_does_not_wait() -> None:
+    """What is held back for one follower is bounded."""
+    chronicle, _, _ = run(burst=400, calls=8)
+    for name in ("n1", "n2", "n3"):
+        sent = [one for one in chronicle.sent if isinstance(one.message, AppendEntries) and one.target == name]
+        for moment in {one.at + MS for one in sent}:
+            held = [one for one in sent if one.arrived and one.at + MS <= moment < one.arrived[0]]
+            assert sum(len(entry.data) for one in held for entry in one.message.entries) <= HELD_BYTES_MAX
