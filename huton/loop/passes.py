@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 import trio
@@ -40,14 +39,6 @@ LINGER_S: Final = 0.001
 and members answer each other. To have trio wait for that takes longer than to serve it. The system counts whole
 milliseconds, so it may be two; tasks whose turn had come at the same time wait as long."""
 
-BUSY_S: Final = 0.004
-BUSY_PASSES_MAX: Final = 64
-"""How long, and how often, they go on like that while no task has anything to do. What arrives for a task, such as a
-connection or a request over HTTP, is not seen meanwhile."""
-
-TASKS_S: Final = 1.0
-"""For so long after a task has asked for something, passes expect the next one to, and go on for ``LINGER_S`` only."""
-
 
 class Passes:
     """The passes of one node.
@@ -65,7 +56,6 @@ class Passes:
         self._late_actions: list[Action] = []
         self._last_actions: list[Action] = []
         self._bell = Bell()
-        self._asked_at = -inf
         self._under_way = False
         self._over = False
 
@@ -88,35 +78,31 @@ class Passes:
     async def _receive(self) -> None:
         while True:
             await self._poller.wait()
-            self.take()
+            self._pass(None, 0.0)
+            until = _time() + LINGER_S
+            for _ in range(PASSES_MAX):
+                # To ask trio takes as long as to serve a client, so that is done only where nothing has arrived.
+                if not self._pass(None, 0.0) and not (self._is_free(until) and self._pass(None, LINGER_S)):
+                    break
+            self._give_way()
+
+    def _is_free(self, until: float) -> bool:
+        """Return whether passes may wait, before that time: no task has anything to do, as far as can be seen."""
+        if not self._may_linger() or _time() >= until:
+            return False
+        found = trio.lowlevel.current_statistics()
+        return not (found.tasks_runnable or found.run_sync_soon_queue_size or found.seconds_to_next_deadline < LINGER_S)
 
     async def _act(self) -> None:
         while True:
             await self._bell.wait()
-            self._asked_at = _time()
             self._carry_out()
             self._give_way()
 
-    def take(self, last: Action | None = None) -> None:
-        """Make a pass now, with *last* after what has arrived; and further ones while more arrives."""
+    def take(self, last: Action) -> None:
+        """Make a pass now, with *last* after what has arrived."""
         self._pass(last, 0.0)
-        now = _time()
-        are_tasks_idle = now - self._asked_at > TASKS_S
-        if (last is None or are_tasks_idle) and self._may_linger():
-            self._linger(now + (BUSY_S if are_tasks_idle else LINGER_S))
-        elif last is None:
-            for _ in range(PASSES_MAX):
-                if not self._pass(None, 0.0):
-                    break
         self._give_way()
-
-    def _linger(self, until: float) -> None:
-        for number in range(1, BUSY_PASSES_MAX + 1):
-            # To ask trio takes as long as to serve a client, so that is not done for each pass.
-            if not self._pass(None, 0.0) and not (_is_free(until) and self._pass(None, LINGER_S)):
-                return
-            if not number % PASSES_MAX and not _is_free(until):
-                return
 
     def _pass(self, last: Action | None, wait_s: float) -> bool:
         """Make one pass, once something has arrived or *wait_s* are over; return whether anything had."""
@@ -204,14 +190,6 @@ class Passes:
 
 def _time() -> float:
     return trio.current_time()  # noqa: TID251  # what trio's scopes go by
-
-
-def _is_free(until: float) -> bool:
-    """Return whether it is before that time, and no task has anything to do for ``LINGER_S``, as far as can be seen."""
-    if _time() >= until:
-        return False
-    found = trio.lowlevel.current_statistics()
-    return not found.tasks_runnable and not found.run_sync_soon_queue_size and found.seconds_to_next_deadline > LINGER_S
 
 
 class _Errand(Generic[T]):

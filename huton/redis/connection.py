@@ -96,11 +96,11 @@ class Connection:
         self._out.append(reply)
         self._out_bytes += len(reply)
 
-    def refuse(self, kind: Kind, error: RequestError) -> None:
-        """Answer such a command with *error*."""
+    def reply_alone(self, kind: Kind, reply: Reply) -> None:
+        """The same for one that is yet to be encoded, and counted."""
         self.session.door.commands += 1
         self._kind = kind
-        self.reply([self.session.door.failure_of(error)])
+        self.reply([reply])
         self._done = 0
 
     def next_run(self, now: int) -> Run | None:

@@ -138,9 +138,12 @@ class Plain:
             self._reply("read", b"".join(encode(None, self._session.protocol)))
         elif len(value) <= SHORT_BYTES:
             self._reply("read", b"$%d\r\n%b\r\n" % (len(value), value))
-        else:
+        elif self._door.unread.size:
             # It may have to wait until other long replies are taken.
             self._hand_over(self._data)
+        else:
+            self._connection.reply_alone("read", value)
+            self._leave()
 
     def _end_write(self, result: bytes | Exception) -> None:
         if not isinstance(result, bytes):
@@ -161,7 +164,7 @@ class Plain:
             self._leave(error)
             return
         try:
-            self._connection.refuse(kind, error)
+            self._connection.reply_alone(kind, self._door.failure_of(error))
         except Exception as another:
             self._leave(another)
         else:

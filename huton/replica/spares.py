@@ -72,12 +72,16 @@ class Spares:
 
     def _do_without(self, peer: NodeId) -> None:
         """*peer* has answered when others had."""
+        if not self._are_enough_without(peer):
+            self._spare.clear()
+        if self._are_enough_without(peer):
+            self._spare[peer] = None
+
+    def _are_enough_without(self, peer: NodeId) -> bool:
         state = self._state
         others = {other: 1 for other in state.progress if other != peer and other not in self._spare}
         others[state.id] = 1
-        if not acknowledged_by_majority(state.quorums, others, 0):
-            self._spare.clear()
-        self._spare[peer] = None
+        return bool(acknowledged_by_majority(state.quorums, others, 0))
 
     def send(self, now: int, to: NodeId, message: PeerMessage) -> None:
         """Send *message*, after what was held back for the same peer, or hold it back, too."""

@@ -16,7 +16,7 @@ from huton.errors import NoLeader, Overloaded, RequestError
 from huton.loop import poller
 from huton.loop.coroutines import Aside, Wait
 from huton.loop.owner import Closed
-from huton.loop.passes import BUSY_PASSES_MAX, Gong, Passes
+from huton.loop.passes import PASSES_MAX, Gong, Passes
 from huton.node.environment import real_env
 from tests.node.cluster import local_cluster, until
 from tests.serving.doors import open_doors, read_until
@@ -117,17 +117,22 @@ def test_the_loop_waits_for_connections_only_while_nobody_else_wants_it(others: 
     assert any(poller.waits) is (others == "idle")
 
 
-@pytest.mark.parametrize("may_linger", [True, False])
-def test_tasks_have_their_turn_while_something_arrives_all_the_time(may_linger: bool) -> None:
-    """What is to be done before that is done once for many passes, and only where nobody else wants the loop."""
+async def test_what_is_last_is_done_once_for_all_passes_before_tasks_go_on() -> None:
     poller, seen = Patient(), []
+    passes = Passes(poller)
+    poll = poller.poll
 
-    async def look() -> None:
-        passes = Passes(poller, lambda: may_linger)
-        passes.take(partial(passes.last, lambda: seen.append(len(poller.waits))))
+    def arrive(wait_s: float) -> bool:
+        if not poller.waits:
+            passes.last(lambda: seen.append(len(poller.waits)))
+        return poll(wait_s)
 
-    trio.run(look, clock=trio.testing.MockClock())
-    assert seen == [1 + BUSY_PASSES_MAX if may_linger else 1]
+    poller.poll = arrive
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(passes.run)
+        await until(lambda: seen, "the last action")
+        nursery.cancel_scope.cancel()
+    assert seen == [1 + PASSES_MAX]
 
 
 @pytest.mark.parametrize("polled", [True, False])

@@ -113,13 +113,16 @@ def test_it_answers_and_counts_as_the_usual_way(sent, takes) -> None:
     assert client.session.door.commands == connection.session.door.commands
 
 
-def test_a_long_value_goes_the_usual_way() -> None:
-    """There it waits while others leave their long replies unread."""
+@pytest.mark.parametrize(("unread", "reads"), [(0, 1), (1, 2)])
+def test_a_long_value_waits_its_turn(unread: int, reads: int) -> None:
+    """While others leave their long replies unread, it is read anew on the usual way."""
     client, long = Client(), b"v" * (SHORT_BYTES + 1)
     assert (client.ask(SET), client.ask(GET), client.shortly) == (b"+OK\r\n", b"$1\r\n1\r\n", 2)
-
     assert client.ask(packed([b"SET", b"a", long])) == b"+OK\r\n"
+    client.session.door.unread.size, before = unread, client.node.ids
+
     assert (client.ask(GET), client.shortly) == (b"$%d\r\n%b\r\n" % (len(long), long), 2)
+    assert client.node.ids - before == reads
 
 
 def test_it_is_no_way_around_the_password() -> None:
