@@ -60,6 +60,9 @@ class Operator:
         self._asks_last = False
         self.open = 0
         self._think()
+        if world.script.given and world.options.last_orders:
+            # No schedule lists that one: it depends on who is a member by then.
+            world.plan_at(world.options.heal_at_ns + 1, self._order_soon)
 
     def _think(self) -> None:
         if self._world.script.given:
@@ -72,9 +75,7 @@ class Operator:
         world = self._world
         if world.healed:
             if world.options.last_orders and not self._asks_last:
-                self._asks_last = True
-                served_at = world.healed_at + world.options.grace_ns // 2
-                world.after(max(0, served_at - world.now), self._order)
+                self._order_soon()
             return
         # Mostly it asks who leads.
         asked = world.leader() if drawn[1] % 4 else world.members[world.everybody[drawn[1] % len(world.everybody)]]
@@ -130,6 +131,10 @@ class Operator:
         return (self._member(one, Part.LEARNER if wish == "learn" else Part.VOTER),), ()
 
     # ------------------------------------------------------------------ once all is well
+
+    def _order_soon(self) -> None:
+        world, self._asks_last = self._world, True
+        world.after(max(0, world.healed_at + world.options.grace_ns // 2 - world.now), self._order)
 
     def _order(self) -> None:
         """Have somebody taken in who is no member, or else the leadership handed over; ask until that is done."""

@@ -5,6 +5,7 @@ The same schedule gives the same report, to the last bit of its digest.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from traceback import format_exception
 from typing import Final, Literal
@@ -14,14 +15,15 @@ import attrs
 from huton.errors import SafetyViolation
 from huton.sim.checks import CHECKS, UNKNOWN, Check, Violation
 from huton.sim.liveness import LIVENESS, pending
+from huton.sim.options import NS
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
 
 __all__ = ["Report", "examine", "simulate"]
 
-EVENTS_AT_ONCE: Final = 2000
-"""A fifth of a second, or less."""
+EVENTS_AT_ONCE: Final = 250
+"""A few hundredths of a second."""
 
 Failure = Literal["safety", "liveness", "inconclusive"]
 
@@ -58,6 +60,17 @@ class Report:
     unknown: int
     happened: dict[str, int]
     mixtures: str
+
+    @property
+    def blamed(self) -> list[tuple[str, int, int]]:
+        """The operations that the evidence names: whose each is, when it began and when it ended."""
+        found = re.findall(r"(\w+) \[([\d.]+)s, ([\d.]+)s\]", self.evidence)
+        return [(client, round(float(call) * NS), round(float(end) * NS)) for client, call, end in found]
+
+    @property
+    def wrong_at(self) -> int:
+        """When all had happened that the evidence speaks of: what clients saw is judged only when the run is over."""
+        return max([end for _, _, end in self.blamed], default=self.at)
 
 
 class Stopped(Exception):

@@ -46,6 +46,7 @@ class Call:
         what, number: the name under which the operation is drawn.
         at: when it begins.
         node: who is asked.
+        about: the same for those that have to do with each other, such as a key; known once it was begun.
     """
 
     client: str
@@ -53,6 +54,7 @@ class Call:
     number: int
     at: int
     node: str
+    about: str = attrs.field(default="", eq=False)
 
     @property
     def is_remote(self) -> bool:
@@ -192,9 +194,10 @@ class Script:
         else:
             client.perform(call.what, call.number, member)
 
-    def note(self, client: str, what: str, number: int, member: SimMember) -> None:
-        """*client* begins an operation at *member*."""
-        self.done.append(Call(client=client, what=what, number=number, at=self._world.now, node=member.name))
+    def note(self, client: str, what: str, number: int, member: SimMember, about: str = "") -> None:
+        """*client* begins an operation at *member*; it is *about* what all of its kind are, unless that is said."""
+        now = self._world.now
+        self.done.append(Call(client=client, what=what, number=number, at=now, node=member.name, about=about or what))
 
 
 # ------------------------------------------------------------------ what becomes of messages

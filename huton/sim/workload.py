@@ -125,15 +125,16 @@ class Client:
     def _do(self, member: SimMember) -> None:
         """Begin the operation that was drawn."""
         world = self._world
-        world.script.note(self.name, self._drawn_as, self._count, member)
         _, what, on, *more = self._drawn
-        self._count += 1
         kind = MIX[what * len(MIX) // SMALL]
         options = world.options.workload
-        if options.ttl_ns and more[10] % BRIEFLY == 0:
+        is_brief = options.ttl_ns and more[10] % BRIEFLY == 0
+        key = b"k%d" % (1 + on * options.keys // SMALL)
+        world.script.note(self.name, self._drawn_as, self._count, member, (BRIEF if is_brief else key).decode())
+        self._count += 1
+        if is_brief:
             self._use_brief(member, kind, more)
             return
-        key = b"k%d" % (1 + on * options.keys // SMALL)
         # What is under way together is on keys of its own: a search has to find an order for all that is done to one.
         first = self._count % options.ahead * options.burst
         keys = [b"%s.%d" % (key, number) if number else key for number in range(first, first + options.burst)]

@@ -230,3 +230,28 @@ def test_the_exam_keeps_what_it_has_made(tmp_path: Path) -> None:
     assert result.output.endswith("1 of 1 failures became small\n")
     assert sorted(path.suffix for path in tmp_path.iterdir()) == [".html", ".jsonl", ".txt"]
     assert CliRunner().invoke(main, ["mutants", "R3-", "--to", str(tmp_path)]).exit_code == 2
+
+
+def test_operations_about_other_keys_go_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It takes one run for each key, however many operations there are."""
+
+    def applied(self: MonotonicTerm, member: object, context: object, command: bytes, answer: bytes) -> None:
+        if b"k2" in command and self.world.now > 2 * NS:
+            raise self.fail("k2 is written late")
+
+    monkeypatch.setattr(MonotonicTerm, "applied", applied, raising=False)
+    judge = Judge(calm_schedule(seed=1), lambda: 0.0, 1.0)
+    assert len({call.about for call in judge.best.calls}) > 2
+
+    events.one_subject(judge)
+
+    assert {call.about for call in judge.best.calls} == {"k2"}
+
+
+def test_operators_give_their_last_orders_where_a_schedule_lists_all_else() -> None:
+    """Or else a failure of those could not be made small."""
+    head = '{"v": 2, "seed": 1, "scripted": true, "operators": 1, "last_orders": true, "duration": "8s", '
+
+    report = simulate(read_schedule(head + '"data_version": 7, "build_version": 7}'))
+
+    assert (report.failure, report.happened["handed_over"]) == (None, 1)

@@ -212,7 +212,7 @@ def test_a_history_that_is_judged_in_the_end_is_told_up_to_what_was_wrong() -> N
     chronicle, report, world = record(read_schedule(RUN))
     failed = attrs.evolve(report, failure="safety", check="witness", evidence="c1 [1.1s, 1.25s] get 'k1' -> none")
 
-    assert 1_100_000_000 < tell_story(chronicle, failed, world).lines[-1].at <= 1_250_000_001
+    assert 1_100_000_000 < tell_story(chronicle, failed, world).lines[-1].at <= 1_250_000_000
 
 
 def test_members_are_named_where_a_check_shows_a_configuration() -> None:

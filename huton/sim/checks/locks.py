@@ -164,6 +164,8 @@ class Locks(Check):
         """Nobody keeps what it has given back or up, once all have had the time for it."""
         if self.world.options.workload.silent:
             return  # Where nobody writes, no entry says that their time is over.
+        if not self.world.options.grace_ns:
+            return  # Nobody has had any time.
         stamp = max(self.facts.stamps, default=0)
         vanished = [token for locker in self.world.lockers for token in locker.vanished]
         for name, lock in self._locks.items():

@@ -35,6 +35,7 @@ __all__ = [
     "with_calm",
     "with_nodes",
     "with_option",
+    "without_bystanders",
 ]
 
 CALM: Final = Options(
@@ -133,6 +134,18 @@ def forget_soon(judge: Judge) -> None:
     """Where a watch goes wrong, have members remember hardly any changes: then a few are more than it can take."""
     if (judge.best.report.check or "").startswith("watched"):
         judge.accepts(with_option(judge.best.schedule, ("recent_bytes_max",), 1), seeds=LEAP_SEEDS)
+
+
+BYSTANDERS: Final = (
+    *(("workload", "watchers"), ("workload", "traders"), ("workload", "lockers")),
+    *(("redis",), ("programs",), ("operators",)),
+)
+
+
+def without_bystanders(judge: Judge) -> None:
+    """Leave out whole kinds of clients: a run is then quicker, and so is all that is tried after it."""
+    there = [path for path in BYSTANDERS if _get(judge.best.schedule.options, path)]
+    least(there, lambda kept: judge.accepts(with_calm(judge.best.schedule, there, kept)))
 
 
 COUNTS: Final = (("workload", "watchers"), ("workload", "burst"), ("workload", "keys"))

@@ -17,6 +17,7 @@ __all__ = [
     "fewer_calls",
     "fewer_faults",
     "fewer_messages",
+    "one_subject",
     "plainer_faults",
     "rounder",
     "write_at_once",
@@ -101,12 +102,23 @@ def fewer_calls(judge: Judge) -> None:
     def fails(calls: list[Call]) -> bool:
         return judge.accepts(attrs.evolve(judge.best.schedule, calls=tuple(calls)))
 
-    calls = [call for call in judge.best.schedule.calls if call.at <= judge.best.report.at]
+    calls = [call for call in judge.best.schedule.calls if call.at <= judge.best.report.wrong_at]
     # Mostly it is the last ones that matter.
     many = 1
     while many < len(calls) and not fails(calls[-many:]):
         many *= 2
     least(calls[-many:], fails)
+
+
+def one_subject(judge: Judge) -> None:
+    """Leave out all operations but those about one thing, such as a key, and what operators do."""
+    best = judge.best
+    calls = best.suspects
+    subjects = dict.fromkeys([call.about for call in (*best.blamed, *reversed(calls))])
+    for subject in subjects if len(calls) > FEW and len(subjects) > 1 else ():
+        kept = tuple([call for call in calls if call.about in (subject, "operator")])
+        if judge.accepts(attrs.evolve(written_down(best), calls=kept)):
+            return
 
 
 BURST_MAX: Final = 1000

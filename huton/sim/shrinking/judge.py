@@ -61,6 +61,18 @@ class Found:
     over: bool
 
     @property
+    def suspects(self) -> list[Call]:
+        """The operations that had begun when it went wrong."""
+        wrong_at = self.report.wrong_at
+        return [call for call in self.calls if call.at <= wrong_at]
+
+    @property
+    def blamed(self) -> list[Call]:
+        """Those that the check names."""
+        named = [(client, at) for client, at, _ in self.report.blamed]
+        return [call for call in self.calls if (call.client, call.at) in named]
+
+    @property
     def excess(self) -> int:
         """How many more faults and operations it has than a few."""
         return max(len(self.calls) - FEW, 0) + max(len(self.schedule.faults) - FEW, 0)
@@ -79,6 +91,7 @@ class Judge:
 
     Attributes:
         ends_at: when nothing more is tried, by that clock.
+        reward_s, ends_by: for how long a means may go on after it has helped, and until when at most.
         best: the last one that failed; None if even the first one doesn't.
         runs: how many there were.
         seeds: with how many to try what is coarse: what is narrow is often hit by another one.
@@ -87,6 +100,7 @@ class Judge:
     def __init__(self, schedule: Schedule, clock: Callable[[], float], ends_at: float) -> None:
         self._clock = clock
         self.ends_at = ends_at
+        self.reward_s = self.ends_by = 0.0
         self._over_at: Final = ends_at
         self._tried = {schedule}
         self._first: Final = schedule.options
@@ -138,6 +152,8 @@ class Judge:
                 continue
             if kind_of(found.report) == self._kind and (found.is_small or not best.is_small):
                 self.best = found
+                if found.excess < best.excess * 7 // 8:
+                    self.ends_at = max(self.ends_at, min(self._clock() + self.reward_s, self.ends_by))
                 return True
         return False
 

@@ -27,6 +27,9 @@ FOR_A_STEP: Final = 0.025
 FOR_A_SEARCH: Final = 0.15
 """The shares of the time that one of the means may take at once: where it is slow, another one makes runs shorter."""
 
+FOR_SUCCESS: Final = 0.06
+"""The share for which it may go on each time that it has left out much."""
+
 SMALL_BY: Final = 0.7
 LARGE_BY: Final = 0.9
 """After these shares the time is left to messages and round numbers: if the rest is small by then, and if it is not."""
@@ -41,6 +44,7 @@ FIRST_STEPS: Final[tuple[Step, ...]] = (
     calm.forget_soon,
     calm.be_patient,
     calm.cut_end,
+    calm.without_bystanders,
     calm.leap,
     calm.quieter,
     calm.fail_earlier,
@@ -49,6 +53,7 @@ FIRST_STEPS: Final[tuple[Step, ...]] = (
 
 STEPS: Final[tuple[Step, ...]] = (
     # What clients do takes most of the time, so it comes first.
+    events.one_subject,
     events.write_down,
     events.fewer_calls,
     sketch,
@@ -141,7 +146,8 @@ def _reduce(judge: Judge, clock: Callable[[], float], begun: float, budget_s: fl
 
     def take(step: Step) -> bool:
         now, end = clock(), begun + budget_s * (SMALL_BY if judge.best.is_small else LARGE_BY)
-        judge.ends_at = min(end, now + budget_s * (FOR_A_SEARCH if step in (search, sketch) else FOR_A_STEP))
+        share = FOR_A_SEARCH if step in (search, sketch) else FOR_A_STEP
+        judge.ends_at, judge.ends_by, judge.reward_s = min(end, now + budget_s * share), end, budget_s * FOR_SUCCESS
         if now < end:
             step(judge)
         return now < end

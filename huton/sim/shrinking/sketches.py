@@ -54,15 +54,20 @@ def _size(now: int, dice: Dice) -> int:
     return FEW if now <= 2 * FEW or dice.chance(0.8) else int(FEW * (now / 2 / FEW) ** dice.fraction())
 
 
+def _struck(found: Found) -> list[Fault]:
+    wrong_at = found.report.wrong_at
+    return [fault for fault in found.struck if (fault.at or 0) <= wrong_at]
+
+
 def _some_faults(found: Found, dice: Dice) -> list[Fault]:
     """Return some of the faults that have begun: as the schedule has them, or at the times when they did."""
     many = _size(len(found.schedule.faults), dice) - (dice.below(FEW) if dice.chance(0.3) else 0)
-    struck = [fault for fault in found.struck if (fault.at or 0) < found.schedule.options.heal_at_ns]
-    if len(struck) == len(found.struck) and dice.chance(0.4):
+    struck = _struck(found)
+    if all((fault.at or 0) < found.schedule.options.heal_at_ns for fault in struck) and dice.chance(0.4):
         faults = [attrs.evolve(one, id=one.id.replace("#", "-")) for one in dice.some(struck, many, late=3)]
         faults = list({fault.id: fault for fault in faults}.values())
     else:
-        last = {fault.id.partition("#")[0]: number for number, fault in enumerate(found.struck)}
+        last = {fault.id.partition("#")[0]: number for number, fault in enumerate(struck)}
         begun = sorted([fault for fault in found.schedule.faults if fault.id in last], key=lambda one: last[one.id])
         faults = dice.some(begun, many, late=2)
 
@@ -76,19 +81,20 @@ def _some_faults(found: Found, dice: Dice) -> list[Fault]:
 
 def _some_calls(found: Found, dice: Dice) -> list[Call]:
     """Return some operations: late ones, or those that came just before and after the last faults."""
-    calls: Sequence[Call] = found.calls
+    calls, blamed = found.suspects, found.blamed
     many = _size(len(calls), dice)
     if len(calls) <= many:
-        return list(calls)
-    if dice.chance(0.3):
-        # Each kind of client has its own mistakes to meet, and some are few.
-        kinds = dice.some(sorted({call.client[0] for call in calls}), 1 + dice.below(2))
-        calls = [call for call in calls if call.client[0] in kinds]
-    times = [call.at for call in calls]
-    places = [len(calls) - 1] if dice.chance(0.5) else []
+        return calls
+    if dice.chance(0.4):
+        # Each kind of operation has its own mistakes to meet, and some are few.
+        subjects = dice.some(list(dict.fromkeys([call.about for call in calls])), 1 + dice.below(2))
+        subjects = [call.about for call in blamed] or subjects
+        calls = [call for call in calls if call.about in subjects]
+    times, struck = [call.at for call in calls], _struck(found)
+    places = [calls.index(call) for call in blamed[:many]] or ([len(calls) - 1] if dice.chance(0.5) else [])
     for _ in range(many - len(places)):
-        if found.struck and dice.chance(0.6):
-            [fault] = dice.some(found.struck, 1, late=3)
+        if struck and dice.chance(0.6):
+            [fault] = dice.some(struck, 1, late=3)
             at = (fault.at or 0) + int((1.5 * dice.fraction() ** 2 - 0.1) * min(fault.for_ns or NS, NS))
             places.append(min(bisect_left(times, at) + dice.below(3), len(calls) - 1))
         else:
@@ -120,7 +126,7 @@ def _squeezed(schedule: Schedule, found: Found, dice: Dice) -> Schedule:
     """Return *schedule* without long times in which nothing begins or ends."""
     options, calls = schedule.options, schedule.calls or ()
     is_safety = found.report.failure == "safety"
-    end = found.report.at if is_safety else options.heal_at_ns
+    end = found.report.wrong_at if is_safety else options.heal_at_ns
     timed = [(fault.at, fault.at + fault.for_ns) for fault in schedule.faults if fault.at is not None]
     moments = [end, *(call.at for call in calls), *(time for both in timed for time in both)]
     moved = _mover([time for time in moments if time <= end], dice.choice(GAPS), 3 * options.election_timeout_ns)

@@ -160,7 +160,7 @@ def tell_story(chronicle: Chronicle, report: Report, world: World) -> Story:
     lines = _together(_ordered(chronicle, report))
     # Of a failure the end matters, of any other run the beginning.
     if check:
-        lines = _shortened([line for line in lines if line.at <= _end_of(report)])
+        lines = _shortened([line for line in lines if line.at <= report.wrong_at])
     else:
         lines = _said_once([line for line in lines if line.changes][:BEGINNING_MAX])
     if check and world.schedule.fates and world.options.network.loss == 1:
@@ -175,12 +175,6 @@ def tell_story(chronicle: Chronicle, report: Report, world: World) -> Story:
         failed=bool(check),
         culprit=culprit,
     )
-
-
-def _end_of(report: Report) -> int:
-    """Return when all had happened that the check speaks of: what clients saw is judged when the run is over."""
-    ends = re.findall(r"\[[\d.]+s, ([\d.]+)s\]", report.evidence)
-    return round(max(map(float, ends)) * NS) + 1 if ends else report.at
 
 
 def _stands(chronicle: Chronicle, report: Report, world: World) -> Iterator[str]:
