@@ -18,7 +18,7 @@ from huton.sim.options import NS
 from huton.sim.report import EVENTS_AT_ONCE, examine, simulate
 from huton.sim.schedule import Schedule, read_schedule, write_schedule
 from huton.sim.shrinking import NothingFails, events, shrink
-from huton.sim.shrinking.calm import with_nodes
+from huton.sim.shrinking.calm import with_nodes, with_option
 from huton.sim.shrinking.judge import Judge, is_harsher, least
 from huton.sim.shrinking.search import search
 from huton.sim.shrinking.sketches import sketch
@@ -116,6 +116,8 @@ def test_no_single_thing_can_be_left_out_of_the_least() -> None:
     assert least(range(64), fails) == [3, 7, 11]
     assert len(asked) < 60
     assert least([1, 2], lambda some: True) == []
+    # To make the candidates of thousands takes seconds, even if none is run.
+    assert least(range(64), fails, over=lambda: True) == list(range(64))
 
 
 def test_a_cluster_that_can_not_serve_is_no_finding() -> None:
@@ -136,6 +138,8 @@ def test_fewer_members_are_asked_for_nothing_that_they_can_not_do() -> None:
     )
     few = with_nodes(attrs.evolve(schedule, options=options), 2).options
     assert (few.apart, few.last_orders) == ((), False)
+    short = with_option(attrs.evolve(schedule, options=options), ("log_entries_kept",), 0).options
+    assert short.log_entries_kept == options.log_entries_kept
 
 
 def test_a_fault_that_waits_comes_at_its_time(second_leader: None) -> None:

@@ -113,6 +113,8 @@ def _get(options: Any, path: Path) -> Any:
 
 def _set(options: Options, path: Path, value: Any) -> Options:
     *section, name = path
+    if options.apart and name == "log_entries_kept" and value < options.log_entries_kept:
+        return options  # Nobody passes a snapshot on, so a sound cluster would not recover.
     if section:
         changed: Any = attrs.evolve(getattr(options, section[0]), **{name: value})
         return attrs.evolve(options, **{section[0]: changed})

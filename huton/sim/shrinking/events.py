@@ -107,7 +107,7 @@ def fewer_calls(judge: Judge) -> None:
     many = 1
     while many < len(calls) and not fails(calls[-many:]):
         many *= 2
-    least(calls[-many:], fails)
+    least(calls[-many:], fails, judge.out_of_time)
 
 
 def one_subject(judge: Judge) -> None:
@@ -155,9 +155,9 @@ def fewer_messages(judge: Judge) -> None:
         return judge.accepts(silent(judge.best.schedule, fates))
 
     if first and fails(first):
-        least(first, fails)
+        least(first, fails, judge.out_of_time)
     elif arrived and fails(arrived):
-        least(arrived, fails)
+        least(arrived, fails, judge.out_of_time)
 
 
 def silent(schedule: Schedule, fates: list[Fate]) -> Schedule:
@@ -179,6 +179,8 @@ def rounder(judge: Judge) -> None:
         even = tuple(attrs.evolve(fate, arrives=(MS,) if fate.arrives else ()) for fate in schedule.fates)
         if not judge.accepts(attrs.evolve(schedule, fates=even)):
             for position, fate in enumerate(even):
+                if judge.out_of_time():
+                    return
                 fates = [*judge.best.schedule.fates]
                 fates[position] = fate
                 judge.accepts(attrs.evolve(judge.best.schedule, fates=tuple(fates)))
@@ -186,6 +188,8 @@ def rounder(judge: Judge) -> None:
         judge.accepts(_rounded(judge.best.schedule, unit))
     count = len(schedule.faults) + len(schedule.calls or ())
     for position in range(count):
+        if judge.out_of_time():
+            return
         for unit in UNITS:
             if judge.accepts(_rounded(judge.best.schedule, unit, position)):
                 break

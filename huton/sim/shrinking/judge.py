@@ -210,8 +210,8 @@ def is_harsher(options: Options, than: Options) -> bool:
     ) or 2 * options.workload.writes_max > max(options.writes_in_time, 2 * than.workload.writes_max)
 
 
-def least(items: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T]:
-    """Return as few of *items* as still fail, in their order: no single one of them can be missed.
+def least(items: Sequence[T], fails: Callable[[list[T]], bool], over: Callable[[], bool] = lambda: False) -> list[T]:
+    """Return as few of *items* as still fail, in their order: no single one can be missed, unless time is *over*.
 
     Delta debugging: larger parts are left out first (Zeller and Hildebrandt, "Simplifying and isolating
     failure-inducing input", 2002).
@@ -223,6 +223,8 @@ def least(items: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T]:
     while True:
         position, missed = 0, False
         while position < len(left):
+            if over():
+                return left
             rest = left[:position] + left[position + size :]
             if rest and fails(rest):
                 left, missed = rest, True
