@@ -177,6 +177,7 @@ def test_all_that_a_mistake_may_be_about_is_told() -> None:
         r"learns that the snapshot which it sent n1 in term \d was taken",
         r"operator asks n\d: (let|remove|make|give|change)",
         r"tells operator: (done|not done: )",
+        r"in n\d's state now sim/k\d = c1-",
         r"l1 asks n\d: take the lock",
         r"w\d asks n\d: watch sim/\w*\* ",
         r"tells w\d: up to revision \d+: k\d = c1-",
@@ -213,6 +214,18 @@ def test_a_history_that_is_judged_in_the_end_is_told_up_to_what_was_wrong() -> N
     failed = attrs.evolve(report, failure="safety", check="witness", evidence="c1 [1.1s, 1.25s] get 'k1' -> none")
 
     assert 1_100_000_000 < tell_story(chronicle, failed, world).lines[-1].at <= 1_250_000_000
+
+
+def test_a_story_about_time_tells_how_long_keys_live_and_when_entries_are() -> None:
+    head = '{"v": 2, "seed": 2, "duration": "2s", "data_version": 7, "build_version": 7, "workload": {"ttl": "2s"}}'
+    chronicle, report, world = record(read_schedule(head))
+
+    def told(check: str) -> str:
+        return str(tell_story(chronicle, attrs.evolve(report, failure="safety", check=check), world))
+
+    assert re.search(r"now brief/\w+ = \d+ until \d\.\d+s", "\n".join(text for _, text in sentences(chronicle)))
+    assert "has the cluster time" in told("expiry-alike")
+    assert "has the cluster time" not in told("ack-durable")
 
 
 def test_members_are_named_where_a_check_shows_a_configuration() -> None:

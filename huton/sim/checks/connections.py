@@ -56,6 +56,7 @@ class ConnectionsKept(Check):
             for one in process.sockets:
                 if one not in connections.open:
                     if one in self._left:
-                        raise self.fail(f"{host} has a connection open that serves nobody: {one.address or one.caller}")
+                        whose = f"which it has dialled to {one.address}" if one.address else "which it has accepted"
+                        raise self.fail(f"{host} is done with a connection {whose}, and has not closed it")
                     left[one] = None
         self._left = left

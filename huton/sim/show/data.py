@@ -48,8 +48,12 @@ def page_data(
     begins = steps[0].at if len(chronicle.steps) > STEPS_MAX else 0
     ends = max(world.now, 1)
     numbers = {name: number for number, name in enumerate(world.everybody)}
-    lit = _past(steps) if story.failed and not story.of_programs else frozenset()
     schedule = world.schedule
+    silent = bool(schedule.fates) and schedule.options.network.loss == 1
+    lit = _past(steps) if story.failed and not story.of_programs else frozenset()
+    if silent and story.failed:
+        # None arrives that could be missed.
+        lit |= {step.number for step in steps if step.cause is not None and step.at < world.healed_at}
     faults = {moment.fault.id.partition("#")[0] for moment in chronicle.moments if moment.fault is not None}
     return {
         "title": story.title,
@@ -69,7 +73,7 @@ def page_data(
         "view": _view(begins, ends, failed=story.failed),
         "few": story.of_programs or sum(bool(sent.arrived) for sent in chronicle.sent) <= FEW,
         "programs": story.of_programs,
-        "silent": bool(schedule.fates) and schedule.options.network.loss == 1,
+        "silent": silent,
         "members": list(world.everybody),
         "stands": [list(_stands(chronicle, steps, name)) for name in world.everybody],
         "messages": [_message(sent, numbers, lit) for sent in chronicle.sent if sent.at >= begins],

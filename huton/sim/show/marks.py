@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from textwrap import shorten
 from typing import Any, Final
 
 from huton.raft.effects import Persist, PersistSnapshot, SendSnapshot
-from huton.raft.events import RoomChanged, SnapshotReceived
+from huton.raft.events import PeerUnreachable, PersistFailed, RoomChanged, SnapshotReceived
 from huton.raft.types import Role
 from huton.replica import Checkpointed
 from huton.sim.story.chronicle import Chronicle, Step
-from huton.sim.story.words import say_name
+from huton.sim.story.messages import say_entry
+from huton.sim.story.words import say_change, say_name
 
 __all__ = ["marks_of", "transfers_of"]
+
+ENTRY_LETTERS: Final = 28
 
 MOMENTS: Final = {
     "restarted": "↻ starts again",
@@ -39,6 +43,12 @@ def _marks(step: Step) -> Iterator[tuple[str, int]]:
         yield f"▣ checkpoint {event.snapshot.index}", 1
     elif isinstance(event, RoomChanged):
         yield "room again" if event.enough else "⚠ disk full", 0
+    elif isinstance(event, PersistFailed):
+        yield "⚠ sync fails", 0
+    elif isinstance(event, PeerUnreachable):
+        yield f"loses {say_name(event.peer)}", 1
+    if step.changed:
+        yield f"→ {say_change(step.changed[0])}{' …' if len(step.changed) > 1 else ''}", 1
     for effect in step.effects:
         if isinstance(effect, PersistSnapshot):
             yield f"takes snapshot {effect.snapshot.index}", 0
@@ -49,7 +59,8 @@ def _marks(step: Step) -> Iterator[tuple[str, int]]:
                 yield f"✂ drops up to {effect.compact_to.index}", 1
             if effect.entries and after.role is Role.LEADER:
                 last = effect.first_index + len(effect.entries) - 1
-                yield f"+ entry {last}" if last == effect.first_index else f"+ entries {effect.first_index}-{last}", 1
+                which = f"entry {last}" if last == effect.first_index else f"entries {effect.first_index}-{last}"
+                yield f"+ {which}: {shorten(say_entry(effect.entries[-1]), ENTRY_LETTERS, placeholder=' …')}", 1
     if before is not None and after.commit > before.commit and after.role is Role.LEADER:
         yield f"✓ commits {after.commit}", 1
 

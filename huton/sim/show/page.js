@@ -4,7 +4,7 @@ const at = (id) => document.getElementById(id);
 const [first, last] = data.range;
 const clients = [...new Set([...data.requests.map((request) => request[1] || "others"), ...data.seen.map((seen) => seen[1])])].sort();
 const LEFT = Math.max(70, ...clients.map((client) => 16 + 6.5 * Math.min(36, client.length)));
-const RIGHT = 60, LANE = 112, ROW = 18, MOST = 1500, IN_VIEW = 22;
+const RIGHT = 110, LANE = 124, ROW = 18, MOST = 1500, IN_VIEW = 20;
 const ROLES = ["follows", "asks for pre-votes", "asks for votes", "leads", "down"];
 const LINES = ["follows", "asks", "asks", "leads", "down"];
 const lanes = at("lanes");
@@ -21,6 +21,8 @@ const knots = [...new Set([
   first, last, ...data.requests.map((request) => request[0]), ...data.faults.map((fault) => fault[0]),
   ...(data.programs ? data.requests.map((request) => request[4] ?? last) : data.messages.flatMap((message) => message[3].filter(isTold))),
   ...(data.failed && !data.programs ? data.requests.map((request) => request[4] ?? last) : []),
+  // The message that comes last is not to be hidden behind the line of the failure.
+  ...data.messages.filter((message) => data.failed && message[3].includes(last)).map((message) => message[0]),
   ...(data.programs ? [] : [...data.marks.filter((mark) => !mark[3]), ...data.transfers, ...data.seen].map((thing) => thing[0])),
 ])].filter((time) => time >= first && time <= last).sort((one, other) => one - other);
 
@@ -82,7 +84,7 @@ function pack(things, begin, end, most) {
 
 const endOf = (request) => request[4] ?? request[7] ?? last;
 const top0 = 26 + pack(data.faults, (fault) => fault[0], (fault) => fault[1], 6) * ROW;
-const lane = (member) => top0 + 44 + member * LANE;
+const lane = (member) => top0 + 50 + member * LANE;
 const bottom = top0 + 10 + data.members.length * LANE;
 const firstRow = {};
 let height = bottom;
@@ -121,6 +123,10 @@ function drawAll() {
   taken = [];
   words = draw(lanes, "g", {class: "words"});
   drawTimes();
+  if (data.failed && inView(last, last)) {
+    draw(lanes, "line", {class: "failed", x1: place(last), x2: place(last), y1: 16, y2: height});
+    draw(lanes, "text", {x: place(last) - 4, y: 12, "text-anchor": "end"}, "✗ failed");
+  }
   drawFaults();
   // Who comes first gets the room for words.
   data.members.forEach(drawMember);
@@ -130,11 +136,7 @@ function drawAll() {
   drawMarks(1);
   drawRequests();
   drawSeen();
-  if (data.failed && inView(last, last)) {
-    draw(lanes, "line", {class: "failed", x1: place(last), x2: place(last), y1: 16, y2: height});
-    draw(lanes, "text", {x: place(last) - 4, y: 12, "text-anchor": "end"}, "✗ failed");
-    if (data.culprit !== null) draw(lanes, "circle", {class: "culprit", cx: place(last), cy: lane(data.culprit), r: 12});
-  }
+  if (data.culprit !== null && inView(last, last)) draw(lanes, "circle", {class: "culprit", cx: place(last), cy: lane(data.culprit), r: 9});
   lanes.append(words);
   draw(lanes, "line", {class: "now", id: "line", y1: 0, y2: height});
   drawNow();
@@ -195,7 +197,7 @@ function drawMarks(usual) {
   if (usual && some.length > 120) return;
   for (const [time, member, text] of some.slice(-200).reverse()) {
     const x = place(time), y = lane(member);
-    if (!label(text, x + 3, [y + 26, y + 38, y - 24], usual ? "mark" : "mark rare") && usual) continue;
+    if (!label(text, x + 3, [y + 26, y + 38, y - 24, y + 50, y - 36], usual ? "mark" : "mark rare") && usual) continue;
     explain(draw(lanes, "circle", {class: `dot${matches(text) ? " match" : ""}`, cx: x, cy: y, r: 3.5}), time, `${data.members[member]} ${text}`);
   }
 }
@@ -305,7 +307,7 @@ function drawNow() {
   const line = at("line"), x = place(now);
   line.setAttribute("x1", x);
   line.setAttribute("x2", x);
-  line.setAttribute("visibility", inView(now, now) ? "visible" : "hidden");
+  line.setAttribute("visibility", inView(now, now) && !(data.failed && now === last) ? "visible" : "hidden");
   at("stands").replaceChildren(...data.members.map((name, member) => {
     const stand = standAt(member, now), row = document.createElement("tr"), head = document.createElement("th");
     head.textContent = name;

@@ -20,6 +20,7 @@ from huton.sim.report import Report, examine
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
+from huton.statemachine import Change
 from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
@@ -123,6 +124,7 @@ class Step:
         cause: the message that was taken in, if one was and it is known.
         asked, told: the requests that began and ended with it.
         sent: what it sends.
+        changed: what the commands that it has applied have done to keys, if nobody had done the same before.
         is_whole: whether it has ended without an error.
     """
 
@@ -137,6 +139,7 @@ class Step:
     asked: list[Request]
     told: list[Request]
     sent: list[Sent] = attr.Factory(list)
+    changed: list[Change] = attr.Factory(list)
     is_whole: bool = True
 
 
@@ -192,6 +195,8 @@ class Chronicle(Trace):
         self._members: dict[str, SimMember] = {}
         self._stands: dict[str, Stand] = {}
         self._waiting: dict[tuple[str, str], deque[Sent]] = {}
+        self._next_change: dict[str, int] = {}
+        self._changes: dict[Change, None] = {}
         self._open: dict[tuple[str, int], Request] = {}
 
     def text(self, now: int, text: str) -> None:
@@ -215,6 +220,7 @@ class Chronicle(Trace):
     def started(self, member: SimMember) -> None:
         self._members[member.name] = member
         self._stands.pop(member.name, None)
+        self._next_change.pop(member.name, None)
         self.note_start(member)
 
     def note_start(self, member: SimMember) -> None:
@@ -244,6 +250,7 @@ class Chronicle(Trace):
             cause=self._find(name, event, member.world) if isinstance(event, Receive) else None,
             asked=self._ask(now, name, event, member.world),
             told=self._tell(now, name, effects),
+            changed=self._changed(member),
         )
         if step.cause is not None and step.cause.caused is None:
             step.cause.caused = step.number
@@ -260,6 +267,18 @@ class Chronicle(Trace):
     def broke_off(self, now: int, name: str, event: Event, state: RaftState) -> None:
         self.stepped(now, name, event, (), state)
         self.steps[-1].is_whole = False
+
+    def _changed(self, member: SimMember) -> list[Change]:
+        if member.replica is None:
+            return []
+        recent, changed = member.replica.recent, []
+        number = max(self._next_change.get(member.name, 0), recent.first)
+        while number < recent.end:
+            _, number, changes = recent.batch(number)
+            changed += [change for change in changes if change not in self._changes]
+        self._next_change[member.name] = number
+        self._changes |= dict.fromkeys(changed)
+        return changed
 
     def _find(self, name: str, event: Receive[PeerMessage], world: World) -> Sent | None:
         """Return which message it is that has arrived: the very same, or one that says the same."""

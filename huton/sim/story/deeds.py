@@ -104,17 +104,29 @@ def _progress(before: Stand, after: Stand) -> list[str]:
 
 def say_news(step: Step) -> list[str]:
     """Return what the member has learnt, if that was neither a message nor a request, and is rare enough to be told."""
+    if isinstance(step.event, PersistFailed):
+        return ["learns that a sync of its disk has failed, and ends"]
+    return _news_of_others(step) or _news_of_disk(step)
+
+
+def _news_of_disk(step: Step) -> list[str]:
     match step.event:
         case Checkpointed(snapshot=snapshot):
             return [f"has the checkpoint of entry {snapshot.index} on its disk now"]
+        case RoomChanged(enough=enough):
+            return ["learns that its disk has room again" if enough else "learns that its disk is full"]
+        case _:
+            return []
+
+
+def _news_of_others(step: Step) -> list[str]:
+    match step.event:
         case SnapshotReceived(sender=sender, term=term, snapshot=snapshot):
             of = f"entry {snapshot.index} (term {snapshot.term})"
             return [f"has got a snapshot of {of} from {say_name(sender)}, leader of term {term}"]
         case SnapshotSent(peer=peer, term=term, taken=taken):
             how = "was taken" if taken else "broke off, or was refused"
             return [f"learns that the snapshot which it sent {say_name(peer)} in term {term} {how}"]
-        case RoomChanged(enough=enough):
-            return ["learns that its disk has room again" if enough else "learns that its disk is full"]
         case PeerRestarted(peer=peer):
             return [f"learns that {say_name(peer)} was started again"]
         case _:
@@ -165,7 +177,6 @@ TAKEN: Final[Mapping[type, str]] = {
     LogRead: "has read entries of its log",
     PeerReachable: "has a connection to another member",
     PeerUnreachable: "has lost the connection to another member",
-    PersistFailed: "learns that its disk has failed",
     PersistDeferred: "learns that its disk has no room for what it wrote",
     SnapshotPersisted: "has the snapshot on its disk",
 }

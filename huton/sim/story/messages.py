@@ -19,7 +19,7 @@ from huton.raft.types import Configuration, Entry, EntryKind, Index, Member, Par
 from huton.sim.story.words import say_data, say_list, say_name
 from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
 
-__all__ = ["say_briefly", "say_entries", "say_members", "say_message"]
+__all__ = ["say_briefly", "say_entries", "say_entry", "say_members", "say_message"]
 
 
 def say_entries(first: Index, entries: Sequence[Entry]) -> str:
@@ -27,10 +27,11 @@ def say_entries(first: Index, entries: Sequence[Entry]) -> str:
     if not entries:
         return "nothing"
     which = f"entry {first}" if len(entries) == 1 else f"entries {first} to {first + len(entries) - 1}"
-    return f"{which} ({say_list([_entry(entry) for entry in entries], '; ')})"
+    return f"{which} ({say_list([say_entry(entry) for entry in entries], '; ')})"
 
 
-def _entry(entry: Entry) -> str:
+def say_entry(entry: Entry) -> str:
+    """Return what *entry* says."""
     if entry.kind is EntryKind.NOOP:
         return "empty"
     if entry.kind is EntryKind.CONFIGURATION:
@@ -144,7 +145,7 @@ def say_briefly(message: PeerMessage) -> str:
         case PreVoteReply():
             return "you are removed" if message.removed_at else "I would" if message.granted else "I would not"
         case RequestVoteReply():
-            return "my vote" if message.granted else "no vote"
+            return f"my vote, term {message.term}" if message.granted else "no vote"
         case AppendEntries():
             first, last = message.prev_log_index + 1, message.prev_log_index + len(message.entries)
             entries = f"entry {first}" if first == last else f"entries {first}-{last}"

@@ -24,7 +24,7 @@ from huton.sim.story.clients import is_news, say_seen, say_what
 from huton.sim.story.deeds import say_changes, say_deeds, say_fault, say_stand
 from huton.sim.story.messages import say_entries, say_message
 from huton.sim.story.setting import say_setting
-from huton.sim.story.words import say_name, say_request, say_result, say_text
+from huton.sim.story.words import say_change, say_list, say_name, say_request, say_result, say_stamp, say_text
 from huton.sim.world import World
 
 __all__ = ["MESSAGES_MAX", "Line", "Story", "promise_of", "sentences", "tell_story"]
@@ -78,6 +78,11 @@ EVENTS: Final[Mapping[str, str]] = {
 }
 """Events that are told, as sentences."""
 
+
+LINK: Final = re.compile(r"n\d+\S*: ")
+"""How a remark on the connections of a member begins."""
+
+ABOUT_TIME: Final = re.compile(r"stamp|[Cc]luster time|of time|at time|expire|idle")
 
 BEGINNING_MAX: Final = 200
 """And that of a run that went well."""
@@ -204,6 +209,9 @@ def _wrong_step(chronicle: Chronicle, report: Report) -> tuple[str, str]:
     for moment in takewhile(lambda moment: moment.at == report.at, reversed(chronicle.moments)):
         if moment.what in ("restarted", "snapshot_restored") and (not named or moment.name in named):
             return moment.name, _moment(moment).removeprefix(f"{moment.name} ")
+    known = [name for name in named if any(step.name == name for step in chronicle.steps)]
+    if known and report.failure == "safety" and report.wrong_at == report.at:
+        return known[0], f"is looked at, at {report.at / NS:.3f}s; what is wrong has come about before"
     return "", ""
 
 
@@ -222,12 +230,14 @@ def _lines(chronicle: Chronicle, report: Report | None) -> Iterator[tuple[tuple[
     def is_told(client: str) -> bool:
         return report is None or report.check is None or _matters(client, report.evidence)
 
+    wrong = "" if report is None else report.evidence + promise_of(report.check or "", chronicle.broken)
+    is_about_time = ABOUT_TIME.search(wrong) is not None
     for number, moment in enumerate(chronicle.moments):
         text = _moment(moment)
         if text:
-            yield (moment.at, 1, number), Line(moment.at, text)
+            yield (moment.at, 1, number), Line(moment.at, text, usual=LINK.match(moment.what) is not None)
     for step in chronicle.steps:
-        for line in _step(step, is_told):
+        for line in (*_step(step, is_told), *_results(step, is_about_time=is_about_time)):
             yield (step.at, 0, step.number), line
     for seen in chronicle.seen_by_clients:
         if is_told(seen.client):
@@ -247,6 +257,8 @@ def _moment(moment: Moment) -> str:
         return f"{EVENTS[moment.what].format(name=moment.name)}: it {say_stand(moment.stand)}"
     if moment.what in EVENTS:
         return EVENTS[moment.what].format(name=moment.name)
+    if LINK.match(moment.what):
+        return say_text(moment.what)
     return moment.what if moment.what.startswith("all faults end") else ""
 
 
@@ -280,6 +292,16 @@ def _step(step: Step, is_told: Callable[[str], bool]) -> Iterator[Line]:
         tells = f"{step.name} tells {request.client or 'a client'}"
         failed = isinstance(request.result, Answer) and isinstance(request.result.result, RequestError)
         yield Line(step.at, f"{tells}: {say_result(request)}", like=f"{tells} {request.command is None} {failed}")
+
+
+def _results(step: Step, *, is_about_time: bool) -> Iterator[Line]:
+    """Yield what commands have changed; and the cluster time of new entries, if the story *is_about_time*."""
+    if step.changed:
+        yield Line(step.at, f"in {step.name}'s state now {say_list([say_change(one) for one in step.changed])}")
+    for effect in step.effects if is_about_time and step.after.role is Role.LEADER else ():
+        if isinstance(effect, Persist) and effect.entries:
+            last, stamp = effect.first_index + len(effect.entries) - 1, effect.entries[-1].stamp
+            yield Line(step.at, f"entry {last} has the cluster time {say_stamp(stamp)} ({stamp} ns)")
 
 
 def _is_routine(message: object) -> bool:

@@ -12,22 +12,28 @@ import msgspec
 from huton.errors import CommandFailed, RemoteError, RequestError
 from huton.kv import answers, commands, conditions
 from huton.kv.commands import decode_command
+from huton.kv.keyspace import expiry_in, value_in
+from huton.kv.locks import FREED
+from huton.kv.times import unpack_time
 from huton.raft.effects import ChangeEnded
 from huton.raft.events import ChangeMembers, TransferLeadership
 from huton.raft.types import NodeId, Part
 from huton.replica import Answer, ViewReady
 from huton.replica.envelopes import BEGIN_CLIENT, REGISTER, decode_commands, is_about_clients
-from huton.sim.options import MS, show_duration
+from huton.sim.options import MS, NS, show_duration
 from huton.sim.story.chronicle import Request
 from huton.sim.workload import BUCKET
+from huton.statemachine import Change
 
 __all__ = [
     "say_answer",
+    "say_change",
     "say_data",
     "say_list",
     "say_name",
     "say_request",
     "say_result",
+    "say_stamp",
     "say_text",
     "say_value",
 ]
@@ -69,7 +75,29 @@ def say_text(evidence: str) -> str:
 
     text = re.sub(r"#[0-9a-f]{8,}", "", re.sub(r"""b'(?:[^'\\]|\\.)*'|b"(?:[^"\\]|\\.)*\"""", decoded, evidence))
     text = re.sub(r"Member\(id='(\w+)', address='[^']*', part=<Part\.(\w+): \d>\),?", member, text)
-    return re.sub(r"Configuration\(members=\((.*?)\), version=(\d+)\)", r"the members \1 (data version \2)", text)
+    text = re.sub(r"Configuration\(members=\((.*?)\), version=(\d+)\)", r"the members \1 (data version \2)", text)
+    return re.sub(
+        r"Snapshot\(index=(\d+), term=(\d+), stamp=(\d+), configuration=(.*?version \d+\))\)",
+        r"[as of entry \1 of term \2, time \3, \4]",
+        text,
+    )
+
+
+def say_stamp(stamp: int) -> str:
+    """Return a cluster time."""
+    return f"{stamp / NS:.3f}s"
+
+
+def say_change(change: Change) -> str:
+    """Return what is there after a *change* of a key."""
+    _, kind, place, key, new, old = change
+    if kind == FREED:
+        return f"the lock {say_value(key)} is free"
+    if not new:
+        return f"{say_value(place)}/{say_value(key) if key else '*'} is {kind}"
+    expiry = expiry_in(new)
+    lives = f" until {say_stamp(unpack_time(expiry))}" if expiry else " for ever" if old and expiry_in(old) else ""
+    return f"{say_value(place)}/{say_value(key)} = {say_value(value_in(new))}{lives}"
 
 
 # ------------------------------------------------------------------ commands
