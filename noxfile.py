@@ -217,7 +217,7 @@ def mutants(session: nox.Session) -> None:
 
 @nox.session
 def explained(session: nox.Session) -> None:
-    """The exam of ``shrink``, an hour or two: mutants' failures become small; arguments as for ``mutants``."""
+    """The exam of ``shrink``, about an hour: mutants' failures become small; arguments as for ``mutants``."""
     session.install("-e", ".")
     session.run("python", "-m", "huton.sim", "mutants", "--shrink", *session.posargs)
 

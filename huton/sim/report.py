@@ -22,8 +22,8 @@ from huton.sim.world import World
 
 __all__ = ["Report", "examine", "simulate"]
 
-EVENTS_AT_ONCE: Final = 250
-"""A few hundredths of a second."""
+EVENTS_AT_ONCE: Final = 20
+"""After so many the clock is looked at: where all members are compared after each, they take their time."""
 
 Failure = Literal["safety", "liveness", "inconclusive"]
 

@@ -153,6 +153,16 @@ def test_a_very_long_story_is_cut_to_its_last_messages() -> None:
     assert _shortened(lines) == lines[-MESSAGES_MAX:]
 
 
+def test_a_story_without_room_for_its_beginning_says_so_and_tells_the_faults_of_it() -> None:
+    lines = [Line(0, "the disk is full", fault=True), *(Line(at, f"step {at}") for at in range(1, 200))]
+
+    told = [line.text for line in _shortened(lines)]
+
+    assert told[:2] == ["the disk is full", "(until here only faults are told)"]
+    assert told[-1] == "step 199"
+    assert len(told) <= 60
+
+
 BUSY = (
     '{"v": 2, "seed": 2, "nodes": 3, "duration": "3s", "heal_at": "2s", "grace": "1s", "operators": 0, '
     '"data_version": 7, "build_version": 7, "log_entries_kept": 0, "compact_entries": 1, '

@@ -42,7 +42,8 @@ FEW_ALIKE: Final = 2
 """So many of a kind are told one by one."""
 
 LINES_MAX: Final = 60
-"""How long a story is at most."""
+FAULTS_KEPT: Final = 5
+"""How long a story is at most, and how many faults it tells of the beginning that has no room in it."""
 
 PROMISES: Final[Mapping[str, str]] = {
     "serves-after-healing": "Once the faults have ended and some time has passed, every client is served.",
@@ -98,6 +99,7 @@ class Line:
         without: what is told if there is no room for the message.
         entries: what it says of entries, which need not be said twice.
         usual: whether it may be left out where there is much to tell; a message goes before all others.
+        fault: whether it tells of a fault.
         like: what it has in common with others of the same moment, of which one stands for all.
     """
 
@@ -108,6 +110,7 @@ class Line:
     without: str = ""
     entries: tuple[str, ...] = ()
     usual: bool = False
+    fault: bool = False
     like: str = ""
 
 
@@ -235,7 +238,8 @@ def _lines(chronicle: Chronicle, report: Report | None) -> Iterator[tuple[tuple[
     for number, moment in enumerate(chronicle.moments):
         text = _moment(moment)
         if text:
-            yield (moment.at, 1, number), Line(moment.at, text, usual=LINK.match(moment.what) is not None)
+            is_usual = LINK.match(moment.what) is not None
+            yield (moment.at, 1, number), Line(moment.at, text, usual=is_usual, fault=moment.fault is not None)
     for step in chronicle.steps:
         for line in (*_step(step, is_told), *_results(step, is_about_time=is_about_time)):
             yield (step.at, 0, step.number), line
@@ -344,7 +348,12 @@ def _shortened(lines: list[Line]) -> list[Line]:
         ]
     if len(lines) > LINES_MANY:
         lines = [line for number, line in enumerate(lines) if line.message or not line.usual or number > len(lines) - 6]
-    return _said_once(_without_repeats(lines)[-LINES_MAX:])
+    lines = _without_repeats(lines)
+    if len(lines) > LINES_MAX:
+        faults = [line for line in lines[: FAULTS_KEPT + 1 - LINES_MAX] if line.fault][-FAULTS_KEPT:]
+        last = lines[FAULTS_KEPT + 1 - LINES_MAX :]
+        lines = [*faults, Line(last[0].at, "(until here only faults are told)"), *last]
+    return _said_once(lines)
 
 
 def _without_repeats(lines: Sequence[Line]) -> list[Line]:
