@@ -21,6 +21,7 @@ from huton.demo.children import Child, make_children, no_child_left, wait_for
 from huton.errors import NotUpgraded
 from huton.kv.commands import SINCE, Transaction
 from huton.raft.types import DATA_VERSION
+from tests.archives import extract
 from tests.cluster.load import Writer
 
 NEXT = (sys.executable, str(Path(__file__).parent / "next_huton.py"))
@@ -60,7 +61,7 @@ def installed(commit: str, directory: Path) -> tuple[str, ...]:
     if archive.returncode:
         pytest.skip(f"the history here does not go back to the released version {commit}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(directory, filter="data")
+        extract(files, directory)
     return ("/usr/bin/env", f"PYTHONPATH={directory}", "PYTHONSAFEPATH=1", sys.executable, "-m", "huton.demo")
 
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from huton.demo.children import make_children, no_child_left
+from tests.archives import extract
 from tests.libraries.environments import SHARING
 
 
@@ -49,7 +50,7 @@ def fetch(package: str, directory: Path) -> Path:
         options = ("--quiet", "--no-deps", f"--no-binary={package}", f"--dest={directory}")
         subprocess.run((sys.executable, "-m", "pip", "download", *options, name.replace("-", "==")), check=True)
         with tarfile.open(directory / f"{name}.tar.gz") as archive:
-            archive.extractall(directory, filter="data")
+            extract(archive, directory)
     return directory / name
 
 

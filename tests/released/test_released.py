@@ -29,6 +29,7 @@ from huton.errors import FormatTooNew
 from huton.kv.locks import locks
 from huton.node.successor import found_successor, open_remains
 from huton.raft.types import DATA_VERSION
+from tests.archives import extract
 from tests.node.cluster import LocalCluster, alone, caught_up, free_address, until
 
 pytestmark = pytest.mark.anyio
@@ -53,7 +54,7 @@ SINCE = b"written since"
 
 def unpack(released: Path, path: Path) -> None:
     with tarfile.open(released / "data.tgz") as archive:
-        archive.extractall(path, filter="data")
+        extract(archive, path)
 
 
 def shows(node: Node, expected: dict[str, Any]) -> None:
