@@ -22,7 +22,7 @@ from huton.sim.world import World
 
 __all__ = ["Report", "examine", "simulate"]
 
-EVENTS_AT_ONCE: Final = 20
+EVENTS_AT_ONCE: Final = 4
 """After so many the clock is looked at: where all members are compared after each, they take their time."""
 
 Failure = Literal["safety", "liveness", "inconclusive"]

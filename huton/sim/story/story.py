@@ -351,8 +351,8 @@ def _shortened(lines: list[Line]) -> list[Line]:
     lines = _without_repeats(lines)
     if len(lines) > LINES_MAX:
         faults = [line for line in lines[: FAULTS_KEPT + 1 - LINES_MAX] if line.fault][-FAULTS_KEPT:]
-        last = lines[FAULTS_KEPT + 1 - LINES_MAX :]
-        lines = [*faults, Line(last[0].at, "(until here only faults are told)"), *last]
+        end = lines[FAULTS_KEPT + 1 - LINES_MAX :]
+        lines = [*faults, Line(end[0].at, "(until here only faults are told)"), *end]
     return _said_once(lines)
 
 
