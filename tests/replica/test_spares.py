@@ -19,12 +19,12 @@ HEAD = (
 CALL = '{"client": "c1", "does": "operation %d", "at": "%dms", "node": "%s"}\n'
 
 
-def run(*, nodes=3, thrifty=True, at_leader=True, burst=1, calls=50, cut_off=None):
+def run(*, nodes=3, thrifty=True, follower=None, burst=1, calls=50, cut_off=None):
     """Return what happens to a request each 2 ms from 1 s on, and who leads."""
     head = HEAD % (nodes, str(thrifty).lower(), burst)
     world = record(read_schedule(head))[2]
     leader = world.leader().name
-    asked = leader if at_leader else next(name for name in world.everybody if name != leader)
+    asked = leader if follower is None else [name for name in world.everybody if name != leader][follower]
     lines = [CALL % (number, 1000 + 2 * number, asked) for number in range(calls)]
     if cut_off:
         lines.append(f'{{"id": "f1", "do": "pause", "at": "1050ms", "node": "{cut_off}", "for": "100ms"}}\n')
@@ -68,11 +68,13 @@ def test_a_spare_one_takes_the_place_of_one_that_stands_still() -> None:
         assert len(slow) <= 3
 
 
-def test_a_follower_whose_callers_wait_gets_entries_at_once() -> None:
-    chronicle, _, asked = run(at_leader=False)
+@pytest.mark.parametrize("follower", [0, 1])
+def test_a_follower_whose_callers_wait_gets_entries_at_once(follower: int) -> None:
+    """Also the one that answers last."""
+    chronicle, _, asked = run(follower=follower)
 
     assert ASKED_NS > 2 * MS
-    assert max(delays(chronicle, asked)) < MS
+    assert max(delays(chronicle, asked)) < MS // 3  # What the network takes.
 
 
 def test_much_data_does_not_wait() -> None:
