@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -311,6 +312,7 @@ func main() {
 	*operation = strings.Replace(*operation, "fill", "put", 1)
 
 	var wait sync.WaitGroup
+	var asked int64
 	samples := make([][]sample, *clients)
 	errors := make([]int, *clients)
 	first := make([]string, *clients)
@@ -332,6 +334,9 @@ func main() {
 				key := number
 				if *scatter {
 					key = chance.Intn(*keys)
+				} else if requests == 0 {
+					// However quick one client is, no key comes again before all others have.
+					key = int(atomic.AddInt64(&asked, 1) - 1)
 				}
 				at := time.Now()
 				if err := ask(all[n], *operation, key, *keys, *batch, value); err != nil {

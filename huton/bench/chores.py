@@ -64,7 +64,7 @@ def chores(directory: Path, rounds: int, seconds: float, *, keys: int, clients: 
                     backup.rename(directory / "first")
             alone.append(_rate(cluster, partial(time.sleep, seconds))[0])
         scrapes = [_scraped(cluster.agents[0], seconds, number) for number in range(rounds)]
-    check_moment(directory / "first", first, keys)
+    check_moment(directory / "first", first, keys - clients)  # So many writes may overtake one another.
     _check_restored(directory / "first", directory)
     return {
         "keys": keys,

@@ -308,7 +308,7 @@ def test_short_chores_for_real(tmp_path: Path) -> None:
     """With a backup that is restored, and scrapes."""
     result = tmp_path / "result.json"
 
-    printed = bench("chores", "--rounds", "1", "--seconds", "0.2", "--keys", "10000", "--json", str(result))
+    printed = bench("chores", "--rounds", "1", "--seconds", "0.2", "--keys", "30000", "--json", str(result))
 
     found = json.loads(result.read_text())
     assert found["beside_a_backup"]["median"] > 10
