@@ -20,4 +20,11 @@ def voting(configuration: Configuration) -> list[list[NodeId]]:
 
 def decides(configuration: Configuration, ids: Container[NodeId]) -> bool:
     """Return whether *ids* are more than half of the voters: of the later ones, and of the former ones."""
-    return all(2 * sum(voter in ids for voter in voters) > len(voters) for voters in voting(configuration))
+    for parts in SETS:
+        lead = 0
+        for member in configuration.members:
+            if member.part in parts:
+                lead += 1 if member.id in ids else -1
+        if lead <= 0:
+            return False
+    return True

@@ -151,9 +151,11 @@ class SimMember:
 
     def speaks_with(self, other: SimMember) -> bool:
         """Return whether each of the two can read what the other one writes: a handshake finds out."""
-        ends = (self, other)
-        written = max(end.replica.raft.state.configuration.version for end in ends if end.replica is not None)
-        return written <= min(end.build_version for end in ends)
+        known = min(self.build_version, other.build_version)
+        for replica in (self.replica, other.replica):
+            if replica is not None and replica.raft.state.configuration.version > known:
+                return False
+        return True
 
     def hang_up(self) -> None:
         """Tell all clients of this member that they won't hear the end of what they asked for."""
@@ -336,8 +338,7 @@ class SimMember:
             world.happened("forwarded", self)
         elif type(message) is RequestVoteReply and message.granted:
             world.happened("vote_granted", self, peer)
-        protocol = world.links.speaks(self, world.members[peer])
-        self._outbox.send(effect.to, spoken(message, protocol))
+        self._outbox.send(effect.to, spoken(message, world.links.speaks(self, world.members[peer])))
 
     def _deliver(self, to: NodeId, message: PeerMessage) -> None:
         world, peer = self.world, self.world.names[to]

@@ -172,8 +172,9 @@ class Network:
         delay = 50_000 + int(self._delay_ns * fraction**self._skew)
         if self._ordered:
             now = self._clock()
-            traffic.next_at = max(now + delay, traffic.next_at + 1)
-            delay = traffic.next_at - now
+            if now + delay <= traffic.next_at:
+                delay = traffic.next_at + 1 - now
+            traffic.next_at = now + delay
         return delay
 
     def _arrive(self, era: int, traffic: Traffic, message: PeerMessage) -> None:

@@ -91,11 +91,11 @@ class Facts:
 
     def configuration_at(self, state: RaftState, last: Index) -> Configuration:
         """Return the one that holds as of entry *last* of the log of *state*."""
-        newest = self.changed_at(state, last)
-        if not newest:
-            return self.founders
-        term = next(term for at, term in self.configurations if at == newest and self._holds(state, at, term))
-        return self.configurations[newest, term]
+        newest, found = 0, self.founders
+        for (at, term), configuration in self.configurations.items():
+            if newest < at <= last and self._holds(state, at, term):
+                newest, found = at, configuration
+        return found
 
     def since(self, state: RaftState) -> list[Configuration]:
         """Return the one that holds as of the last entry that *state* knows to be committed, and all later ones."""

@@ -55,11 +55,18 @@ class MembersKnown(Check):
     name = "members-known"
     source = "Raft paper §6; thesis §4.1"
 
+    def __init__(self, world: World, facts: Facts) -> None:
+        super().__init__(world, facts)
+        self._alike: dict[str, tuple[Configuration, Configuration]] = {}
+
     def changed(self, member: SimMember, state: RaftState, seen: Seen, event: Event) -> None:
         if self.facts.configurations:
-            expected = self.facts.configuration_at(state, state.log.last_index)
-            if state.configuration != expected:
-                raise self.fail(f"{member.name} goes by {state.configuration}, and its log says {expected}")
+            own, expected = state.configuration, self.facts.configuration_at(state, state.log.last_index)
+            if self._alike.get(member.name) == (own, expected):
+                return  # Quick where they are the very same as last time.
+            if own != expected:
+                raise self.fail(f"{member.name} goes by {own}, and its log says {expected}")
+            self._alike[member.name] = own, expected
 
 
 class OneChange(Check):
