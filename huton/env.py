@@ -17,7 +17,7 @@ import trio
 
 from huton.storage.interface import Storage
 
-__all__ = ["Clock", "Env", "Network", "Offload", "Poller", "Watched"]
+__all__ = ["Clock", "Env", "Network", "Offload", "Poller", "Timer", "Watched"]
 
 T = TypeVar("T")
 
@@ -36,6 +36,17 @@ class Clock(Protocol):
 
     async def sleep_until(self, deadline_ns: int) -> None:
         """Return once ``now() >= deadline_ns``; always a checkpoint."""
+        ...
+
+
+class Timer(Protocol):
+    """Goes by the ``Clock``, and is waited for like a connection: something arrives on ``stream`` when it rings."""
+
+    @property
+    def stream(self) -> trio.abc.Stream: ...
+
+    def set(self, at_ns: int) -> None:
+        """Have it ring once, at that time and no other; a ring that was not received yet is taken back."""
         ...
 
 
@@ -159,6 +170,7 @@ class Env:
         open_storage: open (or make) the data directory of the node with this name; takes an
             incarnation to use if the directory is new. Raises ``StorageError``.
         offload: threads.
+        open_timer: returns a new one, or None: then a task waits for the clock, which takes longer.
     """
 
     clock: Clock
@@ -166,3 +178,4 @@ class Env:
     network: Network
     open_storage: Callable[[Path, str, bytes], Storage]
     offload: Offload
+    open_timer: Callable[[], Timer | None] = lambda: None

@@ -105,7 +105,7 @@ def compare(
             **in_turns(program, clusters, CASES[:-1], rounds, seconds),
             **in_turns(program, clusters, CASES[-1:], rounds, seconds),
         }
-        idle = _idle(clusters, 2 * seconds)
+        idle = _idle(clusters, 2 * rounds * seconds)
         pauses: dict[str, dict[str, list[float]]] = {end: {system: [] for system in clusters} for end in STRIKES}
         for number in range(rounds):
             for end in STRIKES:

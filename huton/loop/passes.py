@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 import trio
@@ -39,6 +40,11 @@ LINGER_S: Final = 0.001
 and members answer each other. To have trio wait for that takes longer than to serve it. The system counts whole
 milliseconds, so it may be two; tasks whose turn had come at the same time wait as long."""
 
+STAY_S: Final = 0.008
+WANTED_S: Final = 0.1
+"""For how long passes that have work follow one another, if no task had any for so long; or else for ``LINGER_S``. A
+task whose connection brings something meanwhile is not seen, and waits as long."""
+
 
 class Passes:
     """The passes of one node.
@@ -58,6 +64,7 @@ class Passes:
         self._bell = Bell()
         self._under_way = False
         self._over = False
+        self._wanted_at = -inf
 
     async def run(self) -> None:
         """Make passes until cancelled; afterwards nobody receives anything on a ``Wire``.
@@ -79,19 +86,29 @@ class Passes:
         while True:
             await self._poller.wait()
             self._pass(None, 0.0)
-            until = _time() + LINGER_S
-            for _ in range(PASSES_MAX):
-                # To ask trio takes as long as to serve a client, so that is done only where nothing has arrived.
-                if not self._pass(None, 0.0) and not (self._is_free(until) and self._pass(None, LINGER_S)):
-                    break
+            begun = _time()
+            until = begun + (STAY_S if begun - self._wanted_at > WANTED_S else LINGER_S)
+            while self._go_on(until) and self._is_free(until):
+                self._give_way()
             self._give_way()
 
+    def _go_on(self, until: float) -> bool:
+        """Make ``PASSES_MAX`` passes; return whether there was something to do for each."""
+        for _ in range(PASSES_MAX):
+            # To ask trio takes as long as to serve a client, so that is done only where nothing has arrived.
+            if not self._pass(None, 0.0) and not (self._is_free(until) and self._pass(None, LINGER_S)):
+                return False
+        return True
+
     def _is_free(self, until: float) -> bool:
-        """Return whether passes may wait, before that time: no task has anything to do, as far as can be seen."""
-        if not self._may_linger() or _time() >= until:
+        """Return whether passes may go on, before that time: no task has anything to do, as far as can be seen."""
+        if not self._may_linger() or (now := _time()) >= until:
             return False
         found = trio.lowlevel.current_statistics()
-        return not (found.tasks_runnable or found.run_sync_soon_queue_size or found.seconds_to_next_deadline < LINGER_S)
+        if found.tasks_runnable or found.run_sync_soon_queue_size:
+            self._wanted_at = now
+            return False
+        return found.seconds_to_next_deadline >= LINGER_S
 
     async def _act(self) -> None:
         while True:

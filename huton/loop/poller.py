@@ -21,6 +21,10 @@ __all__ = ["open_poller"]
 EVENTS_MAX: Final = 256
 """Connections that one poll finds at most. Those that it has passed over come first in the next one."""
 
+SOME_BYTES: Final = 65_536
+"""More is asked for only after so much has come at once. The C library gets larger buffers from the system, and gives
+them back, each time: that takes ten times as long as to read a short message."""
+
 
 def open_poller() -> Poller:
     """Return what this system has."""
@@ -86,12 +90,13 @@ class _Descriptor:
     arrive meanwhile, it is taken out until somebody listens again.
     """
 
-    __slots__ = ("_fileno", "_listener", "_poller", "_registered")
+    __slots__ = ("_fileno", "_floods", "_listener", "_poller", "_registered")
 
     def __init__(self, poller: _Epoll, fileno: int) -> None:
         self._poller = poller
         self._fileno = fileno
         self._listener: Callable[[], None] | None = None
+        self._floods = False
         self._registered = False
 
     def listen(self, arrived: Callable[[], None] | None) -> None:
@@ -108,11 +113,13 @@ class _Descriptor:
 
     def receive(self, bytes_max: int) -> bytes | None:
         try:
-            return os.read(self._fileno, bytes_max)
+            data = os.read(self._fileno, bytes_max if self._floods or bytes_max < SOME_BYTES else SOME_BYTES)
         except BlockingIOError:
             return None
         except OSError:
             return b""  # It broke: nothing more will come.
+        self._floods = len(data) >= SOME_BYTES
+        return data
 
     def send(self, data: bytes) -> int:
         try:

@@ -40,6 +40,7 @@ class Wire:
         self._closed = closed
         self._lost = False
         self._receiver: Receiver | None = None
+        self._take: Callable[[bytes], bool] | None = None
         self._bytes_max = 0
         # Ends the wait of a task that receives.
         self._waiting: trio.CancelScope | None = None
@@ -57,6 +58,25 @@ class Wire:
             return Aside(partial(self._receive_by_task, bytes_max))
         self._bytes_max = bytes_max
         return Wait(self._begin)
+
+    async def receive_all(self, bytes_max: int, take: Callable[[bytes | bytearray], bool]) -> bool:
+        """Hand to *take* all that arrives, until that returns False; return False if the other side hangs up before.
+
+        Whoever waits for this is not woken in between.
+
+        Raises:
+            whatever *take* and ``receive`` do.
+        """
+        if self.watched is not None:
+            self._take = take
+            try:
+                return bool(await self.receive(bytes_max))
+            finally:
+                self._take = None
+        while data := await self.receive(bytes_max):
+            if not take(data):
+                return True
+        return False
 
     def listen(self, bytes_max: int, receiver: Receiver) -> None:
         """Call *receiver* with what ``receive`` would result in; only where ``send_now`` has sent something."""
@@ -92,13 +112,14 @@ class Wire:
         data: bytes | Exception | None
         try:
             data = self.watched.receive(self._bytes_max)
+            if data and self._take is not None and self._take(data):
+                return
         except Exception as error:
             # Whoever polls does it for everybody.
             data = error
-        if data is not None:
+        if data is not None and self._receiver is not None:
             self.watched.listen(None)
             resume, self._receiver = self._receiver, None
-            assert resume is not None
             resume(data)
 
     def _resume(self, data: Exception) -> None:

@@ -246,7 +246,9 @@ class NodeCore:
         """
         if get_ident() != self.guard.thread[0]:
             self.guard.refuse()
-        return self._applied()
+        if self.driver is None or self._refusal is not None:
+            return self._applied()
+        return self.driver.replica.state
 
     def one_key(self) -> StateReader:
         """Return the same for one ``get``, which other threads may ask for, too.

@@ -24,6 +24,7 @@ from huton.loop.passes import Passes
 from huton.node.callers import Caller, Result, TaskCaller
 from huton.node.disk import Disk
 from huton.node.durations import Durations
+from huton.node.readers import Readers
 from huton.node.refused_messages import RefusedMessages
 from huton.node.timers import Timers
 from huton.raft.effects import DropSnapshot, MessageRefused, Persist, PersistSnapshot, ReadLog
@@ -117,18 +118,16 @@ class ReplicaDriver:
         # What has happened since the last turn. All requests of a turn are one event: one message, one write.
         self._inbox: list[Event] = []
         self._submits: list[tuple[RequestId, Proposal]] = []
-        self._reads: list[Caller] = []
         self._running = False
         self._turn_is_due = False
         self._last_id = 0
         self._writers: dict[RequestId, Caller] = {}
-        self._readers: dict[RequestId, list[Caller]] = {}
-        self._readers_count = 0
+        self._readers = Readers()
         # When the turn began in which each of them was given to the replica.
         self._begun: dict[RequestId, int] = {}
         # Those whose requests have ended, until they are told.
         self._ends: list[tuple[Caller, Result]] = []
-        self._timers = Timers(env.clock, passes, replica, self._outbox)
+        self._timers = Timers(env, passes, replica, self._outbox, self._readers, action=self._do_what_is_due)
         self._over = False
         # Any: Callable[[T], None] per T, which a mapping can't say.
         self._carriers: Final[dict[type[Effect], Callable[[Any], None]]] = {
@@ -187,12 +186,11 @@ class ReplicaDriver:
 
     def begin_read(self, caller: Caller) -> None:
         """As ``confirm_read``; *caller* is told the end, unless the node is closed."""
-        if self._readers_count >= self._reads_max:
+        if self._readers.count >= self._reads_max:
             self._ends.append((caller, Overloaded("too many reads are open on this node")))
             self._passes.soon(self._tell_ends)
         else:
-            self._readers_count += 1
-            self._reads.append(caller)
+            self._readers.add(caller)
             self._take_turn_soon()
 
     def receive(self, sender: NodeId, message: PeerMessage) -> None:
@@ -231,7 +229,7 @@ class ReplicaDriver:
         self._take_turn_soon()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._timers.run, self._do_what_is_due)
+                nursery.start_soon(self._timers.run)
                 nursery.start_soon(self.disk.run)
         finally:
             self._over = True
@@ -268,11 +266,11 @@ class ReplicaDriver:
             for id, _ in submits:
                 self._begun[id] = now
             self._step(now, Submit(tuple(submits)))
-        if self._reads:
-            reads, self._reads = self._reads, []
+        due = self._readers.deadline()
+        if due is not None and due <= now:
             self._last_id += 1
             id = RequestId(self._last_id)
-            self._readers[id] = reads
+            self._readers.ask(now, id)
             self._begun[id] = now
             self._step(now, Read((id,)))
         if self._ends:
@@ -297,6 +295,8 @@ class ReplicaDriver:
         due = self.replica.deadline()
         if due is not None and due <= now:
             self._happened_now(Timeout())
+        elif self._readers.gathered:
+            self._turn()
         else:
             self.replica.watchers.look(now, busy=bool(self._writers))
 
@@ -319,8 +319,7 @@ class ReplicaDriver:
         self._end_reads(effect.id, b"")
 
     def _end_reads(self, id: RequestId, result: Result) -> None:
-        callers = self._readers.pop(id)
-        self._readers_count -= len(callers)
+        callers = self._readers.end(id)
         begun = self._begun.pop(id)
         if isinstance(result, bytes):
             self.confirmations.add(self._now - begun, len(callers))
@@ -365,11 +364,10 @@ class ReplicaDriver:
     def _end_callers(self) -> None:
         """The node stops: nobody will answer those who still wait."""
         writers, self._writers = self._writers, {}
-        readers = [*self._readers.values(), self._reads]
-        self._readers, self._reads = {}, []
+        readers = self._readers.end_all()
         self._tell_ends()
         for writer in writers.values():
             writer(OutcomeUnknown("this node stopped; the write may have happened"))
-        for reader in [reader for callers in readers for reader in callers]:
+        for reader in readers:
             reader(NoLeader("this node stopped"))
         self.replica.watchers.end()

@@ -18,6 +18,7 @@ from huton.config import Config
 from huton.env import Clock, Env, Network, Poller
 from huton.forks import close_in_children, notice_fork
 from huton.loop.poller import open_poller
+from huton.loop.timerfd import open_timer
 from huton.storage.interface import Storage
 from huton.storage.lmdb import open_lmdb_storage
 
@@ -48,6 +49,11 @@ BRIEF_NS: Final = 4_000_000
 
 BRIEF_CALLS: Final = 8
 """Over about how many calls that average goes."""
+
+STALL_NS: Final = 100_000_000
+DISTRUST_NS: Final = 30_000_000_000
+"""A disk that has stood still for so long tends to do so again, and a leader that waits for it sends no heartbeats. So
+for half a minute only threads do."""
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -229,17 +235,23 @@ class _Threads:
         self._may_block = may_block
         # How long the last brief calls took on average, the newest counting most.
         self._brief_ns = 0
+        self._stalled_at: int | None = None
 
     @property
     def may_wait(self) -> bool:
-        return self._may_block and self._brief_ns <= BRIEF_NS
+        return self._may_block and self._brief_ns <= BRIEF_NS and self._stalled_at is None
 
     def timed(self, function: Callable[[], T]) -> T:
         begun = self._clock.now()
         try:
             return function()
         finally:
-            self._brief_ns += (self._clock.now() - begun - self._brief_ns) // BRIEF_CALLS
+            now = self._clock.now()
+            self._brief_ns += (now - begun - self._brief_ns) // BRIEF_CALLS
+            if now - begun > STALL_NS:
+                self._stalled_at = now
+            elif self._stalled_at is not None and now - self._stalled_at > DISTRUST_NS:
+                self._stalled_at = None
 
     async def run_sync(self, function: Callable[[], T]) -> T:
         # ``trio.to_thread`` takes a turn of the event loop more, names the thread, and lets it call back: for each
@@ -304,4 +316,6 @@ def real_env(config: Config, *, may_block: bool = False) -> Env:
         network=_TcpNetwork(),
         open_storage=open_storage,
         offload=_Threads(clock, may_block=may_block),
+        # The event loop of another program may have a clock of its own.
+        open_timer=lambda: open_timer(_CLOCK) if may_block else None,
     )

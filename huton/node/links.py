@@ -291,14 +291,15 @@ class Links:
 
     async def _read(self, connection: Connection, line: Line, wire: Wire) -> None:
         clock, peers = self._env.clock, self._peers
+
+        def take(data: bytes | bytearray) -> bool:
+            peers.received(clock.now(), connection, data)
+            self._carry_out()
+            return line.given is None
+
         try:
-            while line.given is None:
-                data = await wire.receive(RECEIVE_BYTES)
-                if not data:
-                    self._end(connection, "")
-                    return
-                peers.received(clock.now(), connection, data)
-                self._carry_out()
+            if line.given is None and not await wire.receive_all(RECEIVE_BYTES, take):
+                self._end(connection, "")
         except trio.BrokenResourceError as error:
             self._end_broken(connection, error)
 

@@ -9,9 +9,9 @@ from huton.node.disk import Disk
 
 __all__ = ["keep_looking"]
 
-PAUSE_NS: Final = 4_000_000_000
+PAUSE_NS: Final = 8_000_000_000
 
-PAGES: Final = 64
+PAGES: Final = 128
 """How many pages are looked at after each pause: some milliseconds' work. A gigabyte takes some hours."""
 
 

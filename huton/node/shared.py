@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from huton.loop.owner import OwnerGuard
+from huton.raft.effects import Persist
 from huton.statemachine import StateReader
 from huton.storage.interface import Storage
 
@@ -47,6 +48,10 @@ class SharedStorage:
 
     def __getattr__(self, name: str) -> Any:  # Any: whatever the storage has there
         return getattr(self._storage, name)
+
+    def persist(self, batch: Sequence[Persist]) -> None:
+        """As ``Storage.persist``: to find it by ``__getattr__`` would hold up each write."""
+        self._storage.persist(batch)
 
     def release_replaced(self) -> bool:
         """As ``Storage.release_replaced``."""

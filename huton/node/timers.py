@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from typing import Final
 
 import trio
 
-from huton.env import Clock
-from huton.loop.alarm import Alarm
+from huton.env import Env, Timer
+from huton.loop.alarm import Alarm, PolledAlarm
+from huton.loop.bell import Bell
 from huton.loop.passes import Passes
+from huton.node.readers import Readers
 from huton.replica import Replica
 from huton.replica.outbox import Outbox
 
@@ -18,28 +21,82 @@ __all__ = ["Timers"]
 LATE_NS: Final = 20_000_000
 """Who wakes up so much later than it wanted to has stood still, or the whole machine has."""
 
+TOGETHER_NS: Final = 10_000_000
+"""A leader counts who has answered with a heartbeat that is due within this time, and is woken once for both."""
+
 
 class Timers:
-    """The deadlines of *replica*, of those who watch it, and of its *outbox*."""
+    """The deadlines of *replica*, of those who watch it, of its *outbox*, and of its *readers*.
 
-    def __init__(self, clock: Clock, passes: Passes, replica: Replica, outbox: Outbox) -> None:
-        self._alarm = Alarm(clock)
+    Args:
+        action: is done in a pass whenever something is due, until the disk has failed.
+    """
+
+    def __init__(
+        self,
+        env: Env,
+        passes: Passes,
+        replica: Replica,
+        outbox: Outbox,
+        readers: Readers,
+        *,
+        action: Callable[[], None],
+    ) -> None:
+        self._env = env
         self._passes = passes
         self._replica = replica
         self._outbox = outbox
+        self._readers = readers
+        self._action = action
+        self._alarm = Alarm(env.clock)
+        self._polled: PolledAlarm | None = None
+        self._stood_still = Bell()
         self._is_set = True
 
-    async def run(self, action: Callable[[], object]) -> None:
-        """Make a pass with *action* whenever something is due, until the disk has failed."""
+    async def run(self) -> None:
+        """Keep the time until cancelled."""
+        timer = self._env.open_timer()
+        if timer is not None:
+            async with timer.stream:
+                await self._wait_in_passes(timer)
         while (due := self._replica.deadline()) is not None:
             if await self._alarm.wait(due, self._first(due)) > LATE_NS:
-                # After a pause of the whole process the leader's messages may lie unread beside the alarm.
-                # They go first, or every pause would end in an election.
-                await trio.lowlevel.checkpoint()
-            self._passes.take(action)
+                await self._catch_up()
+            else:
+                self._passes.take(self._action)
+
+    async def _wait_in_passes(self, timer: Timer) -> None:
+        """Have *timer* wake the passes, and no task; return at once if they can't wait for it."""
+        with closing(self._passes.wire(timer.stream)) as wire:
+            if wire.watched is None:
+                return
+            self._polled = PolledAlarm(self._env.clock, timer, wire, self._ring)
+            try:
+                self._set()
+                while True:
+                    await self._stood_still.wait()
+                    await self._catch_up()
+                    self._set()
+            finally:
+                self._polled = None
+
+    def _ring(self, late_ns: int) -> None:
+        if late_ns > LATE_NS:
+            self._stood_still.ring()
+        else:
+            self._passes.late(self._action)
+            self.may_have_moved()
+
+    async def _catch_up(self) -> None:
+        """After a pause of the whole process the leader's messages may lie unread beside the alarm.
+
+        They go first, or every pause would end in an election.
+        """
+        await trio.lowlevel.checkpoint()
+        self._passes.take(self._action)
 
     def may_have_moved(self) -> None:
-        """Have the deadlines looked at; once for many turns, since no alarm rings before tasks go on."""
+        """Have the deadlines looked at; once for many turns."""
         if self._is_set:
             self._is_set = False
             self._passes.last(self._set)
@@ -47,12 +104,19 @@ class Timers:
     def _set(self) -> None:
         self._is_set = True
         due = self._replica.deadline()
-        if due is not None:
+        if due is None:
+            return
+        if self._polled is not None:
+            self._polled.move(self._first(due))
+        else:
             self._alarm.move(self._first(due))
 
     def _first(self, due: int) -> int:
         """Return when something is due, which is the replica at *due*."""
-        for other in (self._outbox.deadline(), self._replica.watchers.deadline()):
+        state = self._replica.raft.state
+        if due == state.quorum_deadline and due < state.heartbeat_deadline < due + TOGETHER_NS:
+            due = state.heartbeat_deadline
+        for other in (self._outbox.deadline(), self._readers.deadline(), self._replica.watchers.deadline()):
             if other is not None and other < due:
                 due = other
         return due

@@ -38,6 +38,9 @@ from huton.wire import (
 
 __all__ = ["HANDSHAKE_NS", "STRANGERS_MAX", "Incoming"]
 
+_MESSAGE: Final = FrameKind.MESSAGE
+"""Before Python 3.12 to find a member of an enum takes as long as a call."""
+
 STRANGERS_MAX: Final = 512
 """Callers who have not said yet who they are. For one more the oldest goes, so that they are in no member's way."""
 
@@ -286,7 +289,12 @@ class Incoming:
         Raises:
             RemoteError: it breaks the protocol.
         """
-        if frame.kind is FrameKind.BIRTH:
+        if frame.kind is _MESSAGE:
+            message = decode_message(frame.payload)
+            self._runs.note(sender, message)
+            self._outgoing.routes.heard(sender, None)
+            self._host.receive(sender, message)
+        elif frame.kind is FrameKind.BIRTH:
             self._host.hear(sender, decode_birth(frame.payload))
         elif frame.kind is FrameKind.ADDRESSES:
             self._outgoing.hear_addresses(now, sender, decode_addresses(frame.payload).located)
@@ -295,10 +303,7 @@ class Incoming:
         elif frame.kind is FrameKind.ORDER:
             self._host.ordered(sender, decode_order(frame.payload))
         else:
-            message = decode_message(payload_of(frame, FrameKind.MESSAGE))
-            self._runs.note(sender, message)
-            self._outgoing.routes.heard(sender, None)
-            self._host.receive(sender, message)
+            payload_of(frame, _MESSAGE)  # It is refused.
 
     def _take_route(self, sender: NodeId, frame: Frame) -> None:
         """Hear whom *sender* reaches, or take or pass on what it has for somebody.

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import enum
 import struct
-import zlib
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from huton.errors import FrameError
 
@@ -24,7 +24,9 @@ all that the birth of the largest cluster needs."""
 
 _MAGIC: Final = b"hu"
 _VERSION: Final = 1
-_HEADER: Final = struct.Struct(">2sBBII")
+_HEADER: Final = struct.Struct(">4sII")  # magic, version and kind; length; checksum
+_HEADER_BYTES: Final = 12
+_HEAD: Final = struct.Struct(">2sBBI")  # what stands before the checksum
 
 
 class FrameKind(enum.IntEnum):
@@ -59,9 +61,8 @@ def encode_frame(kind: FrameKind, payload: bytes) -> bytes:
     """
     if len(payload) > FRAME_BYTES_MAX:
         raise ValueError(f"a frame of {len(payload)} bytes: at most {FRAME_BYTES_MAX}")
-    header = _HEADER.pack(_MAGIC, _VERSION, kind, len(payload), 0)
-    checksum = zlib.crc32(payload, zlib.crc32(header[:8]))
-    return b"".join((header[:8], checksum.to_bytes(4, "big"), payload))
+    head = _HEAD.pack(_MAGIC, _VERSION, kind, len(payload))
+    return head + crc32(payload, crc32(head)).to_bytes(4, "big") + payload
 
 
 class FrameReader:
@@ -98,21 +99,21 @@ class FrameReader:
             FrameError: what was fed is no frame of ours, is over the bound, or was damaged.
         """
         buffer = self._buffer
-        if len(buffer) < _HEADER.size:
+        if len(buffer) < _HEADER_BYTES:
             if buffer and not any(prefix.startswith(buffer[: len(prefix)]) for prefix in _PREFIXES):
                 raise _bad_prefix(bytes(buffer[:4]))
             return None
-        kind = _PREFIXES.get(bytes(buffer[:4]))
+        prefix, length, checksum = _HEADER.unpack_from(buffer)
+        kind = _PREFIXES.get(prefix)
         if kind is None:
-            raise _bad_prefix(bytes(buffer[:4]))
-        _, _, _, length, checksum = _HEADER.unpack_from(buffer)
+            raise _bad_prefix(prefix)
         if length > self.payload_bytes_max:
             raise FrameError(f"a frame of {length} bytes: at most {self.payload_bytes_max} here")
-        end = _HEADER.size + length
+        end = _HEADER_BYTES + length
         if len(buffer) < end:
             return None
-        payload = bytes(memoryview(buffer)[_HEADER.size : end])
-        if zlib.crc32(payload, zlib.crc32(buffer[:8])) != checksum:
+        payload = bytes(memoryview(buffer)[_HEADER_BYTES:end])
+        if crc32(payload, crc32(buffer[:8])) != checksum:
             raise FrameError(f"a frame of {length} bytes arrived damaged: its checksum is wrong")
         del buffer[:end]
         return Frame(kind, payload)

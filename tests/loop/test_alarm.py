@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import sys
+import time
+from contextlib import closing
+
 import pytest
 import trio
 import trio.testing
 
-from huton.loop.alarm import Alarm
+from huton.loop.alarm import EARLY_NS, Alarm, PolledAlarm
+from huton.loop.timerfd import open_timer
+from huton.node.environment import system_clock
+from tests.loop.test_passes import running
+from tests.node.cluster import until
 
 NS = 10**9
 
@@ -40,3 +48,31 @@ def test_it_rings_where_it_was_moved_to_last_and_never_after_the_latest(at: int,
 
     assert now == pytest.approx(rings, abs=0.001)
     assert late / NS == pytest.approx(rings - min(moved, 9), abs=0.001)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has such a timer")
+@pytest.mark.anyio
+async def test_in_passes_it_rings_once_for_each_move_and_is_not_put_off_by_a_little() -> None:
+    clock, timer, rung = system_clock(), open_timer(time.CLOCK_BOOTTIME), []
+
+    async def rings_for(*times: int) -> int:
+        """Return which time it was that it has rung for."""
+        for at in times:
+            alarm.move(at)
+        await until(lambda: rung, "a ring")
+        await trio.sleep(0.02)
+        [(now, late)] = rung
+        rung.clear()
+        assert late >= 0
+        return max(at for at in times if at <= now - late)
+
+    async with running() as passes, timer.stream:
+        with closing(passes.wire(timer.stream)) as wire:
+            alarm = PolledAlarm(clock, timer, wire, lambda late: rung.append((clock.now(), late)))
+            soon = clock.now() + NS // 100
+            assert await rings_for(soon + 600 * NS, soon) == soon
+            soon = clock.now()
+            assert await rings_for(soon, soon + 2 * EARLY_NS) == soon + 2 * EARLY_NS
+            soon = clock.now()
+            assert await rings_for(soon, soon + EARLY_NS) == soon
+            assert await rings_for(0) == 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -16,7 +16,7 @@ from huton.errors import NoLeader, Overloaded, RequestError
 from huton.loop import poller
 from huton.loop.coroutines import Aside, Wait
 from huton.loop.owner import Closed
-from huton.loop.passes import PASSES_MAX, Gong, Passes
+from huton.loop.passes import LINGER_S, PASSES_MAX, STAY_S, Gong, Passes
 from huton.node.environment import real_env
 from tests.node.cluster import local_cluster, until
 from tests.serving.doors import open_doors, read_until
@@ -117,6 +117,37 @@ def test_the_loop_waits_for_connections_only_while_nobody_else_wants_it(others: 
     assert any(poller.waits) is (others == "idle")
 
 
+@pytest.mark.parametrize("wanted", [False, True])
+def test_passes_that_have_work_stay_for_longer_unless_tasks_had_some_lately(wanted: bool) -> None:
+    """Each pass takes a tenth of a millisecond here."""
+    clock, stays = trio.testing.MockClock(), []
+
+    class Busy(Patient):
+        async def wait(self) -> None:
+            stays.append(len(self.waits) * 0.0001)
+            self.waits.clear()
+            await trio.testing.wait_all_tasks_blocked()
+            if len(stays) == 3:
+                self.scope.cancel()
+            await trio.lowlevel.checkpoint()
+
+        def poll(self, wait_s: float = 0.0) -> bool:
+            clock.jump(0.0001)
+            if wanted and len(stays) == 1:
+                self.work.set()
+            return super().poll(wait_s)
+
+    async def look() -> None:
+        poller = Busy()
+        async with trio.open_nursery() as nursery:
+            poller.scope, poller.work = nursery.cancel_scope, trio.Event()
+            nursery.start_soon(poller.work.wait)
+            nursery.start_soon(Passes(poller, lambda: True).run)
+
+    trio.run(look, clock=clock)
+    assert stays[1:] == pytest.approx([0.0005, LINGER_S] if wanted else [STAY_S, STAY_S], abs=0.0006)
+
+
 async def test_what_is_last_is_done_once_for_all_passes_before_tasks_go_on() -> None:
     poller, seen = Patient(), []
     passes = Passes(poller)
@@ -168,6 +199,46 @@ async def test_a_connection_without_a_task(polled: bool, monkeypatch: pytest.Mon
             nursery.start_soon(serve)
             assert await read_until(near) == long
             assert sizes == [len(long)]
+
+
+@pytest.mark.parametrize("polled", [True, False])
+@pytest.mark.parametrize("end", ["enough", "hung up", "error"])
+async def test_all_that_arrives_is_taken_until_the_end(polled: bool, end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not polled:
+        monkeypatch.delattr(poller.select, "epoll", raising=False)
+    taken = []
+
+    def take(data: bytes) -> bool:
+        taken.append(bytes(data))
+        if data == b"b" and end == "error":
+            raise LookupError("mine")
+        return data != b"b" or end == "hung up"
+
+    async with running() as passes, connected() as (near, far):
+        await near.send_all(b"abc")
+        await near.send_eof()
+        with closing(passes.wire(far)) as wire:
+            with pytest.raises(LookupError) if end == "error" else nullcontext():
+                assert await passes.go(wire.receive_all(1, take)) is (end == "enough")
+            assert b"".join(taken) + await passes.go(wire.receive(1)) == b"abc"
+            assert len(taken) == (3 if end == "hung up" else 2)
+
+
+async def test_a_large_buffer_is_asked_for_only_once_much_has_come(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked, arriving = [], [10, poller.SOME_BYTES, 1 << 18, 10, 10]
+
+    def read(fileno: int, size: int) -> bytes:
+        asked.append(size)
+        return bytes(arriving.pop(0))
+
+    async with running() as passes, connected() as (_, far):
+        with closing(passes.wire(far)) as wire, monkeypatch.context() as patched:
+            if wire.watched is None:
+                pytest.skip("nothing is polled here")
+            patched.setattr(poller.os, "read", read)
+            while arriving:
+                wire.watched.receive(1 << 18)
+    assert [size > poller.SOME_BYTES for size in asked] == [False, False, True, True, False]
 
 
 async def test_an_error_reaches_the_task_and_nobody_else() -> None:

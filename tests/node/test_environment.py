@@ -16,7 +16,7 @@ import trio.testing
 
 from huton.config import Config
 from huton.env import Env
-from huton.node.environment import BRIEF_CALLS, BRIEF_NS, THREADS_MAX, real_env
+from huton.node.environment import BRIEF_CALLS, BRIEF_NS, DISTRUST_NS, STALL_NS, THREADS_MAX, real_env
 
 pytestmark = pytest.mark.anyio
 
@@ -117,10 +117,19 @@ async def test_brief_calls_block_the_loop_only_where_they_may_and_as_long_as_the
     assert alone.offload.may_wait
     alone.offload.timed(lambda: takes(BRIEF_NS))
     assert alone.offload.may_wait
-    alone.offload.timed(lambda: takes(10 * BRIEF_CALLS * BRIEF_NS))
+    alone.offload.timed(lambda: takes(2 * BRIEF_CALLS * BRIEF_NS))
     assert not alone.offload.may_wait
     for _ in range(10 * BRIEF_CALLS):
         await alone.offload.run_sync(partial(alone.offload.timed, lambda: takes(0)))
+    assert alone.offload.may_wait
+
+    # One that has stood still is not trusted so soon.
+    alone.offload.timed(lambda: takes(2 * STALL_NS))
+    for _ in range(10 * BRIEF_CALLS):
+        alone.offload.timed(lambda: takes(0))
+    assert not alone.offload.may_wait
+    takes(2 * DISTRUST_NS)
+    alone.offload.timed(lambda: takes(0))
     assert alone.offload.may_wait
 
 

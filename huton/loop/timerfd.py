@@ -1,0 +1,45 @@
+"""Linux' timer that is read like a connection. Python has it from 3.13 on; before, the C library is asked."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+if TYPE_CHECKING:
+    from huton.env import Timer
+
+__all__ = ["open_timer"]
+
+ABSOLUTE: Final = 1  # TFD_TIMER_ABSTIME
+
+
+def open_timer(clock: int) -> Timer | None:
+    """Return a timer that goes by the system's *clock*; None if there is none to be had."""
+    # Where a long has 32 bits, it depends on the C library how many a time has.
+    if sys.platform != "linux" or ctypes.sizeof(ctypes.c_long) != 8:
+        return None
+    try:
+        library = ctypes.PyDLL(None)
+        fileno: int = library.timerfd_create(clock, os.O_CLOEXEC | os.O_NONBLOCK)
+    except (AttributeError, OSError):
+        return None
+    return _Timer(library, fileno) if fileno >= 0 else None
+
+
+class _Timer:
+    def __init__(self, library: ctypes.PyDLL, fileno: int) -> None:
+        self.stream: trio.abc.Stream = trio.lowlevel.FdStream(fileno)
+        self._fileno = fileno
+        self._set = library.timerfd_settime
+        # struct itimerspec: seconds and nanoseconds of an interval, which is none, and of the time.
+        self._times = (ctypes.c_long * 4)()
+
+    def set(self, at_ns: int) -> None:
+        # Time 0 would mean never.
+        self._times[2], self._times[3] = divmod(max(at_ns, 1), 1_000_000_000)
+        if self._set(self._fileno, ABSOLUTE, self._times, None):
+            raise OSError(f"a timer can't be set to {at_ns}")

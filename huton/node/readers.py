@@ -1,0 +1,58 @@
+"""The callers of linearizable reads. Those that come together are one read for the replica, and one question."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from huton.node.callers import Caller
+from huton.raft.types import RequestId
+
+__all__ = ["Readers"]
+
+CROWD: Final = 4
+GATHER_NS: Final = 5_000_000
+"""Where so many wait, those who come while a question is open gather until it is answered, or for so long. Each
+question costs both members as much as ten reads."""
+
+
+class Readers:
+    """Who waits.
+
+    Attributes:
+        gathered: those for whom nobody has asked yet.
+        count: how many there are, with all others.
+    """
+
+    def __init__(self) -> None:
+        self.gathered: list[Caller] = []
+        self.count = 0
+        self._asked: dict[RequestId, list[Caller]] = {}
+        self._asked_at = 0
+
+    def add(self, caller: Caller) -> None:
+        """One more waits."""
+        self.count += 1
+        self.gathered.append(caller)
+
+    def deadline(self) -> int | None:
+        """Return when to ``ask`` at the latest, or None if nobody has gathered."""
+        if not self.gathered:
+            return None
+        return self._asked_at + GATHER_NS if self._asked and self.count >= CROWD else 0
+
+    def ask(self, now: int, id: RequestId) -> None:
+        """Those who have gathered wait for the read *id* from *now* on."""
+        self._asked[id], self.gathered = self.gathered, []
+        self._asked_at = now
+
+    def end(self, id: RequestId) -> list[Caller]:
+        """Return, and forget, who has waited for the read *id*."""
+        callers = self._asked.pop(id)
+        self.count -= len(callers)
+        return callers
+
+    def end_all(self) -> list[Caller]:
+        """Return, and forget, everybody."""
+        callers = [caller for some in self._asked.values() for caller in some] + self.gathered
+        self._asked, self.gathered, self.count = {}, [], 0
+        return callers
