@@ -2,8 +2,8 @@
 
 A commit, or a round of leadership confirmation, takes the quickest majority. A client that makes one request after the
 other would wake the remaining followers all the same, each time, and have them sync, and the leader would read their
-answers. So who has last answered when all was decided is *spare*. If a quicker one fails or slows down, a request takes
-``HOLD_NS`` longer, and the spare one is the first to answer. A network may be late, too, and lose messages (D5).
+answers. So who has last answered when all was decided is *spare*. If a quicker one fails or slows down, a request takes up
+to ``APART_NS`` longer, and the spare one is the first to answer. A network may be late, too, and lose messages (D5).
 
 Among the variants of Paxos this is known as *thrifty*.
 """
@@ -17,13 +17,16 @@ from huton.raft.messages import AppendEntries, AppendEntriesReply
 from huton.raft.progress import Progress
 from huton.raft.quorum import acknowledged_by_majority
 from huton.raft.state import RaftState
-from huton.raft.types import NodeId
+from huton.raft.types import Entry, NodeId
 from huton.wire import ForwardReads, ForwardWrites, PeerMessage
 
-__all__ = ["ASKED_NS", "HELD_BYTES_MAX", "HOLD_NS", "Spares"]
+__all__ = ["APART_NS", "ASKED_NS", "HELD_BYTES_MAX", "HOLD_NS", "Spares"]
 
 HOLD_NS: Final = 5_000_000
-"""How long a message waits at most."""
+"""How long a message waits."""
+
+APART_NS: Final = 20_000_000
+"""Where requests follow one another it waits longer, until so long after those that have waited before it."""
 
 HELD_BYTES_MAX: Final = 16 << 10
 """Entries for one follower leave once they are more; so whoever catches up waits for nothing."""
@@ -54,6 +57,7 @@ class Spares:
         self._held: dict[NodeId, list[AppendEntries]] = {}
         self._held_bytes: dict[NodeId, int] = {}
         self._term = state.current_term
+        self._released_at = -APART_NS
         self.deadline: int | None = None
 
     def hear(self, now: int, sender: NodeId, message: object) -> None:
@@ -91,7 +95,7 @@ class Spares:
                 held.pop()  # The next one says as much.
             held.append(message)
             if self.deadline is None:
-                self.deadline = now + HOLD_NS
+                self.deadline = max(now + HOLD_NS, self._released_at + APART_NS)
             return
         if to in self._held:
             self._release(to)
@@ -122,15 +126,38 @@ class Spares:
     def release(self, now: int) -> None:
         """Send what has waited for long enough."""
         if self.deadline is not None and self.deadline <= now:
+            self._released_at = now
             for to in tuple(self._held):
                 self._release(to)
 
     def _release(self, to: NodeId) -> None:
         self._held_bytes.pop(to, None)
-        for message in self._held.pop(to):
+        for message in _joined(self._held.pop(to)):
             self._send(to, message)
         if not self._held:
             self.deadline = None
+
+
+def _joined(messages: list[AppendEntries]) -> list[AppendEntries]:
+    """Return *messages* as one, as the leader could have sent it with the last, if each goes on from the one before."""
+    if len(messages) == 1:
+        return messages
+    first, last = messages[0], messages[-1]
+    entries: list[Entry] = []
+    for message in messages:
+        if message.term != first.term or message.prev_log_index != first.prev_log_index + len(entries):
+            return messages
+        entries += message.entries
+    joined = AppendEntries(
+        term=first.term,
+        prev_log_index=first.prev_log_index,
+        prev_log_term=first.prev_log_term,
+        leader_commit=last.leader_commit,
+        round=last.round,
+        entries=tuple(entries),
+        stamp=last.stamp,
+    )
+    return [joined]
 
 
 def _is_news(progress: Progress, reply: AppendEntriesReply) -> bool:

@@ -6,7 +6,7 @@ import pytest
 
 from huton.raft.messages import AppendEntries
 from huton.replica import Receive
-from huton.replica.spares import ASKED_NS, HELD_BYTES_MAX, HOLD_NS
+from huton.replica.spares import APART_NS, ASKED_NS, HELD_BYTES_MAX, HOLD_NS
 from huton.sim.options import MS, NS
 from huton.sim.schedule import read_schedule
 from huton.sim.story import record
@@ -19,13 +19,13 @@ HEAD = (
 CALL = '{"client": "c1", "does": "operation %d", "at": "%dms", "node": "%s"}\n'
 
 
-def run(*, nodes=3, thrifty=True, follower=None, burst=1, calls=50, cut_off=None):
-    """Return what happens to a request each 2 ms from 1 s on, and who leads."""
+def run(*, nodes=3, thrifty=True, follower=None, burst=1, calls=50, every=2, cut_off=None):
+    """Return what happens to a request *every* few ms from 1 s on, and who leads."""
     head = HEAD % (nodes, str(thrifty).lower(), burst)
     world = record(read_schedule(head))[2]
     leader = world.leader().name
     asked = leader if follower is None else [name for name in world.everybody if name != leader][follower]
-    lines = [CALL % (number, 1000 + 2 * number, asked) for number in range(calls)]
+    lines = [CALL % (number, 1000 + every * number, asked) for number in range(calls)]
     if cut_off:
         lines.append(f'{{"id": "f1", "do": "pause", "at": "1050ms", "node": "{cut_off}", "for": "100ms"}}\n')
     chronicle, report, _ = record(read_schedule(head + "".join(lines)))
@@ -51,9 +51,22 @@ def test_those_beyond_a_majority_are_woken_less_often_and_no_request_waits(nodes
 
     (thrifty, leader, _), (eager, _, _) = run(nodes=nodes), run(nodes=nodes, thrifty=False)
 
-    assert wakes(thrifty) < 0.85 * wakes(eager)
+    assert wakes(thrifty) < 0.7 * wakes(eager)
     assert slowest(thrifty) < MS
-    assert max(delay for number in range(nodes) for delay in delays(thrifty, f"n{number + 1}")) < HOLD_NS + MS
+    assert max(delay for number in range(nodes) for delay in delays(thrifty, f"n{number + 1}")) < APART_NS + MS
+
+
+def test_what_has_waited_arrives_as_one_message() -> None:
+    chronicle, _, _ = run()
+    messages = [step.event.message for step in chronicle.steps if isinstance(step.event, Receive)]
+
+    assert max(len(message.entries) for message in messages if isinstance(message, AppendEntries)) >= 5
+
+
+def test_after_a_pause_nothing_waits_as_long() -> None:
+    chronicle, _, _ = run(calls=5, every=50)
+
+    assert MS < max(delay for name in ("n1", "n2", "n3") for delay in delays(chronicle, name)) < HOLD_NS + MS
 
 
 def test_a_spare_one_takes_the_place_of_one_that_stands_still() -> None:
@@ -64,8 +77,8 @@ def test_a_spare_one_takes_the_place_of_one_that_stands_still() -> None:
         slow = [
             request for request in chronicle.requests if request.told - request.at > MS and request.at > NS + 10 * MS
         ]
-        assert slowest(chronicle) < HOLD_NS + MS
-        assert len(slow) <= 3
+        assert slowest(chronicle) < APART_NS + MS
+        assert len(slow) <= APART_NS // (2 * MS)
 
 
 @pytest.mark.parametrize("follower", [0, 1])

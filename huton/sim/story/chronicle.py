@@ -10,6 +10,7 @@ import attr
 
 from huton.raft.effects import ChangeEnded
 from huton.raft.events import ChangeMembers, TransferLeadership
+from huton.raft.messages import AppendEntries
 from huton.raft.state import RaftState
 from huton.raft.types import Configuration, Index, NodeId, RequestId, Role, Term
 from huton.replica import Answer, ClientWrite, Effect, Event, Proposal, Read, Receive, Send, Submit, ViewReady
@@ -281,13 +282,14 @@ class Chronicle(Trace):
         return changed
 
     def _find(self, name: str, event: Receive[PeerMessage], world: World) -> Sent | None:
-        """Return which message it is that has arrived: the very same, or one that says the same."""
+        """Return which message has arrived: the very same, one that says the same, or the last of several in one."""
         waiting = self._waiting.get((world.names.get(event.sender, ""), name), ())
         found = next((sent for sent in waiting if sent.message is event.message), None)
         found = found or next((sent for sent in waiting if not sent.arrived and sent.message == event.message), None)
-        if found is not None:
-            found.arrived.append(world.now)
-        return found
+        parts = [found] if found else [sent for sent in waiting if not sent.arrived and _is_in(sent, event.message)]
+        for part in parts:
+            part.arrived.append(world.now)
+        return parts[-1] if parts else None
 
     def _ask(self, now: int, name: str, event: Event, world: World) -> list[Request]:
         if isinstance(event, Submit):
@@ -318,6 +320,15 @@ class Chronicle(Trace):
                     request.told, request.result = now, effect
                     told.append(request)
         return told
+
+
+def _is_in(sent: Sent, whole: PeerMessage) -> bool:
+    """Return whether *whole* brings the entries of what was *sent*: a spare follower gets several messages as one."""
+    part = sent.message
+    if not isinstance(part, AppendEntries) or not isinstance(whole, AppendEntries) or part.term != whole.term:
+        return False
+    begin = part.prev_log_index - whole.prev_log_index
+    return 0 <= begin < begin + len(part.entries) <= len(whole.entries)
 
 
 def _data(proposal: Proposal) -> bytes:
