@@ -111,7 +111,7 @@ Heard(n, s) ==
   [t \in DOMAIN said |->
     [leaders |-> said[t].leaders,
      log |-> IF Leads(s, t) THEN s.log ELSE said[t].log,
-     commit |-> IF Leads(s, t) THEN s.commit ELSE said[t].commit,
+     commit |-> IF Leads(s, t) THEN Max(said[t].commit, s.commit) ELSE said[t].commit,
      acks |-> IF ConfirmsFrom(s).term = t /\ said[t].leaders > 0
        THEN [said[t].acks EXCEPT ![n] = Max(@, Confirmed(ConfirmsFrom(s).log, said[t].log))]
        ELSE said[t].acks,
@@ -244,6 +244,22 @@ learn_commit(n, t, i) ==
   /\ SameEntry(server[n], t, i)
   /\ Becomes(n, [server[n] EXCEPT !.commit = Max(@, i)])
 
+\* huton/raft/shortcut.py.  `Stored' is to a leader what an acknowledgement is to a follower.
+ToldStored(t, leader) == said[t].acks[leader]
+TwoDecide(log, n, leader) == Majority(log, {n, leader})
+
+\* A follower counts itself and the leader.  What it commits is as if the leader had said so, who may never hear of it.
+commit_with_leader(n, leader, i) ==
+  /\ server[n].role = "follower"
+  /\ leader # n
+  /\ i \in server[n].commit + 1 .. Durable(server[n])
+  /\ MayCount(server[n], i)
+  /\ i <= ToldStored(server[n].term, leader)
+  /\ TwoDecide(server[n].log, n, leader)
+  /\ server' = [server EXCEPT ![n].commit = i]
+  /\ said' = [said EXCEPT ![server[n].term].commit = Max(@, i)]
+  /\ UNCHANGED crashes
+
 -----------------------------------------------------------------------------
 (***************************************************************************)
 (* Snapshots: huton/raft/snapshots.py                                      *)
@@ -318,6 +334,7 @@ Next ==
          \/ accept_snapshot(n, t, said[t].commit)
     \/ server[n].role = "candidate" /\ count_vote(n, Votes(n))
     \/ server[n].role = "leader" /\ \E i \in 1..MaxIndex : commit_by_majority(n, said[server[n].term].acks, i)
+    \/ \E leader \in Servers : \E i \in 1..MaxIndex : commit_with_leader(n, leader, i)
     \/ \E kept \in 0..Len(server[n].writes) :
          \E disk \in {IF kept = 0 THEN server[n].disk ELSE server[n].writes[kept]} :
            new_state(n, kept, Applied(server[n], disk))
@@ -373,6 +390,12 @@ TermsAreDurable ==
 (***************************************************************************)
 
 NeverCommits == \A t \in Led : said[t].commit = 0
+
+\* A follower has committed what its leader has not.
+NeverAheadOfLeader ==
+  \A n, m \in DOMAIN server :
+    Leads(server[m], server[n].term) /\ server[n].commit > 0 /\ server[n].log[server[n].commit] = server[n].term =>
+      server[n].commit <= server[m].commit
 
 \* An entry of a former term is committed along with one of this term.
 NeverCommitsForOthers == \A t \in Led : \A i \in 1..said[t].commit : said[t].log[i] = t

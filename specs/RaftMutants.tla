@@ -42,6 +42,12 @@ SameRole(s) == IF s.disk.term = s.term THEN s.role ELSE "follower"
 \* R12: a follower confirms its whole log, and not what matched.
 WholeLog(log, leaders) == Len(log)
 
+\* SC1: a leader says that an entry is on its disk as soon as it has sent it.
+StoredAtOnce(t, leader) == Len(said[t].log)
+
+\* SC3: a follower and its leader commit, however many members there are.
+AnyTwo(log, n, leader) == TRUE
+
 -----------------------------------------------------------------------------
 (***************************************************************************)
 (* The paper's Figure 8 with three servers, after (c): server 1 leads term *)

@@ -56,6 +56,7 @@ MaySay(n, message) ==
          /\ SubSeq(said[term].log, message[3] + 1, message[3] + Len(message[5])) = message[5]
          /\ message[6] <= said[term].commit
     [] message[1] = "AppendEntriesReply" -> message[3] <= said[term].acks[n]
+    [] message[1] = "Stored" -> message[3] <= ToldStored(term, n)
     [] message[1] = "term" -> term <= server[n].disk.term
 
 MayKnow(n, heard) ==
@@ -88,6 +89,7 @@ Perform(n, action, x) ==
          \E t \in DOMAIN said :
            /\ x[2] <= Len(said[t].log) /\ TermAt(said[t].log, x[2]) = x[1]
            /\ learn_commit(n, t, x[2])
+    [] action = "commit_with_leader" -> \E leader \in DOMAIN server : commit_with_leader(n, leader, x[1])
     [] action = "accept_snapshot" -> accept_snapshot(n, x[1], x[2])
     [] action = "persisted" -> persisted(n)
     [] action = "defer" -> defer(n)

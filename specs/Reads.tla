@@ -27,6 +27,8 @@ VARIABLES
   votes,      \* and who has voted for that one
   held,       \* per term the last write that a majority has got from its leader, 0 for none
   known,      \* and the last one that the leader knows to be committed
+  stored,     \* and the last one of which it has told a follower that it is on its disk
+  seen,       \* the last write that such a follower has committed by itself
   reader,     \* whose caller reads, None before the read begins
   due,        \* the last write that was committed before it began
   asked,      \* the terms in which the reader has asked for an index since then
@@ -35,7 +37,7 @@ VARIABLES
   told        \* the index at which the read was answered
 
 election == <<term, candidate, votes>>
-writes == <<held, known>>
+writes == <<held, known, stored, seen>>
 read == <<reader, due, asked, noted, answered, told>>
 vars == <<election, writes, read>>
 
@@ -75,13 +77,31 @@ replicate(t) ==
   /\ Majority({m \in Servers : term[m] <= t})
   /\ Last(held) < MaxWrites
   /\ held' = [held EXCEPT ![t] = Last(held) + 1]
-  /\ UNCHANGED <<election, known, read>>
+  /\ UNCHANGED <<election, known, stored, seen, read>>
 
 \* The leader hears of it, maybe when there is a later one already, and whoever wrote is told.
 commit_by_majority(t) ==
   /\ Leads(t)
   /\ known' = [known EXCEPT ![t] = held[t]]
-  /\ UNCHANGED <<election, held, read>>
+  /\ UNCHANGED <<election, held, stored, seen, read>>
+
+\* huton/raft/shortcut.py.  Had the leader told it sooner, reads would wait longer; the follower commits at any time.
+\* What is told or committed once the read has begun is not due.
+tell_stored(t) ==
+  /\ Leads(t)
+  /\ held[t] > known[t]
+  /\ reader = None
+  /\ stored' = [stored EXCEPT ![t] = held[t]]
+  /\ UNCHANGED <<election, held, known, seen, read>>
+
+commit_with_leader(t) ==
+  /\ stored[t] > seen
+  /\ reader = None
+  /\ seen' = stored[t]
+  /\ UNCHANGED <<election, held, known, stored, read>>
+
+\* What somebody may have committed, as far as the leader can tell.
+MayBeCommitted(t) == Max({known[t], stored[t]})
 
 -----------------------------------------------------------------------------
 (* The read. *)
@@ -89,9 +109,9 @@ commit_by_majority(t) ==
 \* Where nothing is committed there is nothing to miss.
 Begin(n) ==
   /\ reader = None
-  /\ Last(known) > 0
+  /\ Last(known) > 0 \/ seen > 0
   /\ reader' = n
-  /\ due' = Last(known)
+  /\ due' = Max({Last(known), seen})
   /\ UNCHANGED <<election, writes, asked, noted, answered, told>>
 
 \* The reader asks the leader that it follows, and names its term.
@@ -113,6 +133,7 @@ read_index(t) ==
   /\ t \in asked
   /\ KnowsWhatIsCommitted(t)
   /\ QuestionIsEnough(t)
+  /\ MayBeCommitted(t) = known[t]
   /\ told' = known[t]
   /\ UNCHANGED <<election, writes, reader, due, asked, noted, answered>>
 
@@ -125,7 +146,7 @@ open_round(t) ==
   /\ reader # None
   /\ noted[t] = None
   /\ KnowsWhatIsCommitted(t)
-  /\ noted' = [noted EXCEPT ![t] = known[t]]
+  /\ noted' = [noted EXCEPT ![t] = MayBeCommitted(t)]
   /\ answered' = [answered EXCEPT ![t] = AnswersAtFirst(t)]
   /\ UNCHANGED <<election, writes, reader, due, asked, told>>
 
@@ -154,6 +175,8 @@ Init ==
   /\ votes = [t \in Terms |-> IF t = 1 THEN Servers ELSE {}]
   /\ held = [t \in Terms |-> 0]
   /\ known = [t \in Terms |-> 0]
+  /\ stored = [t \in Terms |-> 0]
+  /\ seen = 0
   /\ reader = None
   /\ due = 0
   /\ asked = {}
@@ -167,6 +190,8 @@ Next ==
   /\ \/ \E t \in Terms :
           \/ replicate(t)
           \/ commit_by_majority(t)
+          \/ tell_stored(t)
+          \/ commit_with_leader(t)
           \/ Ask(t)
           \/ read_index(t)
           \/ open_round(t)

@@ -12,4 +12,7 @@ KnowsAtOnce(t) == TRUE
 
 \* M35: answers from before the round count for it, and whoever voted for the leader has answered it once.
 OldAnswers(t) == votes[t]
+
+\* SC4, SC5: reads go by the leader's commit index, though a follower may have committed more.
+OwnCommit(t) == known[t]
 =============================================================================

@@ -22,6 +22,7 @@ from huton.raft.messages import (
     PreVoteReply,
     RequestVote,
     RequestVoteReply,
+    Stored,
     TimeoutNow,
 )
 from huton.raft.types import Configuration, EntryKind, NodeId, Role
@@ -218,6 +219,8 @@ class _Translation:
             if isinstance(event, Receive) and isinstance(event.message, AppendEntriesReply):
                 heard[event.sender] = event.message.index
             yield "commit_by_majority", (self._match_index(heard), after.commit_index)
+        elif before.role is Role.FOLLOWER and after.role is Role.FOLLOWER and after.commit_index > before.commit_index:
+            yield "commit_with_leader", (after.commit_index,)
         if after.term > before.term:
             yield ("campaign", ()) if after.role is Role.CANDIDATE else ("observe_term", (after.term,))
         elif after.role is Role.LEADER and before.role is not Role.LEADER:
@@ -268,6 +271,8 @@ class _Translation:
                 terms = tuple(entry.term for entry in message.entries)
                 yield name, message.term, message.prev_log_index, message.prev_log_term, terms, message.leader_commit
             case AppendEntriesReply() if message.success:
+                yield name, message.term, message.index
+            case Stored():
                 yield name, message.term, message.index
             case RequestVoteReply() | AppendEntriesReply() | PreVoteReply(granted=False) | TimeoutNow():
                 yield "term", message.term

@@ -63,6 +63,7 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
             raft=raft,
             request_timeout_ns=round(config.request_timeout * 1e9),
             overlay_bytes_max=min(config.checkpoint_bytes, config.map_size_bytes // CHECKPOINT_SHARE),
+            shortcuts=True,
         ),
         boot=boot,
         base=storage.state(),

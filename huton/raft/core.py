@@ -59,6 +59,7 @@ from huton.raft.messages import (
     PreVoteReply,
     RequestVote,
     RequestVoteReply,
+    Stored,
     TimeoutNow,
 )
 from huton.raft.reads import read_index, refuse_reads
@@ -73,6 +74,7 @@ from huton.raft.replication import (
     replicate,
 )
 from huton.raft.room import defer, room_changed
+from huton.raft.shortcut import commit_with_leader, hear_stored, tell_stored
 from huton.raft.snapshots import accept_snapshot, checkpointed, compact, finish_restoring, snapshot_sent
 from huton.raft.state import RaftState, new_state
 from huton.raft.types import LEADER, Boot, Index, NodeId, RaftConfig, Role, Status
@@ -93,8 +95,12 @@ def persisted(state: RaftState, now: int, event: Persisted) -> None:
     finish_restoring(state)
     if state.role is Role.LEADER:
         commit_by_majority(state)
+        if state.awaited:
+            tell_stored(state)
     else:
         acknowledge_durable(state)
+        if state.leader_stored > state.commit_index:
+            commit_with_leader(state)
     apply_committed(state)
 
 
@@ -132,6 +138,7 @@ HANDLERS: Final[Mapping[type, tuple[Handler, Handler, Handler, Handler]]] = {
     RequestVoteReply:   (ignore,              ignore,              count_vote,          ignore),
     AppendEntries:      (accept_entries,      accept_entries,      accept_entries,      two_leaders),
     AppendEntriesReply: (ignore,              ignore,              ignore,              count_reply),
+    Stored:             (hear_stored,         ignore,              ignore,              ignore),
     TimeoutNow:         (campaign_at_once,    ignore,              ignore,              ignore),
 }
 # fmt: on

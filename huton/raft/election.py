@@ -20,6 +20,7 @@ from huton.raft.messages import (
 )
 from huton.raft.quorum import vote_result
 from huton.raft.replication import append_command, replicate, start_leading
+from huton.raft.shortcut import is_in_doubt_for_good
 from huton.raft.state import RaftState
 from huton.raft.types import NodeId, Role, Term
 from huton.raft.versions import raise_version
@@ -248,7 +249,7 @@ def _vote_for(state: RaftState, now: int, candidate: NodeId) -> None:
 def lead_on(state: RaftState, now: int, event: Timeout) -> None:
     """Leader: send heartbeats when they are due, and step down when it can't do its work any more."""
     if now >= state.quorum_deadline:
-        if _must_step_down(state, now):
+        if _must_step_down(state, now) or is_in_doubt_for_good(state):
             state.become_follower(now, state.current_term, None)
             return
         state.quorum_deadline = now + state.config.election_timeout_ns

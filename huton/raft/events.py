@@ -51,9 +51,13 @@ class Propose:
     """Append these commands if this node leads.
 
     Each request ends in exactly one ``Committed``, ``Rejected`` or ``Undecided``.
+
+    Attributes:
+        askers: followers whose callers have written some of them, and who want to be told ``Stored``.
     """
 
     requests: tuple[tuple[RequestId, bytes], ...]
+    askers: tuple[NodeId, ...] = ()
 
 
 @attrs.frozen

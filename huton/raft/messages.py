@@ -17,6 +17,7 @@ __all__ = [
     "PreVoteReply",
     "RequestVote",
     "RequestVoteReply",
+    "Stored",
     "TimeoutNow",
 ]
 
@@ -133,4 +134,14 @@ class TimeoutNow:
     term: Term
 
 
-Message = PreVote | PreVoteReply | RequestVote | RequestVoteReply | AppendEntries | AppendEntriesReply | TimeoutNow
+@attrs.frozen(kw_only=True)
+class Stored:
+    """The leader of ``term`` has its log up to ``index`` on its disk: see ``huton.raft.shortcut``."""
+
+    term: Term
+    index: Index
+
+
+Message = (
+    PreVote | PreVoteReply | RequestVote | RequestVoteReply | AppendEntries | AppendEntriesReply | TimeoutNow | Stored
+)

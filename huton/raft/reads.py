@@ -7,6 +7,8 @@ identifies it, and an answer from before the round was opened never carries it.
 Another member that asks for its callers has echoed by that: it asks after their reads began, and says which term it is
 in. Where the leader and the asker are a majority, as in a cluster of three, such reads need no round.
 
+A follower may have committed more than the leader knows of (``huton.raft.shortcut``): reads wait until that is settled.
+
 Source: Raft thesis §6.4.
 """
 
@@ -42,6 +44,8 @@ def _is_confirmed(state: RaftState, event: ReadIndex) -> bool:
     """Whether a majority was still in this leader's term after the reads had begun: itself, and whoever asks."""
     if event.asker is None or event.term != state.current_term or not _knows_what_is_committed(state):
         return False
+    if state.told_stored > state.commit_index:
+        return False
     return bool(acknowledged_by_majority(state.quorums, {state.id: 1, event.asker: 1}, 0))
 
 
@@ -65,7 +69,8 @@ def open_round(state: RaftState) -> None:
     if not _knows_what_is_committed(state):
         return
     state.round += 1
-    state.read_rounds.append(ReadRound(state.round, state.commit_index, tuple(state.reads_waiting)))
+    index = max(state.commit_index, state.told_stored)
+    state.read_rounds.append(ReadRound(state.round, index, tuple(state.reads_waiting)))
     state.reads_waiting.clear()
     confirm_rounds(state)
 
@@ -76,6 +81,8 @@ def confirm_rounds(state: RaftState) -> None:
         return
     if state.read_rounds[0].round > _confirmed_round(state):
         return
+    if state.read_rounds[0].index > state.commit_index:
+        return  # Whoever asked would wait for it all the same, and hear of it later.
     done = state.read_rounds.popleft()
     state.effects.extend(ReadReady(id, done.index) for id in done.requests)
     open_round(state)

@@ -71,6 +71,8 @@ def append_command(state: RaftState, now: int, event: Propose) -> None:
         state.uncommitted_bytes += size
     if entries:
         state.append(entries)
+        for peer in event.askers:
+            state.awaited[peer] = state.log.last_index
 
 
 def room_for_commands(state: RaftState) -> int:

@@ -99,10 +99,13 @@ class RaftState:
         matched: entries known to equal those of this term's leader, durable or not.
         owes_reply: entries of this leader are on their way to disk, and it waits to hear of them.
         round_seen: the newest round of this term's leader.
+        leader_stored: up to where that one has said that its log is on its disk.
         progress: leader: per follower.
         sending: leader: who is sent a snapshot, members or not, until its end is told; each gets one at a time.
         proposals: leader: in log order.
         uncommitted_bytes: leader: payload bytes of ``proposals``.
+        awaited: leader: followers that are to be told once this entry is on its disk.
+        told_stored: leader: the last entry of which one was told so. That one may have committed it.
         round: leader: its newest round of leadership confirmation.
         reads_waiting: leader: reads that no round covers yet.
         read_rounds: leader: rounds under way, at most one.
@@ -144,10 +147,13 @@ class RaftState:
     matched: Index = Index(0)
     owes_reply: bool = False
     round_seen: int = 0
+    leader_stored: Index = Index(0)
     progress: dict[NodeId, Progress] = attr.Factory(dict)
     sending: set[NodeId] = attr.Factory(set)
     proposals: deque[Proposal] = attr.Factory(deque)
     uncommitted_bytes: int = 0
+    awaited: dict[NodeId, Index] = attr.Factory(dict)
+    told_stored: Index = Index(0)
     round: int = 0
     reads_waiting: list[RequestId] = attr.Factory(list)
     read_rounds: deque[ReadRound] = attr.Factory(deque)
@@ -277,6 +283,7 @@ class RaftState:
         self.matched = Index(0)
         self.owes_reply = False
         self.round_seen = 0
+        self.leader_stored = Index(0)
 
     def give_up_requests(self, leader: NodeId | None) -> None:
         """Answer all open proposals and reads of a leader that leads no more."""
@@ -288,6 +295,8 @@ class RaftState:
             self._end_transfer(self.transfer, leader)
         self.proposals.clear()
         self.uncommitted_bytes = 0
+        self.awaited.clear()
+        self.told_stored = Index(0)
         self.reads_waiting.clear()
         self.read_rounds.clear()
         self.progress.clear()

@@ -67,6 +67,7 @@ class ReplicaConfig:
         quiet_ns: how often those hear how far the state has come for whom nothing has changed.
         answers_bytes_max: what the answers to writes of another node may have in one message, from version 5 of huton's
             data on; the rest that node finds in its own copy.
+        shortcuts: whether a follower asks to commit its callers' writes by itself: see ``huton.raft.shortcut``.
     """
 
     raft: RaftConfig
@@ -81,6 +82,7 @@ class ReplicaConfig:
     answers_bytes_max: int = 1 << 20
     recent_bytes_max: int = 32 << 20
     quiet_ns: int = 5_000_000_000
+    shortcuts: bool = False
 
 
 # ---------------------------------------------------------------------- events

@@ -77,6 +77,7 @@ class Guests:
         self._guests: dict[RequestId, Guest] = {}
         self.line: deque[Waiting] = deque()
         self._line_bytes: dict[Sender, int] = {}
+        self._askers: dict[NodeId, None] = {}
         self._last_id = RequestId(0)
         self._term: Term | None = None
         self._taken: dict[Sender, RequestId] = {}
@@ -136,6 +137,8 @@ class Guests:
                     continue
                 size = len(command) or 1
                 self._line_bytes[origin] = in_line + size
+                if message.shortcut:
+                    self._askers[sender] = None
                 self.line.append(Waiting(self._admit(guest), command, size, now + self._config.request_timeout_ns))
 
     def next_writes(self, now: int, room: int) -> list[tuple[RequestId, bytes]]:
@@ -152,6 +155,12 @@ class Guests:
             requests.append((waiting.id, waiting.command))
             room -= waiting.size
         return requests
+
+    def take_askers(self) -> tuple[NodeId, ...]:
+        """Return who has asked for a shortcut since the last call."""
+        askers = tuple(self._askers)
+        self._askers.clear()
+        return askers
 
     def _leave_line(self) -> Waiting:
         waiting = self.line.popleft()

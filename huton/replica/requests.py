@@ -29,6 +29,9 @@ REQUESTS_AND_ANSWERS = (ForwardWrites, ForwardReads, WriteAnswers, ReadAnswers)
 
 CARRIED_OUT: Final = (OutcomeStatus.DONE, OutcomeStatus.FAILED)
 
+SHORTCUT_WRITES_MAX: Final = 8
+"""Where more writes are open the members are busy: it would save nothing, and have most reads wait for a write."""
+
 
 class Requests:
     """Requests that are not answered yet.
@@ -73,6 +76,8 @@ class Requests:
         self.reachable: Final[dict[NodeId, None]] = {}
         # Whether others' writes go before those of this node's callers when there is room again.
         self._guests_first = False
+        # As of which entry this node's copy was searched for writes that have taken the shortcut.
+        self._looked_at = 0
 
     @property
     def lags(self) -> bool:
@@ -154,8 +159,10 @@ class Requests:
             if reads:
                 self._drive(now, core_events.ReadIndex(reads))
             return
+        shortcut = self._config.shortcuts and len(self.writes) <= SHORTCUT_WRITES_MAX
         for requests in _portions(self._take_writes(now, leader), self._config.raft.append_bytes_max):
-            out.append(Send(leader[0], ForwardWrites(term=leader[1], epoch=self._epoch, requests=requests)))
+            message = ForwardWrites(term=leader[1], epoch=self._epoch, requests=requests, shortcut=shortcut)
+            out.append(Send(leader[0], message))
         if reads:
             out.append(Send(leader[0], ForwardReads(term=leader[1], epoch=self._epoch, requests=reads)))
 
@@ -176,7 +183,7 @@ class Requests:
                 forwarded = self.guests.next_writes(now, room - sum([len(command) for _, command in own]))
             if not (forwarded or own):
                 return
-            self._drive(now, core_events.Propose((*forwarded, *own)))
+            self._drive(now, core_events.Propose((*forwarded, *own), self.guests.take_askers() if forwarded else ()))
 
     def _room(self) -> int:
         """Leader: return for how many bytes of commands there is room."""
@@ -247,6 +254,9 @@ class Requests:
             self._drive(now, core_events.CaughtUp(in_time))
         if own_writes.held:
             own_writes.applied(applied.index)
+        if self._looked_at < applied.index <= self._raft.state.leader_stored and not own_writes.held:
+            self._looked_at = applied.index
+            writes.end_found(applied.sessions.find)
         if own_writes.left_out:
             for id in own_writes.find_left_out(applied.index):
                 writes.end_applied(id, applied.sessions.find_outcome)

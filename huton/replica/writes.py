@@ -194,6 +194,16 @@ class Writes:
             outcomes.append(find(session.id, write.sequence) if write and session else _NOBODY_ASKS)
         self.end_writes(ticket, outcomes)
 
+    def end_found(self, find: Callable[[int], Session | None]) -> None:
+        """End the oldest writes that were carried out here before a leader has said so; *find* returns a session."""
+        while (id := self._find_oldest()) is not None:
+            write = self._writes[id]
+            known = None if write.session is None or write.ticket not in write.tries else find(write.session.id)
+            outcome = None if known is None else known.answers.get(write.sequence)
+            if outcome is None:
+                return
+            self._end_write(id, write, write.ticket, outcome)
+
     def end_writes(self, ticket: RequestId, outcomes: Sequence[Outcome]) -> None:
         """Each write of this try has ended so."""
         registration = self.session.find(ticket)

@@ -199,6 +199,7 @@ class Options:
             compact_entries, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and ``ReplicaConfig``.
         patience: how long a leader may be silent before the others elect another one, as a part of an election timeout.
         thrifty: whether leaders let spare followers wait, as those of nodes do: see ``huton.replica.spares``.
+        shortcuts: whether followers commit by themselves, as those of nodes do: see ``huton.raft.shortcut``.
         chunk_ns: the longest time that each piece of a snapshot takes on its way.
         data_version: in which version of huton's data the cluster was founded.
         build_version: which one the members can read in the beginning; an ``upgrade`` brings the newest huton.
@@ -224,6 +225,7 @@ class Options:
     election_timeout_ns: int = at_least(MS, 300 * MS)
     patience: float = share(least=0.1, default=1.0)
     thrifty: bool = False
+    shortcuts: bool = False
     request_timeout_ns: int = at_least(MS, 2 * NS)
     append_bytes_max: int = 1 << 20
     inflight_messages_max: int = at_least(1, 256)

@@ -62,6 +62,7 @@ def make_replica(world: World, member: SimMember, boot: Boot) -> Replica:
             clients_max=options.sessions_max,
             recent_bytes_max=options.recent_bytes_max,
             quiet_ns=QUIET_NS,
+            shortcuts=options.shortcuts,
         ),
         boot=boot,
         base=member.storage.state(),

@@ -21,6 +21,7 @@ from huton.raft.messages import (
     PreVoteReply,
     RequestVote,
     RequestVoteReply,
+    Stored,
     TimeoutNow,
 )
 from huton.raft.types import (
@@ -142,6 +143,7 @@ def messages(node: Node) -> Iterator[tuple[FrameKind, bytes]]:
             term=term, round=0, success=False, index=last, hint_index=last, hint_term=term, data_version=DATA_VERSION
         ),
         TimeoutNow(term=Term(term - 1)),
+        Stored(term=term, index=last),
         ForwardWrites(term=term, epoch=1, requests=((RequestId(1), entry.data),)),
         WriteAnswers(epoch=1, answers=((RequestId(1), Outcome(OutcomeStatus.DONE, b"1")),)),
         ForwardReads(epoch=1, requests=(RequestId(1),), term=term),

@@ -30,7 +30,7 @@ from huton.raft.events import (
     Timeout,
     TransferLeadership,
 )
-from huton.raft.messages import TimeoutNow
+from huton.raft.messages import Stored, TimeoutNow
 from huton.raft.types import Index, RequestId, Role, Term
 from tests.harness import (
     N1,
@@ -107,6 +107,7 @@ SAMPLES: list[Event] = [
     acknowledgement(N2, 1, 1),
     refusal(N2, 1, 0, hint=(0, 0)),
     Receive(N2, TimeoutNow(term=Term(1))),
+    Receive(N2, Stored(term=Term(1), index=Index(0))),
 ]
 """At least one of every event and every message, for the cores of ``MAKERS``: N1 in term 1."""
 

@@ -85,6 +85,7 @@ class Cluster:
         uncommitted_bytes_max: int = 64 << 20,
         answers_bytes_max: int = 1 << 20,
         versions: tuple[int, int] = (1, 1),
+        shortcuts: bool = False,
     ) -> None:
         """Found a cluster in the first of the *versions*, whose members can read the second."""
         self._versions = versions
@@ -96,6 +97,7 @@ class Cluster:
             "requests_max": requests_max,
             "requests_bytes_max": requests_bytes_max,
             "answers_bytes_max": answers_bytes_max,
+            "shortcuts": shortcuts,
         }
         self._uncommitted_bytes_max = uncommitted_bytes_max
         self._runs = 0

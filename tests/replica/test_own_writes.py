@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from huton.errors import NoLeader, command_failed
 from huton.raft.events import Persisted
+from huton.raft.messages import AppendEntriesReply
 from huton.raft.types import Index, NodeId, RequestId
 from huton.replica import Answer, Submit
 from huton.replica.own_writes import PATIENCE_NS, PAUSE_NS, OwnWrites
+from huton.replica.requests import SHORTCUT_WRITES_MAX
 from huton.wire import OutcomeStatus, WriteAnswers
 from tests.replica.cluster import Cluster
 
@@ -31,6 +35,29 @@ def deliver_but_syncs_of(cluster: Cluster, slow: NodeId) -> list[tuple[NodeId, P
         else:
             cluster.step(to, event)
     return held
+
+
+@pytest.mark.parametrize(("writes", "answered"), [(1, 1), (SHORTCUT_WRITES_MAX, SHORTCUT_WRITES_MAX), (20, 0)])
+def test_by_the_shortcut_a_few_writes_end_before_the_leader_hears_of_any_copy(writes: int, answered: int) -> None:
+    cluster = Cluster(3, versions=(7, 7), shortcuts=True)
+    leader = cluster.elect()
+    cluster.open_sessions()
+    follower = next(name for name in cluster.names if name != leader)
+    ids = range(1, writes + 1)
+    cluster.step(follower, Submit(tuple((RequestId(id), b"own %d" % id) for id in ids)))
+    late = []
+    while cluster.queue:
+        to, event = cluster.queue.pop(0)
+        if isinstance(getattr(event, "message", None), AppendEntriesReply):
+            late.append((to, event))
+        else:
+            cluster.step(to, event)
+    assert not cluster.machines[leader].applied
+    assert sum(cluster.answer(follower, id) is not None for id in ids) == answered
+
+    cluster.queue += late
+    cluster.deliver()
+    assert all(isinstance(cluster.result(follower, id), bytes) for id in ids)  # Once each.
 
 
 def test_a_follower_answers_once_its_own_copy_has_the_write() -> None:

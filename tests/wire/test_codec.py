@@ -21,6 +21,7 @@ from huton.raft.messages import (
     PreVoteReply,
     RequestVote,
     RequestVoteReply,
+    Stored,
     TimeoutNow,
 )
 from huton.raft.types import (
@@ -186,8 +187,10 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
         hint_term=terms,
     ),
     TimeoutNow: st.builds(TimeoutNow, term=terms),
+    Stored: st.builds(Stored, term=terms, index=indexes),
     ForwardWrites: st.builds(
         ForwardWrites,
+        shortcut=st.booleans(),
         term=terms,
         epoch=numbers,
         requests=tuples_of(st.tuples(request_ids, st.binary(max_size=20))),
@@ -404,7 +407,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
     (
         ForwardWrites(term=Term(1), epoch=2, requests=((RequestId(3), b"4"),)),
         7,
-        {"term": 1, "epoch": 2, "requests": [[3, b"4"]]},
+        {"term": 1, "epoch": 2, "requests": [[3, b"4"]], "shortcut": False},
     ),
     (
         WriteAnswers(
@@ -422,6 +425,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         {"epoch": 1, "answers": [[2, 3], [4, None]]},
     ),
     (TimeoutNow(term=Term(1)), 11, {"term": 1}),
+    (Stored(term=Term(1), index=Index(2)), 12, {"term": 1, "index": 2}),
     (
         BirthNotice(member=MEMBER, expect=3, known=(MEMBER,), pledged=bytes(16), proposer=MEMBER.id),
         1,

@@ -13,6 +13,7 @@ from huton.raft.messages import (
     PreVoteReply,
     RequestVote,
     RequestVoteReply,
+    Stored,
     TimeoutNow,
 )
 from huton.raft.types import Configuration, Entry, EntryKind, Index, Member, Part
@@ -125,6 +126,9 @@ SENTENCES: Final[Mapping[type, Callable[[str, str, Any], str]]] = {
     TimeoutNow: lambda source, target, message: (
         f"{source}, leader of term {message.term}, asks {target} to lead from now on"
     ),
+    Stored: lambda source, target, message: (
+        f"{source}, leader of term {message.term}, tells {target} that entry {message.index} is on its disk"
+    ),
     ForwardWrites: lambda source, target, message: (
         f"{source} passes on to {target}: {say_list([say_data(data) for _, data in message.requests], '; ')}"
     ),
@@ -162,6 +166,7 @@ BRIEFLY: Final[Mapping[type, str]] = {
     ForwardReads: "read what?",
     ReadAnswers: "read this",
     TimeoutNow: "lead!",
+    Stored: "on my disk",
 }
 
 

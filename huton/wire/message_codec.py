@@ -1,0 +1,155 @@
+"""The bytes of ``huton.wire.messages``, and which numbers may stand in them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from huton.raft.bounds import COUNT_BITS, NUMBER_BITS
+from huton.raft.configurations import decode_configuration, is_possible
+from huton.raft.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    PreVote,
+    PreVoteReply,
+    RequestVote,
+    RequestVoteReply,
+    Stored,
+    TimeoutNow,
+)
+from huton.raft.types import Entry, EntryKind
+from huton.wire.codec import Codec
+from huton.wire.messages import ForwardReads, ForwardWrites, PeerMessage, ReadAnswers, WriteAnswers
+
+__all__ = ["decode_message", "encode_message", "spoken"]
+
+APPLIED_SINCE: Final = 3
+"""The first version of the protocol that knows ``WriteAnswers.applied``."""
+
+
+def spoken(message: PeerMessage, version: int) -> PeerMessage:
+    """Return *message* as it is said to a peer that speaks *version* of the protocol: without what came later."""
+    if version < APPLIED_SINCE and isinstance(message, WriteAnswers) and message.applied is not None:
+        return attrs.evolve(message, applied=None)
+    return message
+
+
+def encode_message(message: PeerMessage) -> bytes:
+    """Return the payload of a MESSAGE frame."""
+    return _CODEC.encode(message)
+
+
+def decode_message(payload: bytes) -> PeerMessage:
+    """Return the message in a MESSAGE frame.
+
+    Raises:
+        FrameError: it is no message of ours.
+    """
+    return _CODEC.decode(payload)
+
+
+def _are_numbers(bits: int) -> bool:
+    """Return whether all numbers may stand in a message that are put together here with ``|``.
+
+    That takes a third of the time of comparing each. One that is negative, or too large, shows: no bit is lost.
+    """
+    return not bits >> NUMBER_BITS
+
+
+def _are_counts(bits: int) -> bool:
+    """Return the same for numbers of entries, rounds and requests, which are counted one by one."""
+    return not bits >> COUNT_BITS
+
+
+def _vote_in_range(message: PreVote | RequestVote) -> bool:
+    in_order = message.last_log_term < message.term
+    return in_order and _are_numbers(message.last_log_term | message.term) and _are_counts(message.last_log_index)
+
+
+def _append_in_range(message: AppendEntries) -> bool:
+    """Return whether all is in range, and neither term nor time falls along the log: no disk takes that back."""
+    term, stamp = message.prev_log_term, 0
+    for entry in message.entries:
+        if entry.term < term or entry.stamp < stamp:
+            return False
+        term, stamp = entry.term, entry.stamp
+        if entry.kind is EntryKind.CONFIGURATION and not _is_configuration(entry):
+            return False
+    return (
+        term <= message.term
+        and _are_numbers(message.prev_log_term | message.term | message.stamp | stamp)
+        and _are_counts(message.prev_log_index | message.leader_commit | message.round)
+    )
+
+
+def _reply_in_range(message: AppendEntriesReply) -> bool:
+    terms = message.term | message.hint_term
+    return _are_numbers(terms) and _are_counts(
+        message.round | message.index | message.hint_index | message.data_version
+    )
+
+
+def _is_configuration(entry: Entry) -> bool:
+    try:
+        return is_possible(decode_configuration(entry.data))
+    except ValueError:
+        return False
+
+
+def _writes_in_range(message: ForwardWrites) -> bool:
+    bits = 0
+    for id, _ in message.requests:
+        bits |= id
+    return _are_numbers(message.term | message.epoch) and _are_counts(bits)
+
+
+def _write_answers_in_range(message: WriteAnswers) -> bool:
+    bits, term = message.applied or (0, 0)
+    for id, _ in message.answers:
+        bits |= id
+    return _are_counts(bits) and _are_numbers(message.epoch | term)
+
+
+def _reads_in_range(message: ForwardReads) -> bool:
+    return _are_numbers(message.term | message.epoch) and all(map(_are_counts, message.requests))
+
+
+def _read_answers_in_range(message: ReadAnswers) -> bool:
+    bits = 0
+    for id, index in message.answers:
+        bits |= id | (index or 0)
+    return _are_numbers(message.epoch) and _are_counts(bits)
+
+
+_CODEC: Final = Codec[PeerMessage](
+    "message",
+    {
+        1: PreVote,
+        2: PreVoteReply,
+        3: RequestVote,
+        4: RequestVoteReply,
+        5: AppendEntries,
+        6: AppendEntriesReply,
+        7: ForwardWrites,
+        8: WriteAnswers,
+        9: ForwardReads,
+        10: ReadAnswers,
+        11: TimeoutNow,
+        12: Stored,
+    },
+    {
+        PreVote: _vote_in_range,
+        PreVoteReply: lambda message: _are_numbers(message.term) and _are_counts(message.removed_at),
+        RequestVote: _vote_in_range,
+        RequestVoteReply: lambda message: _are_numbers(message.term),
+        AppendEntries: _append_in_range,
+        AppendEntriesReply: _reply_in_range,
+        ForwardWrites: _writes_in_range,
+        WriteAnswers: _write_answers_in_range,
+        ForwardReads: _reads_in_range,
+        ReadAnswers: _read_answers_in_range,
+        TimeoutNow: lambda message: _are_numbers(message.term),
+        Stored: lambda message: _are_numbers(message.term) and _are_counts(message.index),
+    },
+)
