@@ -45,6 +45,9 @@ WANTED_S: Final = 0.1
 """For how long passes that have work follow one another, if no task had any for so long; or else for ``LINGER_S``. A
 task whose connection brings something meanwhile is not seen, and waits as long."""
 
+STAYS_MAX: Final = 32
+"""So many times ``PASSES_MAX`` end it, too: a test's clock may stand still."""
+
 
 class Passes:
     """The passes of one node.
@@ -88,7 +91,9 @@ class Passes:
             self._pass(None, 0.0)
             begun = _time()
             until = begun + (STAY_S if begun - self._wanted_at > WANTED_S else LINGER_S)
-            while self._go_on(until) and self._is_free(until):
+            for _ in range(STAYS_MAX):
+                if not (self._go_on(until) and self._is_free(until)):
+                    break
                 self._give_way()
             self._give_way()
 

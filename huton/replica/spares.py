@@ -2,8 +2,8 @@
 
 A commit, or a round of leadership confirmation, takes the quickest majority. A client that makes one request after the
 other would wake the remaining followers all the same, each time, and have them sync, and the leader would read their
-answers. So who has last answered when all was decided is *spare*. If a quicker one fails or slows down, a request takes up
-to ``APART_NS`` longer, and the spare one is the first to answer. A network may be late, too, and lose messages (D5).
+answers. So who has last answered when all was decided is *spare*. If a quicker one fails or slows down, a request takes
+up to ``APART_NS`` longer, and the spare one is the first to answer. A network may be late, too, and lose messages (D5).
 
 Among the variants of Paxos this is known as *thrifty*.
 """

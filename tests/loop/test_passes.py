@@ -16,7 +16,7 @@ from huton.errors import NoLeader, Overloaded, RequestError
 from huton.loop import poller
 from huton.loop.coroutines import Aside, Wait
 from huton.loop.owner import Closed
-from huton.loop.passes import LINGER_S, PASSES_MAX, STAY_S, Gong, Passes
+from huton.loop.passes import LINGER_S, PASSES_MAX, STAY_S, STAYS_MAX, Gong, Passes
 from huton.node.environment import real_env
 from tests.node.cluster import local_cluster, until
 from tests.serving.doors import open_doors, read_until
@@ -146,6 +146,21 @@ def test_passes_that_have_work_stay_for_longer_unless_tasks_had_some_lately(want
 
     trio.run(look, clock=clock)
     assert stays[1:] == pytest.approx([0.0005, LINGER_S] if wanted else [STAY_S, STAY_S], abs=0.0006)
+
+
+def test_passes_that_always_have_work_give_way_on_a_clock_that_stands_still() -> None:
+    poller = Patient()
+
+    async def look() -> None:
+        with trio.CancelScope() as scope:
+            poller.enough = lambda: setattr(poller, "wait", trio.sleep_forever)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(Passes(poller, lambda: True).run)
+                await trio.testing.wait_all_tasks_blocked()
+                scope.cancel()
+
+    trio.run(look, clock=trio.testing.MockClock())
+    assert 12 <= len(poller.waits) <= 2 * (1 + STAYS_MAX * PASSES_MAX)
 
 
 async def test_what_is_last_is_done_once_for_all_passes_before_tasks_go_on() -> None:

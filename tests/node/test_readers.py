@@ -31,12 +31,19 @@ def test_a_crowd_gathers_while_a_question_is_open_and_a_few_do_not() -> None:
 
 
 @pytest.mark.anyio
-async def test_those_who_have_gathered_do_not_wait_for_a_question_that_is_never_answered(tmp_path: Path) -> None:
+async def test_those_who_have_gathered_do_not_wait_for_a_question_that_is_never_answered(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr("huton.node.readers.GATHER_NS", 300_000_000)
     async with local_cluster(tmp_path, request_timeout=60) as cluster:
         await cluster.ready()
         await cluster.stop("n2", "n3")
         node = cluster.node("n1")
-        reads = node._core.driver.replica.reads
+        reads, state = node._core.driver.replica.reads, node._core.driver.replica.raft.state
+        await until(lambda: node.status().leader is None, "the loss of the majority")
+        # Nothing else wakes the driver.
+        node._core._host._driver = None
+        state.election_deadline = reads._looked_at = state.election_deadline + 600 * 10**9
         async with trio.open_nursery() as nursery:
             for questions in (1, 2):
                 for _ in range(CROWD):
