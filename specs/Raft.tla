@@ -253,7 +253,7 @@ commit_with_leader(n, leader, i) ==
   /\ server[n].role = "follower"
   /\ leader # n
   /\ i \in server[n].commit + 1 .. Durable(server[n])
-  /\ MayCount(server[n], i)
+  /\ server[n].log[i] = server[n].term
   /\ i <= ToldStored(server[n].term, leader)
   /\ TwoDecide(server[n].log, n, leader)
   /\ server' = [server EXCEPT ![n].commit = i]
