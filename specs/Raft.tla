@@ -90,6 +90,9 @@ CountsFrom(s) == s.disk    \* R6: a leader counts itself by what is on its own d
 \* R3: what a follower confirms is where its log and the leader's agree, and not where its own ends.
 Confirmed(log, leaders) == Agreed(log, leaders)
 
+\* `Stored' is to a leader what an acknowledgement is to a follower.
+ToldStored(t, leader) == said[t].acks[leader]
+
 \* What of its log a server has on disk.
 Durable(s) == Agreed(CountsFrom(s).log, s.log)
 
@@ -244,8 +247,7 @@ learn_commit(n, t, i) ==
   /\ SameEntry(server[n], t, i)
   /\ Becomes(n, [server[n] EXCEPT !.commit = Max(@, i)])
 
-\* huton/raft/shortcut.py.  `Stored' is to a leader what an acknowledgement is to a follower.
-ToldStored(t, leader) == said[t].acks[leader]
+\* huton/raft/shortcut.py.
 TwoDecide(log, n, leader) == Majority(log, {n, leader})
 
 \* A follower counts itself and the leader.  What it commits is as if the leader had said so, who may never hear of it.
