@@ -26,7 +26,7 @@ from huton.peers.handshake import error_of
 from huton.raft.types import DATA_VERSION, HardState, Index, NodeId, Snapshot, Term
 from huton.storage.journal import JOURNAL_BYTES, JOURNAL_SINCE
 from huton.storage.layout import encode_entry, entry_key
-from huton.wire import bootstrap, clients, frames, handshake, message_codec, messages, orders, routes, snapshots
+from huton.wire import bootstrap, clients, frames, handshake, messages, orders, routes, snapshots
 from huton.wire.codec import Codec
 from tests.storage import harness
 from tests.storage.harness import BIRTH, IDENTITY, MAP_SIZE_BYTES, entry, persist
@@ -201,7 +201,7 @@ CODECS: Mapping[str, Codec[object]] = {
     "HANDSHAKE": handshake._CODEC,
     "ADDRESSES": handshake._ADDRESSES_CODEC,
     "ROUTE": routes._CODEC,
-    "MESSAGE": message_codec._CODEC,
+    "MESSAGE": messages._CODEC,
     "BIRTH": bootstrap._CODEC,
     "ORDER": orders._CODEC,
     "SNAPSHOT": snapshots._CODEC,

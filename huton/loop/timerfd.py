@@ -1,4 +1,4 @@
-"""Linux' timer that is read like a connection. Python has it from 3.13 on; before, the C library is asked."""
+"""Linux' timer that is read like a connection. The C library is asked for it: Python has none before 3.13."""
 
 from __future__ import annotations
 

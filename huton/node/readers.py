@@ -12,7 +12,7 @@ __all__ = ["Readers"]
 CROWD: Final = 4
 GATHER_NS: Final = 5_000_000
 """Where so many wait, those who come while a question is open gather until it is answered, or for so long. Each
-question costs both members as much as ten reads."""
+question is two messages, for however many reads."""
 
 
 class Readers:

@@ -37,7 +37,6 @@ from huton.wire.handshake import (
     encode_handshake,
     member_name,
 )
-from huton.wire.message_codec import decode_message, encode_message, spoken
 from huton.wire.messages import (
     ForwardReads,
     ForwardWrites,
@@ -46,6 +45,9 @@ from huton.wire.messages import (
     PeerMessage,
     ReadAnswers,
     WriteAnswers,
+    decode_message,
+    encode_message,
+    spoken,
 )
 from huton.wire.orders import (
     Order,

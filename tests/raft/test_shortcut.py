@@ -6,10 +6,11 @@ import attrs
 import pytest
 
 from huton.raft import Raft
+from huton.raft.configurations import encode_configuration
 from huton.raft.effects import Apply, Effect, ReadReady
 from huton.raft.events import PersistDeferred, Propose, Receive, RoomChanged, Timeout
 from huton.raft.messages import Stored
-from huton.raft.types import Index, NodeId, RequestId, Role, Term
+from huton.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
 from tests.harness import (
     ELECTION,
     N2,
@@ -17,6 +18,7 @@ from tests.harness import (
     NOW,
     acknowledgement,
     append,
+    configuration_of,
     make_follower,
     make_working_leader,
     matched,
@@ -86,6 +88,25 @@ def test_what_commits_nothing(size: int, terms: tuple[int, ...], said: Receive) 
     follower.step(NOW, said)
 
     assert follower.status().commit_index == 0
+
+
+def test_a_follower_whose_disk_is_full_is_not_told() -> None:
+    """Reads would wait for an entry that it doesn't take."""
+    leader = make_working_leader()
+    leader.step(NOW, Receive(N2, attrs.evolve(matched(1, 1), full=True)))
+
+    assert not told(persisted(leader, forward(leader, N2)))
+
+
+def test_nothing_is_committed_so_while_members_change() -> None:
+    follower = make_follower()
+    change = Entry(Term(1), EntryKind.CONFIGURATION, 1, encode_configuration(configuration_of(2)))
+    message = attrs.evolve(append(N2, 1).message, entries=(change,))
+    persisted(follower, follower.step(NOW, Receive(N2, message)))
+
+    follower.step(NOW, stored(1))
+
+    assert (follower.status().durable_index, follower.status().commit_index) == (1, 0)
 
 
 def test_what_a_former_leader_had_on_its_disk_says_nothing_of_the_next_one() -> None:
