@@ -154,8 +154,8 @@ class Config:
         insecure: listen for peers where other machines reach this one, without TLS.
         election_timeout: seconds that an election may take, and twice as long at the most. A leader that is silent for
             half of it is replaced.
-        heartbeat_interval: seconds between an idle leader's messages. The default is a fifth of ``election_timeout`` if
-            that is shorter than a second.
+        heartbeat_interval: seconds between an idle leader's messages. The default is a quarter of ``election_timeout``
+            if that is shorter than a second.
         request_timeout: seconds after which a write or a linearizable read is answered with an error.
         view_age_max: seconds after which a view is closed, for what it shows is kept meanwhile, on disk and in memory.
         max_value_bytes: the longest value.
@@ -185,7 +185,7 @@ class Config:
     client_token: str | None = attrs.field(default=None, repr=False)
     insecure: bool = False
     election_timeout: float = 1.0
-    heartbeat_interval: float = 0.2
+    heartbeat_interval: float = 0.25
     request_timeout: float = 5.0
     view_age_max: float = 10.0
     max_value_bytes: int = 1 << 20
@@ -232,8 +232,8 @@ class Config:
         if self.expect is not None and self.expect > 1 and not self.peers:
             raise ConfigError(f"peers: expecting {self.expect} members needs at least one seed peer")
         usual = attrs.fields(Config).heartbeat_interval.default
-        if self.heartbeat_interval == usual and self.election_timeout < 5 * usual:
-            object.__setattr__(self, "heartbeat_interval", self.election_timeout / 5)
+        if self.heartbeat_interval == usual and self.election_timeout < 4 * usual:
+            object.__setattr__(self, "heartbeat_interval", self.election_timeout / 4)
         if not 0 < self.heartbeat_interval < self.election_timeout:
             raise ConfigError("heartbeat_interval must be positive and shorter than election_timeout")
         for name in ("election_timeout", "heartbeat_interval", "request_timeout", "view_age_max"):

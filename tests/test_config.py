@@ -123,5 +123,5 @@ def test_a_path_is_any_bytes_that_the_system_takes() -> None:
 
 def test_a_short_election_timeout_needs_no_other_setting() -> None:
     """The usual time between heartbeats would be longer than that."""
-    assert Config(name="one", data_dir="d", election_timeout=0.15).heartbeat_interval == pytest.approx(0.03)
-    assert Config(name="one", data_dir="d").heartbeat_interval == 0.2
+    assert Config(name="one", data_dir="d", election_timeout=0.16).heartbeat_interval == pytest.approx(0.04)
+    assert Config(name="one", data_dir="d").heartbeat_interval == 0.25

@@ -19,7 +19,7 @@ CHECK_NS: Final = 300_000_000
 """For how long a start looks for damage in the state: some thousand pages, first those that lead to the others. What is
 left is looked at later, by ``huton.node.scrub``."""
 
-SILENT_HEARTBEATS: Final = 2.5
+SILENT_HEARTBEATS: Final = 2
 SILENT_SHARE: Final = 0.5
 """A leader is replaced that was silent for so many heartbeats, and for this part of an election timeout. Who has lost
 it alone is told so by the others."""
