@@ -16,6 +16,9 @@ __all__ = ["open_timer"]
 
 ABSOLUTE: Final = 1  # TFD_TIMER_ABSTIME
 
+LATEST_NS: Final = 1 << 62
+"""In 146 years; the system refuses times that it can't count."""
+
 
 def open_timer(clock: int) -> Timer | None:
     """Return a timer that goes by the system's *clock*; None if there is none to be had."""
@@ -27,7 +30,13 @@ def open_timer(clock: int) -> Timer | None:
         fileno: int = library.timerfd_create(clock, os.O_CLOEXEC | os.O_NONBLOCK)
     except (AttributeError, OSError):
         return None
-    return _Timer(library, fileno) if fileno >= 0 else None
+    if fileno < 0:
+        return None
+    # A sandbox may allow to make one, and not to set it.
+    if library.timerfd_settime(fileno, ABSOLUTE, (ctypes.c_long * 4)(), None):
+        os.close(fileno)
+        return None
+    return _Timer(library, fileno)
 
 
 class _Timer:
@@ -40,6 +49,6 @@ class _Timer:
 
     def set(self, at_ns: int) -> None:
         # Time 0 would mean never.
-        self._times[2], self._times[3] = divmod(max(at_ns, 1), 1_000_000_000)
+        self._times[2], self._times[3] = divmod(min(max(at_ns, 1), LATEST_NS), 1_000_000_000)
         if self._set(self._fileno, ABSOLUTE, self._times, None):
             raise OSError(f"a timer can't be set to {at_ns}")

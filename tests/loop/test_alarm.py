@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ctypes
+import os
 import sys
 import time
 from contextlib import closing
@@ -75,4 +77,15 @@ async def test_in_passes_it_rings_once_for_each_move_and_is_not_put_off_by_a_lit
             assert await rings_for(soon, soon + 2 * EARLY_NS) == soon + 2 * EARLY_NS
             soon = clock.now()
             assert await rings_for(soon, soon + EARLY_NS) == soon
-            assert await rings_for(0) == 0
+            assert await rings_for(1 << 200, 0) == 0
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has such a timer")
+def test_a_timer_that_can_not_be_set_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    library = ctypes.PyDLL(None)
+    library.timerfd_settime = lambda *_: -1
+    monkeypatch.setattr(ctypes, "PyDLL", lambda _: library)
+    files = len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+
+    assert open_timer(time.CLOCK_BOOTTIME) is None
+    assert len(os.listdir("/proc/self/fd")) == files  # noqa: PTH208
