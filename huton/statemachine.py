@@ -28,6 +28,7 @@ __all__ = [
     "UNTOLD",
     "ApplyContext",
     "Change",
+    "InRuns",
     "StateMachine",
     "StateReader",
     "StateWriter",
@@ -105,6 +106,22 @@ class StateMachine(Protocol):
         Raises:
             CommandFailed: the command changes nothing, and its caller gets this error. It
                 counts as applied, on every replica alike.
+        """
+        ...
+
+
+@runtime_checkable
+class InRuns(StateMachine, Protocol):
+    """A state machine that carries out some commands more quickly if they follow one another."""
+
+    def apply_run(self, context: ApplyContext, commands: list[bytes], state: StateWriter, told_max: int) -> list[bytes]:
+        """Do what ``apply`` would for the first *commands*, perhaps for none, and return their answers.
+
+        Only for those that succeed and have short answers. If it raises an error, ``apply`` gets all of them.
+
+        Args:
+            context: of the first one; each further one has the next revision.
+            told_max: no command follows one with which more bytes than this are told.
         """
         ...
 

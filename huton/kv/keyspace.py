@@ -35,6 +35,7 @@ __all__ = [
     "CLEARED",
     "COUNT",
     "DUE",
+    "LASTING",
     "LAST_NUMBER",
     "LEFT_NS_MIN",
     "KeyValue",
@@ -56,6 +57,7 @@ __all__ = [
     "left_key",
     "left_ns",
     "lefts",
+    "next_header",
     "numbered_prefix",
     "pack_header",
     "prefix_in",
@@ -87,6 +89,9 @@ CLEARED: Final = b"f"
 STRING: Final = 0
 """The kind of a value that is bytes."""
 
+LASTING: Final = bytes((HEADER.size, STRING))
+"""What the record of a key begins with that lives for ever."""
+
 LEFT_NS_MIN: Final = 1_000_000
 """What a key has left at least as long as it is there: redis counts in milliseconds."""
 
@@ -94,6 +99,8 @@ _COUNT_SIZE: Final = COUNT.size
 _HEADER_SIZE: Final = HEADER.size
 _EXPIRING_SIZE: Final = EXPIRING.size
 _REVISIONS_SIZE: Final = REVISIONS.size
+_unpack_version: Final = Struct(">18xQ").unpack_from
+_pack_next: Final = Struct(">10sQQ").pack
 _NAMED: Final = tuple(b"k" + bytes((length,)) for length in range(BUCKET_NAME_BYTES_MAX + 1))
 
 
@@ -260,6 +267,12 @@ def pack_header(create_revision: int, mod_revision: int, version: int, data_vers
     if data_version == 1:
         return REVISIONS.pack(create_revision, mod_revision, version)
     return HEADER.pack(_HEADER_SIZE, STRING, create_revision, mod_revision, version)
+
+
+def next_header(record: bytes, revision: int) -> bytes:
+    """Return the same as ``pack_header``, in half the time, for a ``LASTING`` *record* that is set at *revision*."""
+    version: int = _unpack_version(record)[0]
+    return _pack_next(record, revision, version + 1)
 
 
 def expiry_in(record: bytes) -> int:

@@ -45,6 +45,7 @@ from huton.kv.commands import (
     check_times,
     decode_command,
     encode_answer,
+    encode_command,
 )
 from huton.kv.keyspace import (
     KeyValue,
@@ -81,6 +82,9 @@ __all__ = [
 
 _DECIMAL: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 """The one way to write each integer: redis takes no other, and no value has two spellings."""
+
+_SET: Final = encode_command(Set(b"", b"", b""))[:2]
+"""What each ``Set`` begins with."""
 
 _NEVER: Final = 1 << 64
 """When a key without a time to live expires: after all others."""
@@ -125,6 +129,25 @@ class KeyValueMachine:
             return answer
         assert isinstance(decoded, LockCommand)
         return encode_answer(change_lock(context, decoded, state))
+
+    def apply_run(self, context: ApplyContext, commands: list[bytes], state: StateWriter, told_max: int) -> list[bytes]:
+        """Carry out the first *commands* that set keys of one bucket, on no condition; see ``InRuns``."""
+        answers: list[bytes] = []
+        bucket: BucketWriter | None = None
+        for command in commands:
+            decoded = _decode(command) if command.startswith(_SET) else None
+            if type(decoded) is not Set or decoded.only_if is not None:
+                break
+            if bucket is None:
+                bucket = BucketWriter(context, decoded.bucket, state)
+            elif decoded.bucket != bucket.name or context.told[0] > told_max:
+                break
+            bucket.set(decoded.key, decoded.value)
+            answers.append(encode_answer(Revised(bucket.revision)))
+            bucket.revision += 1
+        if bucket is not None:
+            bucket.close()
+        return answers
 
     def upkeep(self, state: StateReader) -> tuple[int, bytes] | None:
         """Return when keys that are gone are to give back their room, and by which command; see ``Upkeep``."""

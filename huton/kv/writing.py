@@ -14,15 +14,16 @@ from huton.kv.keyspace import (
     CLEARED,
     COUNT,
     DUE,
-    EXPIRING,
     HEADER,
     LAST_NUMBER,
+    LASTING,
     STRING,
     bucket_key,
     expiry_in,
     expiry_key,
     is_gone,
     left_key,
+    next_header,
     numbered_prefix,
     pack_header,
     prefix_in,
@@ -46,13 +47,14 @@ class BucketWriter:
     """The bucket that a command is about. Whoever has changed it calls ``close``.
 
     Attributes:
+        name: of the bucket.
         revision, stamp: those of the command.
     """
 
     def __init__(self, context: ApplyContext, name: bytes, state: StateWriter) -> None:
         self._version = context.version
         self._state = state
-        self._name = name
+        self.name = name
         self._key = bucket_key(name)
         self._record = state.get_often(self._key)
         self._is_new = self._record is None and context.version > 1
@@ -102,11 +104,22 @@ class BucketWriter:
         self._state.put(self._prefix + key, record)
         self._tell(SET, key, record, old)
 
+    def set(self, key: bytes, value: bytes) -> None:
+        """Set *key* to live for ever, whatever it was; more quickly than ``put`` if it did."""
+        state_key = self._prefix + key
+        old = self._state.get(state_key)
+        if old is None or not old.startswith(LASTING):
+            self.put(key, old and self.get(key), value)
+            return
+        record = next_header(old, self.revision) + value
+        self._state.put(state_key, record)
+        self._tell(SET, key, record, old)
+
     def put_all(self, items: dict[bytes, bytes]) -> None:
         """Set keys to live for ever, as ``put`` does it for each; without its calls for those that did, or are new."""
-        get, put, pack, unpack = self._state.get, self._state.put, HEADER.pack, HEADER.unpack_from
-        prefix, name, revision, told, size = self._prefix, self._name, self.revision, self._told, HEADER.size
-        first = pack(size, STRING, revision, revision, 1)
+        get, put = self._state.get, self._state.put
+        prefix, name, revision, told, size = self._prefix, self.name, self.revision, self._told, HEADER.size
+        first = HEADER.pack(size, STRING, revision, revision, 1)
         for key, value in items.items():
             state_key = prefix + key
             old = get(state_key)
@@ -118,8 +131,7 @@ class BucketWriter:
                 self._change += 1
                 record = first + value
             else:
-                header = unpack(old)
-                record = pack(size, STRING, header[2], revision, header[4] + 1) + value
+                record = next_header(old, revision) + value
                 told_bytes += len(old)
             put(state_key, record)
             told.extend((revision, SET, name, key, record, old))
@@ -175,13 +187,13 @@ class BucketWriter:
 
     def _tell(self, kind: str, key: bytes, new: bytes | None, old: bytes | None) -> None:
         """Tell those who watch."""
-        tell(self._told, (self.revision, kind, self._name, key, new, old))
+        tell(self._told, (self.revision, kind, self.name, key, new, old))
 
     def _schedule(self, key: bytes, before: int, expiry: int) -> None:
         """*key* expires at *expiry*, and no longer at *before*; 0 is never."""
         if before == expiry:
             return
-        schedule(self._state, self._prefix + key, self._name, before, expiry)
+        schedule(self._state, self._prefix + key, self.name, before, expiry)
 
 
 def overwrite_plainly(context: ApplyContext, name: bytes, key: bytes, value: bytes, state: StateWriter) -> bool:
@@ -194,11 +206,10 @@ def overwrite_plainly(context: ApplyContext, name: bytes, key: bytes, value: byt
         return False
     state_key = prefix_in(place, name) + key
     old = state.get(state_key)
-    if old is None or old[0] == EXPIRING.size:
+    if old is None or not old.startswith(LASTING):
         return False
-    created, _, version = revisions_in(old)
     revision = context.revision
-    record = pack_header(created, revision, version + 1, context.version) + value
+    record = next_header(old, revision) + value
     state.put(state_key, record)
     # As ``tell`` does it.
     told = context.told

@@ -55,6 +55,8 @@ class LogSizes:
 
     def index_before(self, size: int) -> Index:
         """Return the last mark's index behind which at least *size* bytes lie; 0 if there is none."""
+        if self._total < size:
+            return Index(0)
         position = bisect_right(self._marks, self._total - size, key=lambda mark: mark.bytes)
         return self._marks[position - 1].index if position else Index(0)
 

@@ -73,6 +73,8 @@ def _last_to_drop(state: RaftState) -> Index:
         return state.checkpoint
     entries, size = state.config.log_entries_kept, state.config.log_bytes_kept
     upto = state.log.last_to_drop(entries, size)
+    if upto <= state.log.base_index:
+        return upto
     known = min((progress.match_index for progress in state.progress.values()), default=upto)
     held = max(known, state.log.last_to_drop(HOLD_FACTOR * entries, HOLD_FACTOR * size))
     return min(state.checkpoint, upto, held)

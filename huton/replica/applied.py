@@ -111,12 +111,10 @@ class AppliedState:
         )
 
     def _share(self, size: int, changes: int, replay_bytes: int, steps: int) -> float:
-        return max(
-            size / self._bytes_max,
-            changes / self._changes_max,
-            replay_bytes / (REPLAY_FACTOR * self._size_max),
-            steps / self._steps_max,
-        )
+        # Two at a time: for more, machine code calls Python's own.
+        held = max(size / self._bytes_max, changes / self._changes_max)
+        replayed = max(replay_bytes / (REPLAY_FACTOR * self._size_max), steps / self._steps_max)
+        return max(held, replayed)
 
     def apply(self, index: Index, entry: Entry) -> list[Outcome]:
         """Carry out *entry*, the next one; return what came of its commands.

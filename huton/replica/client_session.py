@@ -37,6 +37,9 @@ class ClientSession:
     @property
     def oldest(self) -> int:
         """The first number that is open here, or the next one to be given."""
+        # A dict that loses its first entries finds the next one slowly.
+        if not self.remote and self.answered_below in self.open:
+            return self.answered_below
         return next(iter(self.open), self.last + 1)
 
     def may_be_over(self, now: int, idle_ns: int) -> bool:
@@ -53,4 +56,6 @@ class ClientSession:
         """The write with this number has ended, for its caller at least."""
         self.open.pop(sequence, None)
         if not self.remote:
+            if sequence == self.answered_below:
+                self.answered_below += 1
             self.answered_below = self.oldest

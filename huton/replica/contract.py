@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import attrs
+import msgspec
 
 from huton.errors import Overloaded, RequestError, SessionExpired
 from huton.raft import effects as core_effects
@@ -198,9 +199,11 @@ Event = (
 # ---------------------------------------------------------------------- effects
 
 
-@attrs.frozen
-class Answer:
-    """The end of a request: the state machine's answer, or the error for its caller."""
+class Answer(msgspec.Struct, frozen=True):
+    """The end of a request: the state machine's answer, or the error for its caller.
+
+    Each write has one, hence the cheapest kind of value.
+    """
 
     id: RequestId
     result: bytes | RequestError

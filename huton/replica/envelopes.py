@@ -67,7 +67,7 @@ def end_client(session: int) -> bytes:
 
 def is_about_clients(command: bytes) -> bool:
     """Return whether *command* begins or ends a client's session: no state machine has one that begins so."""
-    return command[:1] in (BEGIN_CLIENT, _END_CLIENT)
+    return command.startswith(BEGIN_CLIENT) or command.startswith(_END_CLIENT)
 
 
 def encode_command(session: int, sequence: int, answered_below: int, command: bytes) -> bytes:

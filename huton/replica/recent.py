@@ -63,9 +63,9 @@ class Recent:
         return self._firsts[-1] + len(self.newest) // ITEMS
 
     def take_back(self, revision: int) -> None:
-        """The command with this *revision*, the last one, has failed after all."""
+        """The commands from this *revision* on, the last ones, have failed after all."""
         newest = self.newest
-        while len(newest) > 1 and newest[-ITEMS] == revision:
+        while len(newest) > 1 and newest[-ITEMS] >= revision:
             newest[0] -= CHANGE_BYTES + len(newest[-2] or b"") + len(newest[-1] or b"")
             del newest[-ITEMS:]
 

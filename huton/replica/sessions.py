@@ -20,10 +20,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
-import attr
-import msgspec
-
-from huton.errors import CommandFailed, CorruptRecord, StorageError
+from huton.errors import CommandFailed, StorageError
 from huton.raft.types import Index
 from huton.replica.envelopes import (
     BEGIN_CLIENT,
@@ -34,13 +31,14 @@ from huton.replica.envelopes import (
     is_about_clients,
     last_numbers,
 )
+from huton.replica.kept_session import SHORT_BYTES, Session, decode_session, encode_session
 from huton.replica.recent import Recent
 from huton.replica.revisions import Revisions
-from huton.statemachine import RESERVED_PREFIX, ApplyContext, StateMachine, StateReader
+from huton.statemachine import RESERVED_PREFIX, ApplyContext, InRuns, StateMachine, StateReader
 from huton.storage.overlay import Overlay
 from huton.wire import Outcome, OutcomeStatus
 
-__all__ = ["ANSWERED", "ANSWERS_FULL", "CLIENTS", "CLIENTS_SINCE", "Sessions"]
+__all__ = ["ANSWERED", "ANSWERS_FULL", "CLIENTS", "CLIENTS_SINCE", "Session", "Sessions"]
 
 _KEY_PREFIX: Final = RESERVED_PREFIX + b"s"
 _KEY_STOP: Final = RESERVED_PREFIX + b"t"
@@ -55,10 +53,9 @@ CLIENTS: Final = 1 << 62
 CLIENTS_SINCE: Final = 5
 """The version of huton's data in which they came."""
 
-SHORT_BYTES: Final = 256
 KEPT_BYTES_MAX: Final = 32 << 20
-"""Answers that are longer than the first are kept up to the second, for each session: its record has to fit into a
-snapshot. Commands whose answers have no room fail."""
+"""Answers that are not short are kept up to so much, for each session: its record has to fit into a snapshot.
+Commands whose answers have no room fail."""
 
 ANSWERS_FULL: Final = "answers-full"
 """The code with which they fail."""
@@ -77,41 +74,6 @@ A node that the client has left may still ask, and is to stop.
 """
 
 _ANSWERED: Final = Outcome(OutcomeStatus.FAILED, code=ANSWERED)
-
-
-@attr.s(auto_attribs=True)
-class Session:
-    """One session.
-
-    Invariant: ``answers`` holds what came of the commands from ``answered_below`` to ``last`` that were carried out.
-
-    Attributes:
-        used: cluster time of its last command.
-        last: the highest sequence number that was carried out.
-        answered_below: see ``encode_command``.
-        long_bytes: of the answers that are not short.
-    """
-
-    used: int
-    last: int = 0
-    answered_below: int = 1
-    answers: dict[int, Outcome] = attr.Factory(dict)
-    long_bytes: int = 0
-
-    def forget_below(self, answered_below: int) -> None:
-        """The client has the answers to all commands with smaller numbers."""
-        below = min(answered_below, self.last + 1)
-        ended = []
-        # They are in ascending order, and a client may have left out any many numbers between two.
-        for number in self.answers:
-            if number >= below:
-                break
-            ended.append(number)
-        if self.long_bytes:
-            self.long_bytes -= sum([_long_bytes(self.answers[number].data) for number in ended])
-        for number in ended:
-            del self.answers[number]
-        self.answered_below = max(self.answered_below, below)
 
 
 class Sessions:
@@ -138,6 +100,7 @@ class Sessions:
         clients_max: int = 1 << 62,
     ) -> None:
         self._machine = machine
+        self._in_runs = machine if isinstance(machine, InRuns) else None
         self._revisions = revisions
         self._recent = recent
         self._idle_ns = idle_ns
@@ -170,7 +133,7 @@ class Sessions:
         self._table: dict[int, Session] = {}
         clients: list[tuple[int, int, Session]] = []
         for key, record in base.scan(_KEY_PREFIX, _KEY_STOP):
-            id, session = int.from_bytes(key[len(_KEY_PREFIX) :], "big"), _decode(key, record)
+            id, session = int.from_bytes(key[len(_KEY_PREFIX) :], "big"), decode_session(key, record)
             if id < CLIENTS:
                 self._table[id] = session
             else:
@@ -186,7 +149,7 @@ class Sessions:
         """
         changed, self._changed = sorted(self._changed), set()
         found = [(id, self.find(id)) for id in changed]
-        return [(_key(id), None if session is None else _encode(session)) for id, session in found]
+        return [(_key(id), None if session is None else encode_session(session)) for id, session in found]
 
     def apply(self, index: int, stamp: int, data: bytes, overlay: Overlay) -> list[Outcome]:
         """Carry out what entry *index* with *data* asks for, as far as it was not before; return what came of each.
@@ -210,7 +173,8 @@ class Sessions:
             if session is None:
                 outcomes.extend([_EXPIRED] * len(commands))
             else:
-                outcomes.extend(self._carry_out(session, index, stamp, commands, overlay))
+                run = self._carry_out_run(session, index, stamp, commands, overlay) if len(commands) > 1 else []
+                outcomes.extend(run + self._carry_out(session, index, stamp, commands[len(run) :], overlay))
         return outcomes
 
     def find_outcome(self, id: int, sequence: int) -> Outcome:
@@ -244,6 +208,35 @@ class Sessions:
         if session.answered_below < answered_below:
             session.forget_below(answered_below)
         return session
+
+    def _carry_out_run(
+        self, session: Session, index: int, stamp: int, commands: list[tuple[int, bytes]], overlay: Overlay
+    ) -> list[Outcome]:
+        """Do the same as ``_carry_out`` for the first *commands*, as far as the machine takes them together."""
+        revisions, told = self._revisions, self._recent.newest
+        if self._in_runs is None or not revisions.counted:
+            return []
+        new, last = [], session.last
+        for sequence, command in commands:
+            if sequence <= last:
+                break
+            new.append(command)
+            last = sequence
+        context, transaction = ApplyContext(index, stamp, revisions.last + 1, revisions.version, told), overlay.begin()
+        try:
+            answers = self._in_runs.apply_run(context, new, transaction, self._recent.part_bytes)
+        except Exception:
+            self._recent.take_back(context.revision)
+            return []  # Whose error it is shows when they come one by one.
+        transaction.commit()
+        outcomes = [Outcome(_DONE, answer) for answer in answers]
+        for number, outcome in enumerate(outcomes):
+            revisions.take(index)
+            session.last = commands[number][0]
+            session.answers[session.last] = outcome
+        if told[0] > self._recent.part_bytes:
+            self._recent.begin_part()
+        return outcomes
 
     def _carry_out(
         self, session: Session, index: int, stamp: int, commands: Sequence[tuple[int, bytes]], overlay: Overlay
@@ -363,38 +356,5 @@ def _first_two(item: tuple[int, int, Session]) -> tuple[int, int]:
     return item[0], item[1]
 
 
-def _long_bytes(answer: bytes) -> int:
-    """Return how long *answer* is, or 0 if it is short."""
-    return len(answer) if len(answer) > SHORT_BYTES else 0
-
-
-# -------------------------------------------------------------------------- records
-
-
-_Record = tuple[int, int, int, list[tuple[int, OutcomeStatus, bytes, str, str]]]
-"""used, last, answered_below, and per answer its number and the fields of the outcome."""
-
-_encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final = msgspec.msgpack.Decoder(_Record)
-
-
 def _key(id: int) -> bytes:
     return _KEY_PREFIX + Index(id).to_bytes(8, "big")
-
-
-def _encode(session: Session) -> bytes:
-    answers = [
-        (number, outcome.status, outcome.data, outcome.code, outcome.message)
-        for number, outcome in session.answers.items()
-    ]
-    return _encoder.encode((session.used, session.last, session.answered_below, answers))
-
-
-def _decode(key: bytes, record: bytes) -> Session:
-    try:
-        used, last, answered_below, answers = _decoder.decode(record)
-    except msgspec.DecodeError as error:
-        raise CorruptRecord(f"state: session {key.hex()}: {error}") from error
-    outcomes = {number: Outcome(status, data, code, message) for number, status, data, code, message in answers}
-    long_bytes = sum([_long_bytes(data) for _, _, data, _, _ in answers])
-    return Session(used, last, answered_below, outcomes, long_bytes)

@@ -29,6 +29,7 @@ __all__ = ["EVERYTHING", "Writes"]
 EVERYTHING: Final = 1 << 62
 """More bytes than there are."""
 
+_DONE: Final = OutcomeStatus.DONE
 _NOBODY_ASKS: Final = Outcome(OutcomeStatus.UNKNOWN)
 
 
@@ -220,25 +221,25 @@ class Writes:
 
     def _end_write(self, id: RequestId, write: Write, ticket: RequestId, outcome: Outcome) -> None:
         """A try of this write has ended so."""
-        match outcome.status:
-            case OutcomeStatus.DONE | OutcomeStatus.FAILED:
-                assert write.session is not None, "it was tried"
-                write.session.used_at = max(write.session.used_at, write.tried_at)
-                if self._refused_by is not None and write.given_to == self._refused_by:
-                    self._refused_by = None  # It leads after all.
-                if write.apart and not self._makes_room(write.encode()):
-                    self._full = None
-                if write.session.oldest < write.sequence:
-                    self.ahead = (write.session, write.sequence)
-                self._answer(id, carried_out(outcome))
-            case OutcomeStatus.OVERTAKEN:
-                self._answer(id, overtaken())
-            case OutcomeStatus.UNKNOWN:
-                self._refuse(id, write, ticket)
-            case _:
-                del write.tries[ticket]
-                self._close_try(ticket)
-                self._not_appended(id, write, ticket, outcome.status)
+        status = outcome.status
+        if status is _DONE or status is OutcomeStatus.FAILED:
+            assert write.session is not None, "it was tried"
+            write.session.used_at = max(write.session.used_at, write.tried_at)
+            if self._refused_by is not None and write.given_to == self._refused_by:
+                self._refused_by = None  # It leads after all.
+            if write.apart and not self._makes_room(write.encode()):
+                self._full = None
+            if write.session.oldest < write.sequence:
+                self.ahead = (write.session, write.sequence)
+            self._answer(id, carried_out(outcome))
+        elif status is OutcomeStatus.OVERTAKEN:
+            self._answer(id, overtaken())
+        elif status is OutcomeStatus.UNKNOWN:
+            self._refuse(id, write, ticket)
+        else:
+            del write.tries[ticket]
+            self._close_try(ticket)
+            self._not_appended(id, write, ticket, status)
 
     def look_back(self, find: Callable[[int], Session | None]) -> None:
         """Find out what became of writes that were overtaken on their way to a leader, which takes none of them then.

@@ -22,6 +22,7 @@ class ObservedMachine:
         self._member = member
         machine = KeyValueMachine()
         self._apply = machine.apply
+        self._apply_run = machine.apply_run
         self.upkeep = machine.upkeep
 
     def apply(self, context: ApplyContext, command: bytes, state: StateWriter) -> bytes:
@@ -32,3 +33,10 @@ class ObservedMachine:
             raise
         self._applied(self._member, context, command, answer)
         return answer
+
+    def apply_run(self, context: ApplyContext, commands: list[bytes], state: StateWriter, told_max: int) -> list[bytes]:
+        answers = self._apply_run(context, commands, state, told_max)
+        for number, answer in enumerate(answers):
+            own = ApplyContext(context.index, context.stamp, context.revision + number, context.version, context.told)
+            self._applied(self._member, own, commands[number], answer)
+        return answers
