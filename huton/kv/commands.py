@@ -6,7 +6,7 @@ A command is checked before it is proposed, by what ``huton/kv/limits.py`` has, 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Annotated, Final
 
 import msgspec
@@ -109,6 +109,7 @@ __all__ = [
     "decode_command",
     "encode_answer",
     "encode_command",
+    "encode_short",
 ]
 
 BAD_COMMAND: Final = "bad-command"
@@ -326,6 +327,10 @@ COMMANDS: Final[msgspec.msgpack.Decoder[Command]] = msgspec.msgpack.Decoder(Comm
 
 
 SWEEP: Final = _ENCODER.encode(Sweep())
+
+
+encode_short: Final[Callable[[Command], bytes]] = _ENCODER.encode
+"""The same as ``encode_command`` for one that can't be too long. No function around it: this is for each write."""
 
 
 def encode_command(command: Command) -> bytes:

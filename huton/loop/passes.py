@@ -20,7 +20,7 @@ import trio
 from huton.env import Poller
 from huton.loop.bell import Bell
 from huton.loop.coroutines import Aside, Job, Wait
-from huton.loop.wire import Wire
+from huton.loop.wire import Arrival, Wire
 
 __all__ = ["Gong", "Passes"]
 
@@ -45,6 +45,9 @@ WANTED_S: Final = 0.1
 """For how long passes that have work follow one another, if no task had any for so long; or else for ``LINGER_S``. A
 task whose connection brings something meanwhile is not seen, and waits as long."""
 
+LOOK_S: Final = 0.002
+"""How often passes that stay for longer than ``LINGER_S`` look whether a task has work by now."""
+
 STAYS_MAX: Final = 32
 """So many times ``PASSES_MAX`` end it, too: a test's clock may stand still."""
 
@@ -61,13 +64,14 @@ class Passes:
         self._poller = poller
         self._may_linger = may_linger
         self._wires: dict[Wire, None] = {}
+        self._arrivals: list[Arrival] = []
         self._actions: list[Action] = []
         self._late_actions: list[Action] = []
         self._last_actions: list[Action] = []
         self._bell = Bell()
         self._under_way = False
         self._over = False
-        self._wanted_at = -inf
+        self._wanted_at = self._begun_at = self._look_at = -inf
 
     async def run(self) -> None:
         """Make passes until cancelled; afterwards nobody receives anything on a ``Wire``.
@@ -89,7 +93,7 @@ class Passes:
         while True:
             await self._poller.wait()
             self._pass(None, 0.0)
-            begun = _time()
+            begun = self._begun_at = self._look_at = _time()
             until = begun + (STAY_S if begun - self._wanted_at > WANTED_S else LINGER_S)
             for _ in range(STAYS_MAX):
                 if not (self._go_on(until) and self._is_free(until)):
@@ -109,10 +113,14 @@ class Passes:
         """Return whether passes may go on, before that time: no task has anything to do, as far as can be seen."""
         if not self._may_linger() or (now := _time()) >= until:
             return False
+        if now < self._look_at:
+            return True
         found = trio.lowlevel.current_statistics()
         if found.tasks_runnable or found.run_sync_soon_queue_size:
             self._wanted_at = now
             return False
+        if now - self._begun_at > LINGER_S and found.seconds_to_next_deadline >= LOOK_S + LINGER_S:
+            self._look_at = now + LOOK_S
         return found.seconds_to_next_deadline >= LINGER_S
 
     async def _act(self) -> None:
@@ -132,7 +140,11 @@ class Passes:
         self._under_way = True
         try:
             found = self._poller.poll(wait_s)
+            # Only now: the system's code and ours would push each other out of the processor's caches.
+            for receiver, data in self._arrivals:
+                receiver(data)
         finally:
+            self._arrivals.clear()
             self._under_way = False
         if last is not None:
             self._late_actions.append(last)
@@ -198,7 +210,7 @@ class Passes:
 
     def wire(self, stream: trio.abc.Stream) -> Wire:
         """Return *stream* for those who go on in passes. To be closed before the stream is."""
-        wire = Wire(stream, self.soon, self._forget)
+        wire = Wire(stream, self.soon, self._forget, self._arrivals)
         if self._over:
             wire.lose()
         else:

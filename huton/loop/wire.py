@@ -12,9 +12,12 @@ from huton.env import Watched
 from huton.loop.coroutines import Aside, Wait
 from huton.loop.owner import Closed
 
-__all__ = ["Wire"]
+__all__ = ["Arrival", "Wire"]
 
 Receiver = Callable[[bytes | Exception], None]
+
+Arrival = tuple[Receiver, bytes | Exception]
+"""Who has waited, and what for."""
 
 
 class Wire:
@@ -25,21 +28,30 @@ class Wire:
     Args:
         soon: has something done in this pass, or in the next one.
         closed: is told when it is closed.
+        arrivals: gets what is received in a poll; whoever polls hands that over afterwards.
 
     Attributes:
         stream: what is underneath.
         watched: the same for passes; None if there is no such thing.
+        soon: as it was given.
     """
 
     def __init__(
-        self, stream: trio.abc.Stream, soon: Callable[[Callable[[], object]], None], closed: Callable[[Wire], None]
+        self,
+        stream: trio.abc.Stream,
+        soon: Callable[[Callable[[], object]], None],
+        closed: Callable[[Wire], None],
+        arrivals: list[Arrival],
     ) -> None:
         self.stream: Final = stream
         self.watched: Watched | None = None
-        self._soon = soon
+        self.soon: Final = soon
+        self._arrivals = arrivals
         self._closed = closed
         self._lost = False
         self._receiver: Receiver | None = None
+        # It goes on listening between two receivers: mostly nothing arrives then.
+        self._listens = False
         self._take: Callable[[bytes], bool] | None = None
         self._bytes_max = 0
         # Ends the wait of a task that receives.
@@ -88,10 +100,12 @@ class Wire:
             resume(Closed("this node is closed"))
             return
         self._receiver = resume
-        try:
-            self.watched.listen(self._arrived)
-        except Exception as error:
-            self._resume(error)
+        if not self._listens:
+            try:
+                self.watched.listen(self._arrived)
+                self._listens = True
+            except Exception as error:
+                self._resume(error)
 
     async def _receive_by_task(self, bytes_max: int) -> bytes | bytearray:
         with trio.CancelScope() as self._waiting:
@@ -101,14 +115,17 @@ class Wire:
     def wake(self) -> None:
         """Have whoever receives go on with nothing, in this pass; what arrives is there the next time."""
         if self._receiver is not None and self.watched is not None:
-            self.watched.listen(None)
             resume, self._receiver = self._receiver, None
-            self._soon(partial(resume, b""))
+            self.soon(partial(resume, b""))
         elif self._waiting is not None:
             self._waiting.cancel()
 
     def _arrived(self) -> None:
         assert self.watched is not None
+        if self._receiver is None:
+            self._listens = False
+            self.watched.listen(None)
+            return
         data: bytes | Exception | None
         try:
             data = self.watched.receive(self._bytes_max)
@@ -118,9 +135,8 @@ class Wire:
             # Whoever polls does it for everybody.
             data = error
         if data is not None and self._receiver is not None:
-            self.watched.listen(None)
-            resume, self._receiver = self._receiver, None
-            resume(data)
+            self._arrivals.append((self._receiver, data))
+            self._receiver = None
 
     def _resume(self, data: Exception) -> None:
         resume, self._receiver = self._receiver, None

@@ -19,7 +19,8 @@ from typing import Any, Final
 import trio
 
 from huton.env import Env
-from huton.errors import NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageError
+from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
+from huton.loop.coroutines import Wait
 from huton.loop.passes import Passes
 from huton.node.callers import Caller, Result, TaskCaller
 from huton.node.disk import Disk
@@ -74,6 +75,7 @@ class ReplicaDriver:
 
     Attributes:
         disk: carries out what the replica asks of the storage.
+        confirmation: ``confirm_read`` for those who go on in passes.
         refusal: why requests are refused; None as long as they are taken.
         commits: how long the callers' writes took that were carried out.
         confirmations: how long their linearizable reads took.
@@ -94,6 +96,7 @@ class ReplicaDriver:
         reads_max: int,
     ) -> None:
         self.replica: Final = replica
+        self.confirmation: Final[Wait[Result]] = Wait(self.begin_read)
         self.refusal: str | None = None
         self.commits: Final = Durations()
         self.confirmations: Final = Durations()
@@ -323,9 +326,10 @@ class ReplicaDriver:
         begun = self._begun.pop(id)
         if isinstance(result, bytes):
             self.confirmations.add(self._now - begun, len(callers))
-        for caller in callers:
+            self._ends += [(caller, result) for caller in callers]
+        else:
             # Each raises an error of its own.
-            self._ends.append((caller, copy(result) if isinstance(result, RequestError) else result))
+            self._ends += [(caller, copy(result)) for caller in callers]
 
     def _tell_ends(self) -> None:
         ends, self._ends = self._ends, []
@@ -348,6 +352,11 @@ class ReplicaDriver:
         """The last moment at which cancelling means that nothing happened."""
         await trio.lowlevel.checkpoint_if_cancelled()
         self.check_open()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether somebody will answer."""
+        return not self._over and self.refusal is None
 
     def check_open(self) -> None:
         """Check that somebody will answer.

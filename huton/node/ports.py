@@ -29,12 +29,10 @@ class _NodePort:
 
     Attributes:
         value_bytes_max: the longest value that this node takes.
-        state: returns this node's copy.
     """
 
     def __init__(self, core: NodeCore) -> None:
         self.value_bytes_max: Final[int] = core.config.max_value_bytes
-        self.state: Final[Callable[[], StateReader]] = core.state
         self._core = core
 
     @property
@@ -51,11 +49,13 @@ class TaskPort(_NodePort):
     """For tasks of the node's own event loop; whoever comes from elsewhere is told what to do instead.
 
     Attributes:
+        state: returns this node's copy.
         one_key: returns the same as ``state`` for one ``get``, which other threads may ask for, too.
     """
 
     def __init__(self, core: NodeCore) -> None:
         super().__init__(core)
+        self.state: Final[Callable[[], StateReader]] = core.state
         self.one_key: Final[Callable[[], StateReader]] = core.one_key
 
     @property
@@ -97,6 +97,11 @@ class TaskPort(_NodePort):
 class PassPort(_NodePort):
     """For those who go on in the node's passes: see ``huton.loop.passes``."""
 
+    def state(self) -> StateReader:
+        driver = self._core.driver
+        # Passes are made in the node's own thread.
+        return driver.replica.state if driver is not None and driver.is_open else self._core.state()
+
     @property
     def watchers(self) -> Watchers:
         return (self._core.driver or _refuse()).replica.watchers
@@ -112,7 +117,7 @@ class PassPort(_NodePort):
     def confirm_read(self) -> Awaitable[object]:
         driver = self._core.driver or _refuse()
         driver.check_open()
-        return Wait(driver.begin_read)
+        return driver.confirmation
 
     def woken(self, watcher: Watcher) -> Awaitable[object]:
         return Wait(partial(self._begin_waiting, watcher))

@@ -10,7 +10,7 @@ from huton.raft.types import RequestId
 __all__ = ["Readers"]
 
 CROWD: Final = 4
-GATHER_NS: Final = 5_000_000
+GATHER_NS: Final = 20_000_000
 """Where so many wait, those who come while a question is open gather until it is answered, or for so long. Each
 question is two messages, for however many reads."""
 

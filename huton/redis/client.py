@@ -107,6 +107,10 @@ class Client:
             return Aside(self._take_piece)
         return Aside(self._receive_in_time) if hurry else self._wire.receive(RECEIVE_BYTES)
 
+    def soon(self, action: Callable[[], None]) -> None:
+        """Do *action* in this pass."""
+        self._wire.soon(action)
+
     def wake(self) -> None:
         """Have ``receive`` return, unless the client is in the middle of a command."""
         self._wire.wake()

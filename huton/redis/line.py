@@ -30,6 +30,10 @@ class Line(Protocol):
         """
         ...
 
+    def soon(self, action: Callable[[], None]) -> None:
+        """Do *action* at once, or after what others do at the same moment."""
+        ...
+
     def wake(self) -> None:
         """Have ``receive`` return, if somebody waits for the client's next command."""
         ...

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from huton.api.tally import Kind
 from huton.errors import RemoteError, RequestError
-from huton.kv.answers import Revised, decode_answer
-from huton.kv.commands import Set, encode_command
+from huton.kv.answers import Revised, encode_answer
+from huton.kv.commands import Set, encode_short
 from huton.kv.keyspace import get_value
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.loop.coroutines import Wait, when_done
@@ -24,11 +24,21 @@ from huton.serving.unread import SHORT_BYTES
 
 __all__ = ["Plain"]
 
-BEGINNING: Final = len(b"*2\r\n$3\r\nGET\r\n")
-GETS: Final = (b"*2\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nget\r\n")
-SETS: Final = (b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nset\r\n")
+GET: Final = b"*2\r\n$3\r\nGET\r\n"
+SET: Final = b"*3\r\n$3\r\nSET\r\n"
+LOWER_GET: Final = GET.lower()
+LOWER_SET: Final = SET.lower()
 
 KEY_LENGTHS: Final = {length: b"$%d" % length for length in range(1, KEY_BYTES_MAX + 1)}
+
+GETS: Final = {
+    len(GET) + len(said) + length + 4: (GET + said + b"\r\n", LOWER_GET + said + b"\r\n")
+    for length, said in KEY_LENGTHS.items()
+}
+"""By the length of a whole GET, all that stands before its key."""
+
+REVISED: Final = encode_answer(Revised(0))[:-1]
+"""What the answer to a ``Set`` begins with."""
 
 
 class Plain:
@@ -47,20 +57,23 @@ class Plain:
         self._requests = session.door.tally.requests
         # Bound once: all of this is for each command.
         self._reply_and_listen = line.reply_and_listen
+        self._soon = line.soon
         self._on_data: Callable[[Any], None] = self._arrived
         self._on_read: Callable[[Any], None] = self._end_read
+        self._on_found: Callable[[], None] = self._tell_found
         self._on_write: Callable[[Any], None] = self._end_write
         self._resume: Callable[[Exception | None], None] = _nobody
-        # The read that is under way, as it came, and its key.
+        # The read that is under way, as it came, its key, and its reply.
         self._data = b""
         self._key = b""
+        self._found = b""
 
     def receive(self, data: bytes) -> Awaitable[None] | None:
         """Take in *data*, for which a hungry connection has waited; return what to wait for if it goes the short way.
 
         That ends when there is something to be done for the conversation, or it has to ask the line again.
         """
-        if data.startswith(GETS + SETS) and self._connection.is_plain and self._port.data_version:
+        if data.startswith((GET, SET, LOWER_GET, LOWER_SET)) and self._connection.is_plain and self._port.data_version:
             self._data = data
             return Wait(self._begin)
         self._connection.receive(data)
@@ -68,7 +81,7 @@ class Plain:
 
     def close(self) -> None:
         """Let go of itself: or else only the collector would find what the connection still holds."""
-        self._on_data = self._on_read = self._on_write = self._resume = _nobody
+        self._on_data = self._on_read = self._on_write = self._resume = self._on_found = _nobody
 
     def _begin(self, resume: Callable[[Exception | None], None]) -> None:
         self._resume = resume
@@ -85,32 +98,33 @@ class Plain:
         if not isinstance(data, bytes):
             self._leave(data)
             return
+        writes = data.startswith(SET) or data.startswith(LOWER_SET)
         try:
-            begun = self._read(data) if data.startswith(GETS) else data.startswith(SETS) and self._write(data)
+            begun = self._write(data) if writes else self._read(data)
         except Exception as error:
-            self._fail("read" if data.startswith(GETS) else "write", error)
+            self._fail("write" if writes else "read", error)
             return
         if not begun:
             self._hand_over(data)
 
     def _read(self, data: bytes) -> bool:
-        pieces = data[BEGINNING:].split(b"\r\n", 2)
-        if len(pieces) < 3 or pieces[2] or pieces[0] != KEY_LENGTHS.get(len(pieces[1])):
+        heads = GETS.get(len(data))
+        if heads is None or not (data.startswith(heads[0]) or data.startswith(heads[1])) or not data.endswith(b"\r\n"):
             return False
-        self._data, self._key = data, pieces[1]
+        self._data, self._key = data, data[len(heads[0]) : len(data) - 2]
         when_done(self._port.confirm_read(), self._on_read)
         return True
 
     def _write(self, data: bytes) -> bool:
-        pieces = data[BEGINNING:].split(b"\r\n", 3)
+        pieces = data[len(SET) :].split(b"\r\n", 3)
         if len(pieces) < 4 or len(data) > LONE_BYTES_MAX or pieces[0] != KEY_LENGTHS.get(len(pieces[1])):
             return False
-        value = pieces[3][:-2]
+        value = pieces[3][: len(pieces[3]) - 2]
         if pieces[2] != b"$%d" % len(value) or not pieces[3].endswith(b"\r\n"):
             return False
         if len(value) > self._port.value_bytes_max:
             return False
-        when_done(self._port.submit(encode_command(Set(self._session.bucket, pieces[1], value))), self._on_write)
+        when_done(self._port.submit(encode_short(Set(self._session.bucket, pieces[1], value))), self._on_write)
         return True
 
     def _hand_over(self, data: bytes) -> None:
@@ -137,7 +151,9 @@ class Plain:
         if value is None:
             self._reply("read", b"".join(encode(None, self._session.protocol)))
         elif len(value) <= SHORT_BYTES:
-            self._reply("read", b"$%d\r\n%b\r\n" % (len(value), value))
+            # All look up their keys, and then all send: each of the two finds its code in the processor's caches.
+            self._found = b"$%d\r\n%b\r\n" % (len(value), value)
+            self._soon(self._on_found)
         elif self._door.unread.size:
             # It may have to wait until other long replies are taken.
             self._hand_over(self._data)
@@ -145,18 +161,17 @@ class Plain:
             self._connection.reply_alone("read", value)
             self._leave()
 
+    def _tell_found(self) -> None:
+        reply, self._found = self._found, b""
+        self._reply("read", reply)
+
     def _end_write(self, result: bytes | Exception) -> None:
         if not isinstance(result, bytes):
             self._fail("write", result)
-            return
-        try:
-            answer = decode_answer(result)
-            if not isinstance(answer, Revised):
-                raise RemoteError(f"{type(answer).__name__} is no answer to Set")
-        except RemoteError as error:
-            self._leave(error)
-        else:
+        elif result.startswith(REVISED):
             self._reply("write", b"+OK\r\n")
+        else:
+            self._leave(RemoteError(f"{result[:20]!r} is no answer to Set"))
 
     def _fail(self, kind: Kind, error: Exception) -> None:
         """Tell the client of *error*, or, if it is none of its request, the conversation."""
@@ -180,5 +195,5 @@ class Plain:
             self._leave()
 
 
-def _nobody(_: object) -> None:
+def _nobody(_: object = None) -> None:
     """The conversation does not wait."""

@@ -16,7 +16,7 @@ from huton.errors import NoLeader, Overloaded, RequestError
 from huton.loop import poller
 from huton.loop.coroutines import Aside, Wait
 from huton.loop.owner import Closed
-from huton.loop.passes import LINGER_S, PASSES_MAX, STAY_S, STAYS_MAX, Gong, Passes
+from huton.loop.passes import LINGER_S, LOOK_S, PASSES_MAX, STAY_S, STAYS_MAX, Gong, Passes
 from huton.node.environment import real_env
 from tests.node.cluster import local_cluster, until
 from tests.serving.doors import open_doors, read_until
@@ -148,6 +148,34 @@ def test_passes_that_have_work_stay_for_longer_unless_tasks_had_some_lately(want
     assert stays[1:] == pytest.approx([0.0005, LINGER_S] if wanted else [STAY_S, STAY_S], abs=0.0006)
 
 
+def test_passes_that_stay_look_for_tasks_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not before each wait, and yet a task that they have woken does not wait for the end of the stay."""
+    clock, looks, statistics = trio.testing.MockClock(), [], trio.lowlevel.current_statistics
+    monkeypatch.setattr(trio.lowlevel, "current_statistics", lambda: looks.append(None) or statistics())
+
+    class Busy(Patient):
+        async def wait(self) -> None:
+            await trio.testing.wait_all_tasks_blocked()
+
+        def poll(self, wait_s: float = 0.0) -> bool:
+            clock.jump(0.00005)
+            if trio.current_time() > 0.0035:
+                self.work.set()
+            return super().poll(wait_s)
+
+    async def look() -> float:
+        poller = Busy(has_to_wait=True)
+        poller.work = trio.Event()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Passes(poller, lambda: True).run)
+            await poller.work.wait()
+            nursery.cancel_scope.cancel()
+        return trio.current_time()
+
+    assert trio.run(look, clock=clock) <= 0.0036 + LOOK_S
+    assert len(looks) < 20
+
+
 def test_passes_that_always_have_work_give_way_on_a_clock_that_stands_still() -> None:
     poller = Patient()
 
@@ -179,6 +207,34 @@ async def test_what_is_last_is_done_once_for_all_passes_before_tasks_go_on() -> 
         await until(lambda: seen, "the last action")
         nursery.cancel_scope.cancel()
     assert seen == [1 + PASSES_MAX]
+
+
+async def test_all_connections_are_read_before_anybody_goes_on() -> None:
+    """And one on which something arrives for nobody is polled no more."""
+    order = []
+    passes = Passes(make_network().poller())
+    async with connected() as (near, far), connected() as (other_near, other_far):
+        wires = [passes.wire(far), passes.wire(other_far)]
+
+        def go_on(data: bytes) -> None:
+            order.append((data, [wire.watched.receive(9) for wire in wires]))
+
+        for wire, stream in zip(wires, (near, other_near), strict=True):
+            wire.listen(9, go_on)
+            await stream.send_all(b"a")
+            await trio.lowlevel.wait_readable(wire.stream.fileno())
+        passes.take(lambda: None)
+        assert order == [(b"a", [None, None])] * 2
+
+        await near.send_all(b"b")
+        await trio.lowlevel.wait_readable(far.fileno())
+        assert [passes._poller.poll() for _ in range(3)][-1] is False
+        wires[0].listen(9, order.append)
+        passes.take(lambda: None)
+        assert order[2:] == [b"b"]
+        for wire in wires:
+            wire.close()
+    passes._poller.close()
 
 
 @pytest.mark.parametrize("polled", [True, False])

@@ -6,10 +6,11 @@ from collections import deque
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from huton.errors import CorruptRecord, Overloaded, RequestError
+from huton.errors import CorruptRecord, Overloaded, RemoteError, RequestError
+from huton.kv.answers import Deleted, encode_answer
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.loop.coroutines import Job, Wait, in_order
 from huton.redis import conversation
@@ -74,6 +75,9 @@ class Client:
         self.receiver = receiver
         return None
 
+    def soon(self, action) -> None:
+        self.requests.append((None, action))
+
     def wake(self) -> None:
         if self.receiver is not None:
             self.begin(b"")
@@ -85,6 +89,9 @@ class Client:
     def finish(self) -> bytes:
         while self.requests:
             work, resume = self.requests.popleft()
+            if work is None:
+                resume()
+                continue
             try:
                 result = end_of(self.node, work())
             except RequestError as error:
@@ -98,6 +105,8 @@ class Client:
         return self.finish()
 
 
+@example([[SET], [GET[:-1] + b"7"]], 1 << 30)
+@example([[SET], [SET[:-1] + b"7"]], 1 << 30)
 @given(st.lists(pieces(), max_size=12), st.sampled_from([0, 3, 1 << 30]))
 def test_it_answers_and_counts_as_the_usual_way(sent, takes) -> None:
     """Whatever is wrong with a command, in another bucket, after MULTI, and however little of a reply is taken."""
@@ -123,6 +132,14 @@ def test_a_long_value_waits_its_turn(unread: int, reads: int) -> None:
 
     assert (client.ask(GET), client.shortly) == (b"$%d\r\n%b\r\n" % (len(long), long), 2)
     assert client.node.ids - before == reads
+
+
+def test_an_answer_that_is_none_to_a_set_is_no_ok() -> None:
+    client = Client()
+    client.begin(SET)
+    client.requests.popleft()[1](encode_answer(Deleted(1)))
+
+    assert (client.told, [type(end) for end in client.ends]) == (b"", [RemoteError])
 
 
 def test_it_is_no_way_around_the_password() -> None:

@@ -105,6 +105,9 @@ class _Line:
         self._listen(receiver)
         return None
 
+    def soon(self, action: Callable[[], None]) -> None:
+        action()
+
     def wake(self) -> None:
         if self._reader is not None:
             reader, self._reader = self._reader, None
