@@ -27,6 +27,7 @@ from huton.node.disk import Disk
 from huton.node.durations import Durations
 from huton.node.readers import Readers
 from huton.node.refused_messages import RefusedMessages
+from huton.node.scheduling import Scheduling
 from huton.node.timers import Timers
 from huton.raft.effects import DropSnapshot, MessageRefused, Persist, PersistSnapshot, ReadLog
 from huton.raft.events import PeerRestarted, PeerUnreachable, PersistFailed, SnapshotSent, Timeout
@@ -126,6 +127,7 @@ class ReplicaDriver:
         self._last_id = 0
         self._writers: dict[RequestId, Caller] = {}
         self._readers = Readers()
+        self._scheduling = Scheduling(env.set_batch)
         # When the turn began in which each of them was given to the replica.
         self._begun: dict[RequestId, int] = {}
         # Those whose requests have ended, until they are told.
@@ -258,6 +260,7 @@ class ReplicaDriver:
         """Step the replica with everything that has happened since the last turn."""
         self._turn_is_due = False
         now = self._now = self._env.clock.now()
+        self._scheduling.note(now, self._readers.count)
         applied = self.replica.raft.state.applied
         events, self._inbox = self._inbox, []
         for event in events:

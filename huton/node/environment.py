@@ -19,6 +19,7 @@ from huton.env import Clock, Env, Network, Poller
 from huton.forks import close_in_children, notice_fork
 from huton.loop.poller import open_poller
 from huton.loop.timerfd import open_timer
+from huton.node.scheduling import batch_switch
 from huton.storage.interface import Storage
 from huton.storage.lmdb import open_lmdb_storage
 
@@ -318,4 +319,5 @@ def real_env(config: Config, *, may_block: bool = False) -> Env:
         offload=_Threads(clock, may_block=may_block),
         # The event loop of another program may have a clock of its own.
         open_timer=lambda: open_timer(_CLOCK) if may_block else None,
+        set_batch=batch_switch() if may_block else lambda _: None,
     )
