@@ -132,6 +132,8 @@ class KeyValueMachine:
 
     def apply_run(self, context: ApplyContext, commands: list[bytes], state: StateWriter, told_max: int) -> list[bytes]:
         """Carry out the first *commands* that set keys of one bucket, on no condition; see ``InRuns``."""
+        if type(self) is not KeyValueMachine:
+            return []  # Who derives from it may have an ``apply`` of their own.
         answers: list[bytes] = []
         bucket: BucketWriter | None = None
         for command in commands:

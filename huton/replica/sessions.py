@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, cast
 
 from huton.errors import CommandFailed, StorageError
 from huton.raft.types import Index
@@ -100,7 +100,8 @@ class Sessions:
         clients_max: int = 1 << 62,
     ) -> None:
         self._machine = machine
-        self._in_runs = machine if isinstance(machine, InRuns) else None
+        # By its class: what stands in for another machine, and hands on all that it lacks, has to see each command.
+        self._in_runs = cast("InRuns", machine) if issubclass(type(machine), InRuns) else None
         self._revisions = revisions
         self._recent = recent
         self._idle_ns = idle_ns

@@ -75,9 +75,30 @@ def test_answers_state_and_changes_are_the_same(entries, version, recent_bytes) 
 
 
 def test_writes_that_follow_one_another_are_a_run() -> None:
-    member = Member(SimpleNamespace(apply=pytest.fail, apply_run=KeyValueMachine().apply_run))
+    class RunsOnly:
+        apply, apply_run = pytest.fail, KeyValueMachine().apply_run
+
+    member = Member(RunsOnly())
 
     assert len({outcome.data for outcome in member.apply([(1, SET), (2, SET), (3, SET)])[0]}) == 3
+
+
+@pytest.mark.parametrize("derives", [True, False])
+def test_a_machine_around_ours_sees_each_command(derives: bool) -> None:
+    seen, inner = [], KeyValueMachine()
+
+    def apply(self, context, command, state):
+        seen.append(command)
+        return inner.apply(context, command, state)
+
+    methods = {"apply": apply, "__getattr__": lambda self, name: getattr(inner, name)}
+    try:
+        machine = type("Own", (KeyValueMachine,) if derives else (), methods)()
+    except TypeError:
+        pytest.skip("nothing derives from a compiled class")
+    Member(machine).apply([(1, SET), (2, SET)])
+
+    assert seen == [SET, SET]
 
 
 def test_an_error_of_the_disk_in_a_run_ends_the_node_all_the_same() -> None:
