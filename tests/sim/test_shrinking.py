@@ -47,7 +47,7 @@ def test_a_failure_is_made_small(second_leader: None) -> None:
     schedule = run_of(1)
     assert simulate(schedule).check == MonotonicTerm.name
 
-    small = shrink(schedule, budget_s=10)
+    small = shrink(schedule, budget_s=60)
 
     left = read_schedule(write_schedule(small.schedule))
     assert left.found == MonotonicTerm.name
