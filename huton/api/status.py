@@ -37,7 +37,7 @@ class MemberReport:
 
     Attributes:
         behind: how many committed entries it lacks.
-        silent: for how many seconds the leader has heard nothing of it; a tenth of one is usual. None if the
+        silent: for how many seconds the leader has heard nothing of it; up to 0.25 is usual. None if the
             leader runs a huton that doesn't say.
         full: whether its disk or its quota is full, so that it takes nothing but deletions.
         match_index: up to which log index its disk is known to hold the leader's log.
