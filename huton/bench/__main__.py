@@ -22,6 +22,7 @@ from huton.bench.compare import STRIKES, compare, compare_with_redis
 from huton.bench.growth import growth
 from huton.bench.programs import programs
 from huton.bench.report import SLOWER_PERCENT, lines, plot, slower, timeline
+from huton.bench.set_many import set_many
 from huton.bench.soak import soak
 from huton.bench.transactions import transactions
 from huton.bench.watching import watching
@@ -50,6 +51,9 @@ seconds_option = partial(
 )
 directory_option = click.option(
     "--directory", type=click.Path(exists=True, file_okay=False, path_type=Path), help="Keep the data here meanwhile."
+)
+etcd_option = click.option(
+    "--etcd", metavar="PROGRAM", default="etcd", help="Another etcd than the one that is installed."
 )
 json_option = click.option(
     "--json", "json_file", type=click.Path(dir_okay=False, path_type=Path), help="Write the numbers here."
@@ -92,7 +96,7 @@ Examples:
     callback=_program,
     help="Compare with another huton instead: a Python that has it, or its command, as in a shell.",
 )
-@click.option("--etcd", metavar="PROGRAM", default="etcd", help="Another etcd than the one that is installed.")
+@etcd_option
 @directory_option
 @json_option
 @plot_option
@@ -149,6 +153,23 @@ def redis_(rounds: int, seconds: float, directory: Path | None, json_file: Path 
     _write(json_file, {"machine": _machine(), "rounds": rounds, "seconds": seconds, "cases": cases})
 
 
+@main.command("set-many", epilog=f"\b\nExample:\n  python -m huton.bench set-many --rounds 9\n{NEEDS}")
+@rounds_option(default=5)
+@seconds_option(default=2.0)
+@etcd_option
+@directory_option
+@json_option
+def set_many_(rounds: int, seconds: float, etcd: str, directory: Path | None, json_file: Path | None) -> None:
+    """Compare set_many of 128 keys with etcd's transactions of 128 puts, in turns.
+
+    The clients of huton are tasks of a program that is one of the three members; those of etcd ask one of its servers.
+    """
+    with _workplace(directory) as place:
+        cases = set_many(place, rounds, seconds, etcd=etcd)
+    click.echo("\n".join(lines(cases)))
+    _write(json_file, {"machine": _machine(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
 @main.command("growth", epilog=f"\b\nExample:\n  python -m huton.bench growth --keys 1000000 --etcd etcd\n{NEEDS}")
 @rounds_option(default=5)
 @seconds_option(default=5.0)
@@ -162,13 +183,14 @@ def growth_(  # noqa: PLR0917  # click gives them by name
 ) -> None:
     """Measure what many keys cost: operations, memory, a restart, a backup, and an empty member's catch-up.
 
-    64 clients ask for random keys of 100 bytes, in turns with a cluster that has few. Ten million need 15 GB of disk.
+    64 clients ask for keys of 100 bytes, at random and in order, in turns with a cluster that has few. Ten million need
+    15 GB of disk.
     """
     with _workplace(directory) as place:
         found = growth(place, rounds, seconds, keys=keys, few=few, etcd=etcd)
-    click.echo(" " * 18 + "".join(f"{'etcd' if name == 'etcd' else 'huton':>12}" for name in found))
+    click.echo(" " * 24 + "".join(f"{'etcd' if name == 'etcd' else 'huton':>12}" for name in found))
     for figure in found["huton"]:
-        click.echo(f"{figure.replace('_', ' '):<18}" + "".join(f"{one[figure]:>12,}" for one in found.values()))
+        click.echo(f"{figure.replace('_', ' '):<24}" + "".join(f"{one[figure]:>12,}" for one in found.values()))
     _write(json_file, {"machine": _machine(), "rounds": rounds, "seconds": seconds, "clusters": found})
 
 

@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 import attrs
 
-from huton.config import Address
+from huton.config import Address, Config
 from huton.demo.children import Child, free_addresses, make_children, no_child_left, wait_for
 from huton.errors import HutonError
 
@@ -29,6 +29,7 @@ __all__ = [
     "cpu_seconds",
     "etcd_cluster",
     "huton_cluster",
+    "member_beside_agents",
     "program_of",
     "redis_cluster",
     "redis_server",
@@ -141,6 +142,17 @@ def huton_cluster(directory: Path, program: tuple[str, ...] = ()) -> Iterator[Cl
         agents = tuple(children)
         endpoints = tuple(str(child.resp) for child in children)
         yield Cluster("resp", endpoints, agents, lambda n: _leads(agents[n]), agents, partial(_wipe, agents))
+
+
+@contextmanager
+def member_beside_agents(directory: Path) -> Iterator[tuple[Config, Sequence[Child]]]:
+    """Run two agents under *directory* during the block; yield how this process is the third member, and them."""
+    own, *agents = make_children(NAMES, directory)
+    config = Config(name=own.name, data_dir=directory / own.name, bind=own.peer, peers=own.seeds, expect=own.expect)
+    with no_child_left(agents):
+        for agent in agents:
+            agent.start()
+        yield config, agents
 
 
 def _wipe(agents: Sequence[Child], node: int) -> None:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any, Final
@@ -31,7 +32,8 @@ PATIENCE_S: Final = 1800.0
 def growth(directory: Path, rounds: int, seconds: float, *, keys: int, few: int, etcd: str | None) -> dict[str, Any]:
     """Return the figures of each cluster: huton with *few* keys, with all *keys*, and *etcd* with as many, if any.
 
-    Operations are measured in turns, *rounds* times for so many *seconds*, on keys from all over; the rest once.
+    Operations are measured in turns, *rounds* times for so many *seconds*, on keys from all over and on keys in
+    order; the rest once.
 
     Raises:
         BenchError: something can't be measured.
@@ -47,14 +49,14 @@ def growth(directory: Path, rounds: int, seconds: float, *, keys: int, few: int,
             start = etcd_cluster(place, etcd) if name == "etcd" and etcd is not None else huton_cluster(place)
             cluster = clusters[name] = stack.enter_context(start)
             found[name]["fill_seconds"] = _timed(f"{name}: fill", partial(fill_many, program, cluster, size))
-        for operation in ("get", "put"):
+        for operation, in_order in product(("get", "put"), (False, True)):
+            ask = partial(measure, operation=operation, clients=CLIENTS, seconds=seconds, in_order=in_order)
             rates: dict[str, list[float]] = {name: [] for name in clusters}
             for number in range(rounds):
                 for name, cluster in list(clusters.items())[:: -1 if number % 2 else 1]:
-                    one = measure(program, cluster, operation, clients=CLIENTS, seconds=seconds, keys=sizes[name])
-                    rates[name].append(one.per_second)
+                    rates[name].append(ask(program, cluster, keys=sizes[name]).per_second)
             for name, all_ in rates.items():
-                found[name][f"{operation}_per_second"] = round(median(all_))
+                found[name][f"{operation}{'_in_order' * in_order}_per_second"] = round(median(all_))
         for name, cluster in clusters.items():
             save = partial(back_up, cluster.agents[0]) if cluster.agents else partial(back_up_etcd, program, cluster)
             found[name] |= {

@@ -125,18 +125,20 @@ def measure(
     seconds: float,
     node: int | None = None,
     keys: int = 0,
+    in_order: bool = False,
 ) -> Measured:
     """Let *clients* make one *operation* (``put`` or ``get``) after the other, for so many *seconds*.
 
     Args:
         node: which one they all ask; by default they are spread over the nodes.
         keys: from how many each one is drawn; by default those of ``fill`` come one after the other.
+        in_order: whether these, too, come one after the other, from the first one on.
 
     Raises:
         BenchError: an answer was no success, or there was none.
     """
-    scattered = ("-scatter", "-keys", str(keys)) if keys else ()
-    found = _run(program, _only(cluster, node), operation, clients, seconds, *scattered)
+    which = ("-keys", str(keys), f"-scatter={not in_order}") if keys else ()
+    found = _run(program, _only(cluster, node), operation, clients, seconds, *which)
     return Measured(found["operations"] / found["seconds"], found["latency_ms"])
 
 

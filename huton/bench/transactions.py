@@ -11,11 +11,11 @@ from typing import Any, Final
 import trio
 
 import huton
-from huton.bench.clusters import NAMES, START_S, huton_cluster, redis_server
+from huton.bench.clusters import NAMES, START_S, huton_cluster, member_beside_agents, redis_server
 from huton.bench.compare import Case, in_turns
 from huton.bench.load import build
 from huton.bench.report import summary
-from huton.demo.children import Child, make_children, no_child_left
+from huton.demo.children import Child
 
 __all__ = ["transactions"]
 
@@ -48,13 +48,7 @@ def transactions(directory: Path, rounds: int, seconds: float) -> dict[str, Any]
 
 def _measure_calls(directory: Path, rounds: int, seconds: float) -> dict[str, dict[str, float]]:
     """Return per role of a node, and per call, how long that takes when nobody else writes."""
-    own, *others = make_children(NAMES, directory)
-    config = huton.Config(
-        name=own.name, data_dir=directory / own.name, bind=own.peer, peers=own.seeds, expect=own.expect
-    )
-    with no_child_left(others):
-        for child in others:
-            child.start()
+    with member_beside_agents(directory) as (config, others):
         return trio.run(_call_in_turns, config, others, rounds, seconds)
 
 

@@ -245,6 +245,7 @@ def test_a_little_growth_for_real(tmp_path: Path) -> None:
     found = json.loads(result.read_text())["clusters"]
     assert [one["keys"] for one in found.values()] == [200, 3000]
     assert found["huton"]["get_per_second"] > 10
+    assert found["huton"]["put_in_order_per_second"] > 10
     assert found["huton"]["catch_up_seconds"] > 0
 
 
@@ -258,6 +259,19 @@ def test_etcd_gets_the_same_load(tmp_path: Path) -> None:
 
         assert measure(program, cluster, "get", clients=4, seconds=0.2).per_second > 10
         assert measure(program, cluster, "put-128", clients=2, seconds=0.2).per_second > 1
+
+
+@pytest.mark.slow
+@needs_go
+@pytest.mark.skipif(not ETCD, reason="needs etcd-server and golang-etcd-server-dev")
+def test_a_member_sets_many_keys_beside_etcd(tmp_path: Path) -> None:
+    result = tmp_path / "result.json"
+    printed = bench("set-many", "--rounds", "1", "--seconds", "0.2", "--json", str(result))
+    cases = json.loads(result.read_text())["cases"]
+    assert len(cases) == 3
+    for case, found in cases.items():
+        assert min(found[system]["per_second"] for system in ("huton", "etcd")) > 1
+        assert case in printed
 
 
 @pytest.mark.slow
