@@ -18,6 +18,7 @@ from huton.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
+from huton.raft.overruling import make_way_for, overrule
 from huton.raft.quorum import vote_result
 from huton.raft.replication import append_command, replicate, start_leading
 from huton.raft.shortcut import is_in_doubt_for_good
@@ -81,7 +82,7 @@ def lose_leader(state: RaftState, now: int, event: PeerUnreachable | PeerRestart
     """
     if event.peer != state.leader:
         return
-    state.heard_at = now - state.config.silence_ns
+    state.heard_at = now - state.config.election_timeout_ns
     if not state.full:
         spread = (state.timeouts() - state.config.election_timeout_ns) // SPREAD
         patience = min(HEARTBEATS * state.config.heartbeat_interval_ns, round(PATIENCE * state.config.silence_ns))
@@ -99,8 +100,9 @@ def campaign(state: RaftState, now: int, event: Timeout) -> None:
         return
     if may_lead(state):
         state.role = Role.PRE_CANDIDATE
+        state.missed = state.leader or state.missed
         state.leader = None
-        state.votes = {state.id: True}
+        state.votes, state.overruled = {state.id: True}, []
     elif not (state.log.last_index or state.config.taken_in):
         return
     # Who has no vote any more asks, too: it may be no member either, and a leader tells it.
@@ -133,14 +135,14 @@ def count_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None:
     hear_of_removal(state, now, event)
     if reply.granted and reply.term != state.current_term + 1:
         return
-    state.votes[event.sender] = reply.granted
+    state.votes[event.sender] = reply.granted or overrule(state, now, event.sender, reply)
     _decide_pre_vote(state, now)
 
 
 def _decide_pre_vote(state: RaftState, now: int) -> None:
     result = vote_result(state.quorums, state.votes)
     if result is True:
-        _become_candidate(state, now)
+        _become_candidate(state, now, handed_over=bool(state.overruled))
     elif result is False:
         state.become_follower(now, state.current_term, None)
         # They hear a leader, or have heard one until a moment ago.
@@ -150,13 +152,14 @@ def _decide_pre_vote(state: RaftState, now: int) -> None:
 def campaign_at_once(state: RaftState, now: int, event: Receive[Message]) -> None:
     """Follower: the leader hands over, and this node has all of its log: it may campaign without asking first.
 
-    Nobody else says so. A process that has just begun may not have heard from the leader before.
+    A process that has just begun may not have heard from the leader before. Or a candidate makes way for it.
     """
     if state.leader in (None, event.sender) and state.id in state.voters and not state.full:
+        state.overruled = []
         _become_candidate(state, now, handed_over=True)
 
 
-def _become_candidate(state: RaftState, now: int, *, handed_over: bool = False) -> None:
+def _become_candidate(state: RaftState, now: int, *, handed_over: bool) -> None:
     """Vote for oneself in a new term, and ask for votes once that and the log are on disk (R2)."""
     state.leader = None
     state.role = Role.CANDIDATE
@@ -185,6 +188,8 @@ def count_vote(state: RaftState, now: int, event: Receive[Message]) -> None:
     reply = event.message
     assert isinstance(reply, RequestVoteReply)
     state.votes[event.sender] = reply.granted
+    if not reply.granted:
+        make_way_for(state, event.sender)
     _decide_vote(state, now)
 
 
@@ -216,7 +221,8 @@ def answer_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None
     if granted:
         state.send(event.sender, PreVoteReply(term=message.term, granted=True))
     else:
-        state.send_durably(event.sender, PreVoteReply(term=state.current_term, granted=False))
+        refusal = PreVoteReply(term=state.current_term, granted=False, data_version=state.config.data_version)
+        state.send_durably(event.sender, refusal)
         note_outsider(state, event.sender)
 
 

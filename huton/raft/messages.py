@@ -47,11 +47,13 @@ class PreVoteReply:
         granted: whether the voter would vote for the sender.
         removed_at: as of this entry, which is committed, whoever asked is no member; or 0. It comes with a second
             answer, once whoever was asked has caught up.
+        data_version: in a refusal, the newest version of log and state that the voter can read; former ones don't say.
     """
 
     term: Term
     granted: bool
     removed_at: Index = Index(0)
+    data_version: int = 1
 
 
 @attrs.frozen(kw_only=True)
@@ -59,8 +61,8 @@ class RequestVote:
     """A candidate asks for a vote; leaves only after its own vote and log are durable (R2).
 
     Attributes:
-        handed_over: whether the leader of the last term has asked for this campaign: it counts though
-            that one is heard.
+        handed_over: whether the leader of the last term has asked for this campaign, or a voter was overruled: it
+            counts though a leader is heard.
     """
 
     term: Term
@@ -129,7 +131,10 @@ class AppendEntriesReply:
 
 @attrs.frozen(kw_only=True)
 class TimeoutNow:
-    """The leader of ``term`` asks a follower that has all of its log to campaign at once (thesis §3.10)."""
+    """The leader of ``term`` asks a follower that has all of its log to campaign at once (thesis §3.10).
+
+    So does a candidate who has overruled it, and has less of the log: see ``huton.raft.overruling``.
+    """
 
     term: Term
 

@@ -93,9 +93,11 @@ class RaftState:
         restoring: the snapshot that is on its way to disk, to replace log and state, or None.
         apply_reading: first index of a ``ReadLog`` under way for it, or None.
         heard_at: when this term's leader was last heard.
+        missed: the leader whose silence has last made this node campaign; None once that one has answered.
         election_timeout_ns: this wait's randomised timeout.
         election_deadline: when to campaign.
         votes: answers to this node's PreVote or RequestVote, its own included once it may be counted.
+        overruled: whose refusals of its last PreVote count as a yes: see ``huton.raft.overruling``.
         matched: entries known to equal those of this term's leader, durable or not.
         owes_reply: entries of this leader are on their way to disk, and it waits to hear of them.
         round_seen: the newest round of this term's leader.
@@ -141,9 +143,11 @@ class RaftState:
     role: Role = Role.FOLLOWER
     leader: NodeId | None = None
     heard_at: int = 0
+    missed: NodeId | None = None
     election_timeout_ns: int = 0
     election_deadline: int = 0
     votes: dict[NodeId, bool] = attr.Factory(dict)
+    overruled: list[NodeId] = attr.Factory(list)
     matched: Index = Index(0)
     owes_reply: bool = False
     round_seen: int = 0

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
+from huton.raft.overruling import PROMPT_SINCE
 from huton.sim.fields import (
     MS,
     NS,
@@ -251,10 +252,12 @@ class Options:
     clocks: ClockOptions = attrs.Factory(ClockOptions)
     workload: WorkloadOptions = attrs.Factory(WorkloadOptions)
 
-    @property
-    def silence_ns(self) -> int:
-        """How long a leader may be silent."""
-        return round(self.patience * self.election_timeout_ns)
+    def silence_ns(self, build_version: int) -> int:
+        """Return how long a leader may be silent for a huton that reads this version of the data.
+
+        The last one that waited for a whole election timeout does so here, too.
+        """
+        return round((1 if build_version == PROMPT_SINCE - 1 else self.patience) * self.election_timeout_ns)
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -36,7 +36,7 @@ def make_replica(world: World, member: SimMember, boot: Boot) -> Replica:
         id=member.storage.identity.node_id,
         election_timeout_ns=options.election_timeout_ns,
         heartbeat_interval_ns=options.election_timeout_ns // 10,
-        silence_ns=options.silence_ns,
+        silence_ns=options.silence_ns(member.build_version),
         append_bytes_max=options.append_bytes_max,
         inflight_messages_max=options.inflight_messages_max,
         inflight_bytes_max=options.inflight_bytes_max,

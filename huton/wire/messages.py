@@ -89,6 +89,10 @@ def _vote_in_range(message: PreVote | RequestVote) -> bool:
     return in_order and _are_numbers(message.last_log_term | message.term) and _are_counts(message.last_log_index)
 
 
+def _pre_vote_reply_in_range(message: PreVoteReply) -> bool:
+    return _are_numbers(message.term) and _are_counts(message.removed_at | message.data_version)
+
+
 def _append_in_range(message: AppendEntries) -> bool:
     """Return whether all is in range, and neither term nor time falls along the log: no disk takes that back."""
     term, stamp = message.prev_log_term, 0
@@ -162,7 +166,7 @@ _CODEC: Final = Codec[PeerMessage](
     },
     {
         PreVote: _vote_in_range,
-        PreVoteReply: lambda message: _are_numbers(message.term) and _are_counts(message.removed_at),
+        PreVoteReply: _pre_vote_reply_in_range,
         RequestVote: _vote_in_range,
         RequestVoteReply: lambda message: _are_numbers(message.term),
         AppendEntries: _append_in_range,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -152,6 +153,36 @@ def test_members_of_released_versions_work_beside_newer_ones(commit: str, tmp_pa
         log = child.log.read_text()
         assert "is unknown" not in log, log
         assert "broken" not in log, log
+
+
+@pytest.mark.slow
+def test_a_released_member_heeds_a_newer_one_whose_leader_is_silent(tmp_path: Path) -> None:
+    """By itself it would stay loyal to that leader for longer than this test waits."""
+    children = newer, former, leader = make_children(["a", "b", "c"], tmp_path)
+    program, released = newer.program, installed("877e56a", tmp_path / "released")
+    for child in children:
+        child.program = released
+    with no_child_left(children):
+        for child in children:
+            child.start()
+        for child in children:
+            child.wait_ready(PATIENCE)
+        replace(newer, program)
+        newer.client.transfer_leadership(leader.name)
+        # It has no option for that.
+        loyal, config = installed("877e56a", tmp_path / "loyal"), tmp_path / "loyal" / "huton" / "config.py"
+        usual = "election_timeout: float = 1.0"
+        assert usual in config.read_text()
+        config.write_text(config.read_text().replace(usual, f"election_timeout: float = {10 * PATIENCE}"))
+        replace(former, loyal)
+        exchange(children)
+
+        leader.signal(signal.SIGSTOP)
+        try:
+            assert wait_for(lambda: newer.client.status()["role"] == "leader", PATIENCE)
+            exchange([newer, former])
+        finally:
+            leader.signal(signal.SIGCONT)
 
 
 def replace(child: Child, program: tuple[str, ...]) -> None:

@@ -173,7 +173,7 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
     Sealed: st.builds(Sealed, st.binary(max_size=50), st.binary(min_size=32, max_size=32)),
     Refusal: st.builds(Refusal, st.sampled_from(RefusalReason), st.text(max_size=50)),
     PreVote: votes(PreVote),
-    PreVoteReply: st.builds(PreVoteReply, term=terms, granted=st.booleans(), removed_at=indexes),
+    PreVoteReply: st.builds(PreVoteReply, term=terms, granted=st.booleans(), removed_at=indexes, data_version=indexes),
     RequestVote: votes(RequestVote, handed_over=st.booleans()),
     RequestVoteReply: st.builds(RequestVoteReply, term=terms, granted=st.booleans()),
     AppendEntries: appends(),
@@ -363,7 +363,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         1,
         {"term": 3, "last_log_index": 2, "last_log_term": 1},
     ),
-    (PreVoteReply(term=Term(1), granted=True), 2, {"term": 1, "granted": True, "removed_at": 0}),
+    (PreVoteReply(term=Term(1), granted=True), 2, {"term": 1, "granted": True, "removed_at": 0, "data_version": 1}),
     (
         RequestVote(term=Term(3), last_log_index=Index(2), last_log_term=Term(1)),
         3,

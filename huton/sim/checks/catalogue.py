@@ -51,6 +51,7 @@ from huton.sim.checks.members import (
     RemovedForGood,
 )
 from huton.sim.checks.monotonic import Indexes, MonotonicCommit, MonotonicMatch, MonotonicTerm
+from huton.sim.checks.overruling import Overruled
 from huton.sim.checks.probes import Probes
 from huton.sim.checks.promises import (
     AckDurable,
@@ -89,6 +90,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     RemovalTold,
     MembersServed,
     HandedOver,
+    Overruled,
     TermDurable,
     CandidateAsks,
     PreVoted,

@@ -16,6 +16,7 @@ from huton.raft.types import Boot, Configuration, EntryKind, Index, NodeId, Role
 from huton.replica import Event, Receive, Send
 from huton.sim.checks.contract import Check
 from huton.sim.checks.facts import Facts, Seen
+from huton.sim.checks.overruling import has_former_members
 from huton.sim.checks.votes import VoteDue
 from huton.sim.electorate import voting
 from huton.sim.history import Operation
@@ -322,5 +323,8 @@ class HandedOver(Check):
             self.world.happened("handed_over", member, heir.name)
             return
         assert isinstance(message, RequestVote)
-        if message.handed_over and message.term - 1 not in self._asked.get(member.name, ()):
+        assert member.replica is not None
+        # Whether it may overrule anybody is for a check of its own.
+        overrules = has_former_members(self.world.options) and member.replica.raft.state.overruled
+        if message.handed_over and not overrules and message.term - 1 not in self._asked.get(member.name, ()):
             raise self.fail(f"{member.name} campaigns in term {message.term} as if a leader had asked it to")

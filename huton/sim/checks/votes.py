@@ -149,7 +149,7 @@ class VoteDue(Check):
         if isinstance(event, PeerUnreachable | PeerRestarted):
             if event.peer == state.leader and member.name in self._heard:
                 # It still knows who leads this term, and votes for nobody else in it.
-                self._heard[member.name] = state.current_term, member.now() - self.world.options.silence_ns
+                self._heard[member.name] = state.current_term, member.now() - self.world.options.election_timeout_ns
             elif self.hears(member, state.current_term) and not state.hears_leader(member.now()):
                 lost = self.world.names[event.peer]
                 raise self.fail(f"{member.name} gives its leader up, and has lost the connection to {lost}")
@@ -179,7 +179,8 @@ class VoteDue(Check):
     def hears(self, member: SimMember, term: Term) -> bool:
         """Return whether *member*, in *term*, has heard its leader a short while ago."""
         heard = self._heard.get(member.name)
-        return heard is not None and heard[0] == term and member.now() - heard[1] < self.world.options.silence_ns
+        silence = self.world.options.silence_ns(member.build_version)
+        return heard is not None and heard[0] == term and member.now() - heard[1] < silence
 
     def _pre_vote(
         self, member: SimMember, state: RaftState, candidate: NodeId, message: PreVote, *, complete: bool

@@ -101,7 +101,7 @@ def _pre_vote_reply(source: str, target: str, message: PreVoteReply) -> str:
 
 
 def _request_vote(source: str, target: str, message: RequestVote) -> str:
-    handed = ", as the leader has asked it to" if message.handed_over else ""
+    handed = ", whoever leads" if message.handed_over else ""
     return f"{source} asks {target} for its vote in term {message.term}{handed} ({_log(message)})"
 
 
@@ -123,9 +123,7 @@ SENTENCES: Final[Mapping[type, Callable[[str, str, Any], str]]] = {
         f"{source}, leader of term {message.term}, {_append(target, message)}"
     ),
     AppendEntriesReply: _reply,
-    TimeoutNow: lambda source, target, message: (
-        f"{source}, leader of term {message.term}, asks {target} to lead from now on"
-    ),
+    TimeoutNow: lambda source, target, message: f"{source}, in term {message.term}, asks {target} to lead from now on",
     Stored: lambda source, target, message: (
         f"{source}, leader of term {message.term}, tells {target} that entry {message.index} is on its disk"
     ),
