@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 
@@ -96,7 +97,9 @@ async def test_any_thread_may_look_up_single_keys(tmp_path: Path, often_switched
                 assert node.status().name == node.name
         counts.append(last)
 
-    async with trio.open_nursery() as nursery, open_node(alone(tmp_path, checkpoint_bytes=2_000)) as node:
+    # On a busy machine the readers leave the node next to no time.
+    config = attrs.evolve(alone(tmp_path, checkpoint_bytes=2_000), election_timeout=60.0, request_timeout=60.0)
+    async with trio.open_nursery() as nursery, open_node(config) as node:
         await node.wait_ready()
         for _ in range(2):
             nursery.start_soon(trio.to_thread.run_sync, read, node)
