@@ -356,6 +356,15 @@ def test_the_pages_say_what_was_measured() -> None:
     ] == []
 
 
+def test_the_page_says_what_set_many_takes() -> None:
+    cases = json.loads((ROOT / "benchmarks/results/set-many.json").read_text())["cases"]
+    page = (ROOT / "docs/performance.md").read_text()
+
+    for case, of in cases.items():
+        rates = " | ".join(f"{of[system]['per_second']:,.0f}" for system in ("huton", "etcd"))
+        assert f"| {case} | {rates} | {of['ratio']:.2f} |" in page
+
+
 def test_the_page_says_what_transactions_take() -> None:
     """Its table has all cases, and the text how many times a compare_and_set a transfer takes."""
     found = json.loads((ROOT / "benchmarks/results/transactions.json").read_text())
