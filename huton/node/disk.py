@@ -21,6 +21,7 @@ from huton.loop.bell import Bell
 from huton.loop.passes import Passes
 from huton.node.durations import Durations
 from huton.node.pace import Paced
+from huton.node.timers import LATE_NS
 from huton.raft.effects import DropSnapshot, Persist, PersistSnapshot, ReadLog
 from huton.raft.events import LogRead, RoomChanged, SnapshotReceived
 from huton.raft.types import NodeId, Term
@@ -57,6 +58,7 @@ class Disk:
         failed: ends this run because of an error, and returns what to raise. The number is the seq of the oldest
             ``Persist`` that is lost, 0 for none.
         has_time: returns, in any thread, whether nobody is going to wait for the checkpoint under way.
+        stood_still: is told when the event loop has waited long for a sync.
 
     Attributes:
         syncs: how long the log took to be written and synced.
@@ -72,6 +74,7 @@ class Disk:
         happened_now: Callable[..., None],
         failed: Callable[[int, Exception], StorageError],
         has_time: Callable[[], bool] = lambda: False,
+        stood_still: Callable[[], None] = lambda: None,
     ) -> None:
         self.syncs: Final = Durations()
         self._env = env
@@ -81,6 +84,7 @@ class Disk:
         self._happened_now = happened_now
         self._failed = failed
         self._has_time = has_time
+        self._stood_still = stood_still
         self._written_at = 0
         self._queue = DiskQueue()
         self._writes_bell = Bell()
@@ -209,6 +213,8 @@ class Disk:
             self._queue.put_back()
             self._writes_bell.ring()
         else:
+            if self._env.clock.now() - self._written_at > LATE_NS:
+                self._stood_still()
             self._written(room)
             if self._queue.waiting:
                 self._writes_bell.ring()

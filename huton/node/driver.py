@@ -111,6 +111,7 @@ class ReplicaDriver:
             happened_now=self._happened_now,
             failed=self._disk_failed,
             has_time=replica.has_time_for_checkpoint,
+            stood_still=lambda: self._timers.stood_still(),  # They are made below.
         )
         self._env = env
         self._passes = passes
@@ -132,7 +133,7 @@ class ReplicaDriver:
         self._begun: dict[RequestId, int] = {}
         # Those whose requests have ended, until they are told.
         self._ends: list[tuple[Caller, Result]] = []
-        self._timers = Timers(env, passes, replica, self._outbox, self._readers, action=self._do_what_is_due)
+        self._timers: Timers = Timers(env, passes, replica, self._outbox, self._readers, action=self._do_what_is_due)
         self._over = False
         # Any: Callable[[T], None] per T, which a mapping can't say.
         self._carriers: Final[dict[type[Effect], Callable[[Any], None]]] = {
@@ -298,7 +299,7 @@ class ReplicaDriver:
         """Send what was held back, and say ``Timeout`` if the replica's deadline has passed."""
         now = self._env.clock.now()
         self._outbox.release(now)
-        due = self.replica.deadline()
+        due = self._timers.due()
         if due is not None and due <= now:
             self._happened_now(Timeout())
         elif self._readers.gathered:

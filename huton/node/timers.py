@@ -13,13 +13,18 @@ from huton.loop.alarm import Alarm, PolledAlarm
 from huton.loop.bell import Bell
 from huton.loop.passes import Passes
 from huton.node.readers import Readers
+from huton.raft.types import Role
 from huton.replica import Replica
 from huton.replica.outbox import Outbox
 
-__all__ = ["Timers"]
+__all__ = ["LATE_NS", "Timers"]
 
 LATE_NS: Final = 20_000_000
 """Who wakes up so much later than it wanted to has stood still, or the whole machine has."""
+
+GRACE_NS: Final = 50_000_000
+"""So long a follower that has stood still waits for its leader, which may have stood still with it: on the same host,
+or behind the same storage."""
 
 TOGETHER_NS: Final = 10_000_000
 """A leader counts who has answered with a heartbeat that is due within this time, and is woken once for both."""
@@ -52,6 +57,7 @@ class Timers:
         self._polled: PolledAlarm | None = None
         self._stood_still = Bell()
         self._is_set = True
+        self._grace_until = 0
 
     async def run(self) -> None:
         """Keep the time until cancelled."""
@@ -59,7 +65,7 @@ class Timers:
         if timer is not None:
             async with timer.stream:
                 await self._wait_in_passes(timer)
-        while (due := self._replica.deadline()) is not None:
+        while (due := self.due()) is not None:
             if await self._alarm.wait(due, self._first(due)) > LATE_NS:
                 await self._catch_up()
             else:
@@ -93,7 +99,21 @@ class Timers:
         They go first, or every pause would end in an election.
         """
         await trio.lowlevel.checkpoint()
+        self.stood_still()
         self._passes.take(self._action)
+
+    def stood_still(self) -> None:
+        """The process has stood still until now. Nothing is put off twice: or else a slow one would never campaign."""
+        due = self._replica.deadline()
+        if due is not None and due > self._grace_until:
+            self._grace_until = self._env.clock.now() + GRACE_NS
+
+    def due(self) -> int | None:
+        """Return when the replica is to be told ``Timeout``, or None for never."""
+        due = self._replica.deadline()
+        if due is not None and due < self._grace_until and self._replica.raft.state.role is Role.FOLLOWER:
+            return self._grace_until
+        return due
 
     def may_have_moved(self) -> None:
         """Have the deadlines looked at; once for many turns."""
@@ -103,7 +123,7 @@ class Timers:
 
     def _set(self) -> None:
         self._is_set = True
-        due = self._replica.deadline()
+        due = self.due()
         if due is None:
             return
         if self._polled is not None:

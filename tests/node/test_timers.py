@@ -9,7 +9,8 @@ import trio
 import trio.testing
 
 from huton.node.environment import over_socket, system_clock
-from huton.node.timers import LATE_NS, TOGETHER_NS, Timers
+from huton.node.timers import GRACE_NS, LATE_NS, TOGETHER_NS, Timers
+from huton.raft.types import Role
 from tests.loop.test_passes import running
 
 NOTHING = SimpleNamespace(deadline=lambda: None)
@@ -25,6 +26,19 @@ def make_timers(passes, action, *, heartbeat: int = 0, quorum: int = 0, open_tim
 @pytest.mark.parametrize(("heartbeat", "woken"), [(TOGETHER_NS // 2, TOGETHER_NS // 2), (2 * TOGETHER_NS, 0)])
 def test_a_leader_counts_answers_with_a_heartbeat_that_is_near(heartbeat: int, woken: int) -> None:
     assert make_timers(None, print, heartbeat=100 + heartbeat, quorum=100)._first(100) == 100 + woken
+
+
+@pytest.mark.parametrize(("role", "waits"), [(Role.FOLLOWER, True), (Role.LEADER, False)])
+def test_a_follower_that_has_stood_still_waits_for_its_leader_once(role: Role, waits: bool) -> None:
+    clock = SimpleNamespace(at=1_000, now=lambda: clock.at)
+    replica = SimpleNamespace(deadline=lambda: 100, raft=SimpleNamespace(state=SimpleNamespace(role=role)))
+    timers = Timers(SimpleNamespace(clock=clock), None, replica, NOTHING, NOTHING, action=print)
+    assert timers.due() == 100
+
+    for _ in range(2):
+        timers.stood_still()
+        assert timers.due() == (1_000 + GRACE_NS if waits else 100)
+        clock.at += 10 * GRACE_NS
 
 
 @pytest.mark.anyio
