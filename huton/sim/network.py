@@ -276,7 +276,7 @@ class Network:
         self._weigh()
         self._cuts.clear()
         for traffic in self._traffic.values():
-            traffic.cuts = 0
+            traffic.cuts = traffic.next_at = 0
 
 
 def links_between(groups: Sequence[Sequence[str]]) -> list[Link]:
