@@ -264,15 +264,17 @@ class ReplicaDriver:
         self._scheduling.note(now, self._readers.count)
         applied = self.replica.raft.state.applied
         events, self._inbox = self._inbox, []
-        for event in events:
-            if isinstance(event, Receive):
-                self._outbox.spares.hear(now, event.sender, event.message)
-            self._step(now, event)
         if self._submits:
             submits, self._submits = self._submits, []
             for id, _ in submits:
                 self._begun[id] = now
-            self._step(now, Submit(tuple(submits)))
+            events.append(Submit(tuple(submits)))
+        left = len(events)
+        for event in events:
+            left -= 1
+            if isinstance(event, Receive):
+                self._outbox.spares.hear(now, event.sender, event.message)
+            self._step(now, event, more=left > 0)
         due = self._readers.deadline()
         if due is not None and due <= now:
             self._last_id += 1
@@ -289,10 +291,10 @@ class ReplicaDriver:
         self._outbox.release(now)
         self._timers.may_have_moved()
 
-    def _step(self, now: int, event: Event) -> None:
+    def _step(self, now: int, event: Event, *, more: bool = False) -> None:
         if self._over:
             return
-        for effect in self.replica.step(now, event):
+        for effect in self.replica.step(now, event, more=more):
             self._carriers[type(effect)](effect)
 
     def _do_what_is_due(self) -> None:
@@ -326,7 +328,7 @@ class ReplicaDriver:
         self._end_reads(effect.id, b"")
 
     def _end_reads(self, id: RequestId, result: Result) -> None:
-        callers = self._readers.end(id)
+        callers = self._readers.end(self._now, id)
         begun = self._begun.pop(id)
         if isinstance(result, bytes):
             self.confirmations.add(self._now - begun, len(callers))

@@ -14,6 +14,12 @@ GATHER_NS: Final = 20_000_000
 """Where so many wait, those who come while a question is open gather until it is answered, or for so long. Each
 question is two messages, for however many reads."""
 
+THRONG: Final = 32
+THRONG_ANSWERS: Final = 4
+RETURN_NS: Final = 3_000_000
+"""Where so many have waited at each of the last so many answers, those who are answered mostly ask again at once. Then
+the next question waits until three quarters of them all have gathered, or for so long after the answer."""
+
 
 class Readers:
     """Who waits.
@@ -28,6 +34,10 @@ class Readers:
         self.count = 0
         self._asked: dict[RequestId, list[Caller]] = {}
         self._asked_at = 0
+        self._answered_at = 0
+        # How many answers in a row have found a throng, and for how many the next question waits.
+        self._thronged = 0
+        self._expected = 0
 
     def add(self, caller: Caller) -> None:
         """One more waits."""
@@ -38,15 +48,20 @@ class Readers:
         """Return when to ``ask`` at the latest, or None if nobody has gathered."""
         if not self.gathered:
             return None
-        return self._asked_at + GATHER_NS if self._asked and self.count >= CROWD else 0
+        if self._asked and self.count >= CROWD:
+            return self._asked_at + GATHER_NS
+        return self._answered_at + RETURN_NS if len(self.gathered) < self._expected else 0
 
     def ask(self, now: int, id: RequestId) -> None:
         """Those who have gathered wait for the read *id* from *now* on."""
         self._asked[id], self.gathered = self.gathered, []
         self._asked_at = now
 
-    def end(self, id: RequestId) -> list[Caller]:
-        """Return, and forget, who has waited for the read *id*."""
+    def end(self, now: int, id: RequestId) -> list[Caller]:
+        """Return, and forget, who has waited for the read *id* until *now*."""
+        self._answered_at = now
+        self._thronged = self._thronged + 1 if self.count >= THRONG else 0
+        self._expected = self.count * 3 // 4 if self._thronged >= THRONG_ANSWERS else 0
         callers = self._asked.pop(id)
         self.count -= len(callers)
         return callers

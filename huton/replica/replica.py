@@ -153,8 +153,11 @@ class Replica:
                 deadline = upkeep
         return deadline
 
-    def step(self, now: int, event: Event) -> list[Effect]:
+    def step(self, now: int, event: Event, *, more: bool = False) -> list[Effect]:
         """Take in *event* at *now* (monotonic nanoseconds) and return what the driver has to do.
+
+        Args:
+            more: another step follows at once. Requests wait for the last one, and go on together.
 
         Raises:
             SafetyViolation: the cluster's promise is broken; the node must stop.
@@ -199,7 +202,10 @@ class Replica:
                 self._ended = True
             case _:
                 self._drive(now, event)
-        return self._finish(now)
+        out = self._out
+        self._requests.finish(now, out, route=not more)
+        self._out = []
+        return out
 
     # ------------------------------------------------------------------- the core
 
@@ -325,10 +331,3 @@ class Replica:
         put_off, self._put_off = self._put_off, None
         if put_off is not None:
             self._carry(now, [put_off])
-
-    def _finish(self, now: int) -> list[Effect]:
-        """Return what the step asks of the driver."""
-        out = self._out
-        self._requests.finish(now, out)
-        self._out = []
-        return out

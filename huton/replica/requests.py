@@ -240,12 +240,12 @@ class Requests:
         else:
             self.reads.indexed(id, index)
 
-    def finish(self, now: int, out: list[Effect]) -> None:
-        """Send every request where it belongs now, and add what callers and other members are told to *out*."""
+    def finish(self, now: int, out: list[Effect], *, route: bool) -> None:
+        """Add to *out* what callers and other members are told; with *route*, send each request where it belongs."""
         writes, reads, own_writes, applied = self.writes, self.reads, self._own_writes, self._applied
         if writes.ahead is not None:
             writes.look_back(applied.sessions.find)
-        if writes.line.waiting or reads.waiting or self.guests.line:
+        if route and (writes.line.waiting or reads.waiting or self.guests.line):
             self._route(now, out)
         if reads.views:
             reads.applied(applied.index)

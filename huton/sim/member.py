@@ -33,7 +33,6 @@ from huton.replica import (
     PeerReachable,
     Proposal,
     Read,
-    Receive,
     Replica,
     Send,
     Submit,
@@ -278,10 +277,9 @@ class SimMember:
         if replica is None:
             return
         world = self.world
-        if world.options.thrifty and isinstance(event, Receive):
-            self._outbox.hear(event.sender, event.message)
+        more = self._outbox.hear(event)
         try:
-            effects = replica.step(self.clock.show(world.now), event)
+            effects = replica.step(self.clock.show(world.now), event, more=more)
         except Exception:
             world.broke_off(self, replica.raft.state, event)
             raise

@@ -200,6 +200,7 @@ class Options:
             compact_entries, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and ``ReplicaConfig``.
         patience: how long a leader may be silent before the others elect another one, as a part of an election timeout.
         thrifty: whether leaders let spare followers wait, as those of nodes do: see ``huton.replica.spares``.
+        turns: whether requests wait for what else a member takes in at about the same time, as those of nodes do.
         shortcuts: whether followers commit by themselves, as those of nodes do: see ``huton.raft.shortcut``.
         chunk_ns: the longest time that each piece of a snapshot takes on its way.
         data_version: in which version of huton's data the cluster was founded.
@@ -226,6 +227,7 @@ class Options:
     election_timeout_ns: int = at_least(MS, 300 * MS)
     patience: float = share(least=0.1, default=1.0)
     thrifty: bool = False
+    turns: bool = False
     shortcuts: bool = False
     request_timeout_ns: int = at_least(MS, 2 * NS)
     append_bytes_max: int = 1 << 20
