@@ -15,7 +15,9 @@ from __future__ import annotations
 
 import fcntl
 import os
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -39,8 +41,15 @@ MARK_BYTES: Final = 8
 JOURNAL_BYTES: Final = 1 << 18
 """A thousand small entries. LMDB takes that many over in a few milliseconds, for which writes wait."""
 
+PIECE_BYTES: Final = 4096
+"""The file gets into the system's cache page by page. Linux keeps what is written or read ahead at once as one piece,
+and goes through all of that for each write and each sync."""
+
 RECORD_MAX: Final = JOURNAL_BYTES // 4
 """Larger ones are not worth writing twice."""
+
+FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+"""Where there is this, fsync leaves the data in the disk's own memory."""
 
 HEAD: Final = Struct(">III")  # mark, size of what follows, checksum
 
@@ -105,6 +114,9 @@ class Journal:
             self._fd = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:
             raise CorruptRecord(f"{self._path} is missing") from None
+        if sys.platform == "linux":
+            with suppress(OSError):
+                os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_RANDOM)  # See ``PIECE_BYTES``.
         data = os.pread(self._fd, JOURNAL_BYTES, 0)
         if len(data) < JOURNAL_BYTES:
             raise CorruptRecord(f"{self._path} is cut off: {len(data)} bytes of {JOURNAL_BYTES}")
@@ -137,7 +149,8 @@ class Journal:
         """Make the file, or make it again: full of zeros, so that a write to it needs no room and changes no size."""
         self.leave()
         self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        self._write(bytes(JOURNAL_BYTES), 0)
+        for at in range(0, JOURNAL_BYTES, PIECE_BYTES):
+            self._write(bytes(PIECE_BYTES), at)
         os.fsync(self._fd)
 
     def add(self, items: Sequence[Item]) -> bool:
@@ -167,9 +180,8 @@ class Journal:
         """Sync what was written, whoever did that."""
         if self._fd < 0:
             return
-        if hasattr(fcntl, "F_FULLFSYNC"):
-            # Where there is this, fsync leaves the data in the disk's own memory.
-            fcntl.fcntl(self._fd, fcntl.F_FULLFSYNC)
+        if FULL_SYNC is not None:
+            fcntl.fcntl(self._fd, FULL_SYNC)
         else:
             os.fdatasync(self._fd)
 
