@@ -43,12 +43,13 @@ def nothing_told() -> Told:
 def tell(told: Told, change: Change) -> None:
     """Add *change* to *told*."""
     revision, kind, place, key, new, old = change
-    if told[0] > TOLD_BYTES_MAX and old is not None:
+    size: int = told[0]
+    if size > TOLD_BYTES_MAX and old is not None:
         old = UNTOLD
-    if told[0] > 2 * TOLD_BYTES_MAX and new is not None:
+    if size > 2 * TOLD_BYTES_MAX and new is not None:
         new = UNTOLD
     told.extend((revision, kind, place, key, new, old))
-    told[0] += CHANGE_BYTES + len(new or b"") + len(old or b"")
+    told[0] = size + CHANGE_BYTES + (0 if new is None else len(new)) + (0 if old is None else len(old))
 
 
 class ApplyContext:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -86,6 +86,12 @@ _DECIMAL: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _SET: Final = encode_command(Set(b"", b"", b""))[:2]
 """What each ``Set`` begins with."""
 
+# Machine code looks up what is imported each time, and these are for each write.
+_decode_set: Final = msgspec.msgpack.Decoder(Set).decode
+_encode_answer: Final = encode_answer
+_REVISED: Final = Revised
+_COMMAND_BYTES_MAX: Final = COMMAND_BYTES_MAX
+
 _NEVER: Final = 1 << 64
 """When a key without a time to live expires: after all others."""
 
@@ -137,15 +143,17 @@ class KeyValueMachine:
         answers: list[bytes] = []
         bucket: BucketWriter | None = None
         for command in commands:
-            decoded = _decode(command) if command.startswith(_SET) else None
-            if type(decoded) is not Set or decoded.only_if is not None:
+            if not command.startswith(_SET) or len(command) > _COMMAND_BYTES_MAX:
+                break
+            decoded = _decode_set(command)
+            if decoded.only_if is not None:
                 break
             if bucket is None:
                 bucket = BucketWriter(context, decoded.bucket, state)
-            elif decoded.bucket != bucket.name or context.told[0] > told_max:
+            elif decoded.bucket != bucket.name or cast("int", context.told[0]) > told_max:
                 break
             bucket.set(decoded.key, decoded.value)
-            answers.append(encode_answer(Revised(bucket.revision)))
+            answers.append(_encode_answer(_REVISED(bucket.revision)))
             bucket.revision += 1
         if bucket is not None:
             bucket.close()

@@ -45,7 +45,7 @@ WANTED_S: Final = 0.1
 """For how long passes that have work follow one another, if no task had any for so long; or else for ``LINGER_S``. A
 task whose connection brings something meanwhile is not seen, and waits as long."""
 
-LOOK_S: Final = 0.002
+LOOK_S: Final = 0.004
 """How often passes that stay for longer than ``LINGER_S`` look whether a task has work by now."""
 
 STAYS_MAX: Final = 32
@@ -72,6 +72,7 @@ class Passes:
         self._under_way = False
         self._over = False
         self._wanted_at = self._begun_at = self._look_at = -inf
+        self._time: Callable[[], float]
 
     async def run(self) -> None:
         """Make passes until cancelled; afterwards nobody receives anything on a ``Wire``.
@@ -79,6 +80,7 @@ class Passes:
         Raises:
             whatever the actions do.
         """
+        self._time = trio.lowlevel.current_clock().current_time  # What trio's scopes go by.
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._receive)
@@ -90,10 +92,13 @@ class Passes:
             self._poller.close()
 
     async def _receive(self) -> None:
+        until = -inf
         while True:
             await self._poller.wait()
             self._pass(None, 0.0)
-            begun = self._begun_at = self._look_at = _time()
+            begun = self._look_at = self._time()
+            if not until <= begun < until + LOOK_S:  # Or else they have only let tasks have their turn.
+                self._begun_at = begun
             until = begun + (STAY_S if begun - self._wanted_at > WANTED_S else LINGER_S)
             for _ in range(STAYS_MAX):
                 if not (self._go_on(until) and self._is_free(until)):
@@ -104,14 +109,18 @@ class Passes:
     def _go_on(self, until: float) -> bool:
         """Make ``PASSES_MAX`` passes; return whether there was something to do for each."""
         for _ in range(PASSES_MAX):
-            # To ask trio takes as long as to serve a client, so that is done only where nothing has arrived.
-            if not self._pass(None, 0.0) and not (self._is_free(until) and self._pass(None, LINGER_S)):
+            if self._time() < self._look_at:
+                found = self._pass(None, LINGER_S)
+            else:
+                # To ask trio takes as long as to serve a client, so that is done only where nothing has arrived.
+                found = self._pass(None, 0.0) or (self._is_free(until) and self._pass(None, LINGER_S))
+            if not found:
                 return False
         return True
 
     def _is_free(self, until: float) -> bool:
         """Return whether passes may go on, before that time: no task has anything to do, as far as can be seen."""
-        if not self._may_linger() or (now := _time()) >= until:
+        if not self._may_linger() or (now := self._time()) >= until:
             return False
         if now < self._look_at:
             return True
@@ -120,7 +129,7 @@ class Passes:
             self._wanted_at = now
             return False
         if now - self._begun_at > LINGER_S and found.seconds_to_next_deadline >= LOOK_S + LINGER_S:
-            self._look_at = now + LOOK_S
+            self._look_at = min(now + LOOK_S, until)
         return found.seconds_to_next_deadline >= LINGER_S
 
     async def _act(self) -> None:
@@ -220,10 +229,6 @@ class Passes:
 
     def _forget(self, wire: Wire) -> None:
         self._wires.pop(wire, None)
-
-
-def _time() -> float:
-    return trio.current_time()  # noqa: TID251  # what trio's scopes go by
 
 
 class _Errand(Generic[T]):

@@ -25,6 +25,10 @@ SOME_BYTES: Final = 65_536
 """More is asked for only after so much has come at once. The C library gets larger buffers from the system, and gives
 them back, each time: that takes ten times as long as to read a short message."""
 
+# Looked up once: they are for each message.
+_read: Final = os.read
+_write: Final = os.write
+
 
 def open_poller() -> Poller:
     """Return what this system has."""
@@ -113,7 +117,7 @@ class _Descriptor:
 
     def receive(self, bytes_max: int) -> bytes | None:
         try:
-            data = os.read(self._fileno, bytes_max if self._floods or bytes_max < SOME_BYTES else SOME_BYTES)
+            data = _read(self._fileno, bytes_max if self._floods or bytes_max < SOME_BYTES else SOME_BYTES)
         except BlockingIOError:
             return None
         except OSError:
@@ -123,7 +127,7 @@ class _Descriptor:
 
     def send(self, data: bytes) -> int:
         try:
-            return os.write(self._fileno, data)
+            return _write(self._fileno, data)
         except OSError:
             return 0  # It takes nothing now, or broke: whoever waits for it will find out.
 

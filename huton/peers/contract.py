@@ -8,6 +8,7 @@ import attrs
 
 from huton.errors import RemoteError
 from huton.peers.connection import Connection
+from huton.raft.passing import passing
 from huton.raft.types import NodeId
 from huton.wire import BirthMessage, Frame, Hello, OrderMessage, PeerMessage, Standing
 
@@ -96,7 +97,7 @@ class Dial:
     connection: Connection
 
 
-@attrs.frozen
+@passing
 class Flush:
     """There is something in ``connection.take()`` to be sent."""
 

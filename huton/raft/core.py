@@ -238,7 +238,7 @@ class Raft:
         state, announced = self.state, self._announced
         effects, state.effects = state.effects, []
         if state.durability.unsealed:
-            effects = [*state.durability.seal(now, state.hard_state, state.log.last_index), *effects]
+            effects = [*state.durability.seal(now, state.current_term, state.voted_for, state.log.last_index), *effects]
         if (
             announced is None
             or state.role is not announced.role

@@ -14,7 +14,7 @@ import attr
 from huton.raft.effects import Persist, PersistSnapshot, Send
 from huton.raft.messages import Message, RequestVote
 from huton.raft.progress import smoothed
-from huton.raft.types import Entry, HardState, Index, Snapshot
+from huton.raft.types import Entry, HardState, Index, NodeId, Snapshot, Term
 
 __all__ = ["WITHHELD_MAX", "Durability"]
 
@@ -22,7 +22,6 @@ WITHHELD_MAX: Final = 1024
 """Messages that wait for the disk; beyond it the newest is dropped, as a network may drop it (D5)."""
 
 
-@attr.s(auto_attribs=True)
 class Pending:
     """One ``Persist`` or ``PersistSnapshot`` under way.
 
@@ -31,9 +30,11 @@ class Pending:
             so that a late completion never marks replaced entries durable.
     """
 
-    seq: int
-    last_index: Index
-    issued_at: int
+    # By hand: attrs' own way takes several times as long in machine code.
+    def __init__(self, seq: int, last_index: Index, issued_at: int) -> None:
+        self.seq = seq
+        self.last_index = last_index
+        self.issued_at = issued_at
 
 
 @attr.s(auto_attribs=True)
@@ -144,13 +145,13 @@ class Durability:
             or self._restore is not None
         )
 
-    def seal(self, now: int, hard_state: HardState, last_index: Index) -> list[Persist | PersistSnapshot]:
-        """Return what this step has to write, in order; *last_index* is where the log ends now."""
+    def seal(self, now: int, term: Term, vote: NodeId | None, last_index: Index) -> list[Persist | PersistSnapshot]:
+        """Return what this step has to write, in order; the others are the hard state and the log's end as of now."""
         writes: list[Persist | PersistSnapshot] = []
         changed = self.hard_state_seq > self.seq
         if changed or self._truncate_from is not None or self.appended or self._compact_to is not None:
             end = last_index if self._restore is None else self._restore[2]
-            writes.append(self._seal_persist(now, hard_state if changed else None, end))
+            writes.append(self._seal_persist(now, HardState(term, vote) if changed else None, end))
         if self._restore is not None:
             snapshot, source, _ = self._restore
             self._restore = None

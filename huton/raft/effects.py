@@ -12,6 +12,7 @@ from typing import Generic
 import attrs
 
 from huton.raft.messages import Message
+from huton.raft.passing import passing
 from huton.raft.types import Carried_co, Configuration, Entry, HardState, Index, NodeId, RequestId, Role, Snapshot, Term
 
 __all__ = [
@@ -38,7 +39,7 @@ __all__ = [
 ]
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class Persist:
     """Write this to the log atomically, sync, then answer ``Persisted(seq)`` (D2, D3).
 
@@ -94,7 +95,7 @@ class DropSnapshot:
     needless: bool
 
 
-@attrs.frozen
+@passing
 class Send(Generic[Carried_co]):
     """Try to deliver ``message``; it may be lost, delayed, duplicated or reordered (D5)."""
 
@@ -110,7 +111,7 @@ class SendSnapshot:
     term: Term
 
 
-@attrs.frozen
+@passing
 class Apply:
     """Committed and locally durable (R7): apply in order, once, then say ``Applied``."""
 
@@ -137,7 +138,7 @@ class ReadLog:
     bytes_max: int
 
 
-@attrs.frozen
+@passing
 class ReadReady:
     """Leadership was confirmed: the read may be served once ``index`` is applied."""
 
@@ -145,7 +146,7 @@ class ReadReady:
     index: Index
 
 
-@attrs.frozen
+@passing
 class Committed:
     """The proposal is committed at ``index``; its ``Apply`` comes in this list or later."""
 

@@ -7,6 +7,7 @@ from typing import Generic
 import attrs
 
 from huton.raft.messages import Message
+from huton.raft.passing import passing
 from huton.raft.types import Carried_co, Entry, Index, Member, NodeId, RequestId, Snapshot, Term
 
 __all__ = [
@@ -38,7 +39,7 @@ class Timeout:
     """``deadline()`` has passed. Early or late ones do no harm."""
 
 
-@attrs.frozen
+@passing
 class Receive(Generic[Carried_co]):
     """A message arrived from ``sender``, who is who it says it is and addressed this very node."""
 
@@ -46,7 +47,7 @@ class Receive(Generic[Carried_co]):
     message: Carried_co
 
 
-@attrs.frozen
+@passing
 class Propose:
     """Append these commands if this node leads.
 
@@ -60,7 +61,7 @@ class Propose:
     askers: tuple[NodeId, ...] = ()
 
 
-@attrs.frozen
+@passing
 class ReadIndex:
     """Confirm leadership for these reads (thesis §6.4).
 
@@ -102,7 +103,7 @@ class TransferLeadership:
     to: NodeId | None = None
 
 
-@attrs.frozen
+@passing
 class Persisted:
     """The ``Persist`` or ``PersistSnapshot`` with this ``seq``, and every earlier one, is on disk and synced (D3)."""
 
@@ -144,14 +145,14 @@ class RoomChanged:
     spare: int = 0
 
 
-@attrs.frozen
+@passing
 class Applied:
     """The state machine holds everything up to ``index``."""
 
     index: Index
 
 
-@attrs.frozen
+@passing
 class CommitHeard:
     """A leader has applied the entry ``index``, which it got in ``term``; so that is committed."""
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import attrs
 
+from huton.raft.passing import passing
 from huton.raft.types import Entry, Index, Term
 
 __all__ = [
@@ -79,7 +80,7 @@ class RequestVoteReply:
     granted: bool
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class AppendEntries:
     """A leader's log, piece by piece; without entries it is the heartbeat.
 
@@ -102,7 +103,7 @@ class AppendEntries:
     stamp: int = 0
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class AppendEntriesReply:
     """A follower's answer to AppendEntries.
 
@@ -139,7 +140,7 @@ class TimeoutNow:
     term: Term
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class Stored:
     """The leader of ``term`` has its log up to ``index`` on its disk: see ``huton.raft.shortcut``."""
 

@@ -37,13 +37,14 @@ FULL_FACTOR: Final = 4
 """A member whose disk is full waits so many times as long before it campaigns."""
 
 
-@attr.frozen
 class Proposal:
     """A caller's command in the leader's log, not yet committed."""
 
-    index: Index
-    id: RequestId
-    size: int
+    # By hand: attrs' own way takes several times as long in machine code.
+    def __init__(self, index: Index, id: RequestId, size: int) -> None:
+        self.index: Final = index
+        self.id: Final = id
+        self.size: Final = size
 
 
 @attr.frozen

@@ -89,6 +89,7 @@ class Client:
 
     def __init__(self, session: Session, wire: Wire, ahead: Ahead, caller: Caller) -> None:
         self._caller = caller
+        self._entered = False
         self._session = session
         self._wire = wire
         self._ahead = ahead
@@ -107,9 +108,10 @@ class Client:
             return Aside(self._take_piece)
         return Aside(self._receive_in_time) if hurry else self._wire.receive(RECEIVE_BYTES)
 
-    def soon(self, action: Callable[[], None]) -> None:
-        """Do *action* in this pass."""
-        self._wire.soon(action)
+    @property
+    def soon(self) -> Callable[[Callable[[], None]], None]:
+        """Has an action done in this pass."""
+        return self._wire.soon
 
     def wake(self) -> None:
         """Have ``receive`` return, unless the client is in the middle of a command."""
@@ -153,7 +155,9 @@ class Client:
 
     def reply_and_listen(self, reply: bytes, receiver: Callable[[bytes | Exception], None]) -> bytes | None:
         """See ``huton.redis.line``."""
-        if self._pieces or not self._caller.known:
+        # Each further object that is looked at here has to be fetched from memory, where there are many clients.
+        self._entered = self._entered or self._caller.known
+        if self._size or not self._entered:
             return reply
         rest = self._wire.send_now(reply)
         if rest:

@@ -30,8 +30,9 @@ class Line(Protocol):
         """
         ...
 
-    def soon(self, action: Callable[[], None]) -> None:
-        """Do *action* at once, or after what others do at the same moment."""
+    @property
+    def soon(self) -> Callable[[Callable[[], None]], None]:
+        """Has an action done at once, or after what others do at the same moment."""
         ...
 
     def wake(self) -> None:

@@ -100,21 +100,25 @@ class AppliedState:
     @property
     def is_full(self) -> bool:
         """Whether memory has to wait for the disk; then a checkpoint is under way."""
-        return self.filled >= 1
+        # As ``filled`` says; this is asked several times for each write.
+        overlay, replay, sealed = self.overlay, self.replay, self._sealed
+        return (
+            overlay.bytes_total >= self._bytes_max
+            or overlay.changes_total >= self._changes_max
+            or replay.size + sealed.size >= REPLAY_FACTOR * self._size_max
+            or replay.steps + sealed.steps >= self._steps_max
+        )
 
     @property
     def filled(self) -> float:
         """How much of what there may be is there; 1 when it is full."""
         overlay, replay, sealed = self.overlay, self.replay, self._sealed
-        return self._share(
-            overlay.bytes_total, overlay.changes_total, replay.size + sealed.size, replay.steps + sealed.steps
+        return max(
+            overlay.bytes_total / self._bytes_max,
+            overlay.changes_total / self._changes_max,
+            (replay.size + sealed.size) / (REPLAY_FACTOR * self._size_max),
+            (replay.steps + sealed.steps) / self._steps_max,
         )
-
-    def _share(self, size: int, changes: int, replay_bytes: int, steps: int) -> float:
-        # Two at a time: for more, machine code calls Python's own.
-        held = max(size / self._bytes_max, changes / self._changes_max)
-        replayed = max(replay_bytes / (REPLAY_FACTOR * self._size_max), steps / self._steps_max)
-        return max(held, replayed)
 
     def apply(self, index: Index, entry: Entry) -> list[Outcome]:
         """Carry out *entry*, the next one; return what came of its commands.
@@ -158,8 +162,13 @@ class AppliedState:
         if self.checkpointing is not None:
             return False
         overlay, replay = self.overlay, self.replay
-        share = self._share(overlay.bytes_active, overlay.changes_active, replay.size, replay.steps)
-        return share >= 1 / PARTS or (full and replay.size > 0)
+        return (
+            PARTS * overlay.bytes_active >= self._bytes_max
+            or PARTS * overlay.changes_active >= self._changes_max
+            or PARTS * replay.size >= REPLAY_FACTOR * self._size_max
+            or PARTS * replay.steps >= self._steps_max
+            or (full and replay.size > 0)
+        )
 
     def begin_checkpoint(self, log: RaftLog) -> Checkpoint:
         """Return what to write, with what *log* knows of the entries that were carried out; one at a time."""

@@ -16,6 +16,7 @@ from huton.raft import effects as core_effects
 from huton.raft import events as core_events
 from huton.raft.effects import Send
 from huton.raft.events import Receive
+from huton.raft.passing import passing
 from huton.raft.types import Index, NodeId, Outline, RaftConfig, RequestId, Snapshot
 from huton.replica.client_session import ClientSession
 from huton.storage.changes import Changes
@@ -123,7 +124,7 @@ class ClientWrite:
 Proposal = CommandSource | ClientWrite
 
 
-@attrs.frozen
+@passing
 class Submit:
     """Callers' writes: (id, command) pairs. Each id ends in exactly one ``Answer``.
 
@@ -133,7 +134,7 @@ class Submit:
     requests: tuple[tuple[RequestId, Proposal], ...]
 
 
-@attrs.frozen
+@passing
 class Read:
     """Callers' linearizable reads. Each id ends in exactly one ``ViewReady`` or ``Answer`` with an error."""
 
@@ -209,7 +210,7 @@ class Answer(msgspec.Struct, frozen=True):
     result: bytes | RequestError
 
 
-@attrs.frozen
+@passing
 class ViewReady:
     """The local state now holds at least ``index``: the read may be served from ``replica.state``."""
 

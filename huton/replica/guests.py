@@ -15,9 +15,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-import attr
-import attrs
-
 from huton.raft.types import Index, NodeId, RequestId, Term
 from huton.replica.contract import ReplicaConfig, Send
 from huton.wire import ForwardReads, ForwardWrites, Outcome, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
@@ -37,15 +34,15 @@ Sender = tuple[NodeId, int]
 """A node and the epoch of its run."""
 
 
-@attrs.frozen
 class Guest:
     """A request of another node's caller, as that node named it."""
 
-    sender: Sender
-    id: RequestId
+    # By hand: attrs' own way takes several times as long in machine code.
+    def __init__(self, sender: Sender, id: RequestId) -> None:
+        self.sender: Final = sender
+        self.id: Final = id
 
 
-@attr.s(auto_attribs=True)
 class Waiting:
     """A write for which there was no room yet.
 
@@ -55,10 +52,11 @@ class Waiting:
         until: when its caller has given up for certain.
     """
 
-    id: RequestId
-    command: bytes
-    size: int
-    until: int
+    def __init__(self, id: RequestId, command: bytes, size: int, until: int) -> None:
+        self.id: Final = id
+        self.command: Final = command
+        self.size: Final = size
+        self.until: Final = until
 
 
 class Guests:

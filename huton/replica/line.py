@@ -9,8 +9,6 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final
 
-import attr
-
 from huton.errors import InvalidRequest
 from huton.raft.types import NodeId, RequestId, Term
 from huton.replica.client_session import ClientSession
@@ -64,7 +62,6 @@ class Write:
         return command
 
 
-@attr.s(auto_attribs=True)
 class Try:
     """Writes that were given to a leader as one entry.
 
@@ -74,9 +71,10 @@ class Try:
         batch: whether they are a batch, which has one answer for all.
     """
 
-    ids: tuple[RequestId, ...]
-    open: int
-    batch: bool
+    def __init__(self, ids: tuple[RequestId, ...], open: int, batch: bool) -> None:
+        self.ids = ids
+        self.open = open
+        self.batch = batch
 
 
 class Line:

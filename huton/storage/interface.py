@@ -14,6 +14,7 @@ from typing import Protocol
 import attrs
 
 from huton.raft.effects import Persist
+from huton.raft.passing import passing
 from huton.raft.types import Boot, Configuration, Entry, Index, NodeId, Outline, Snapshot
 from huton.statemachine import StateReader
 
@@ -125,7 +126,7 @@ class SnapshotWriter(Protocol):
         ...
 
 
-@attrs.frozen
+@passing
 class Room:
     """How many bytes may still be written before what is held in reserve is touched; negative if it is.
 

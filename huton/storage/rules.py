@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import attrs
-
 from huton.errors import CorruptRecord, SafetyViolation, WrongIdentity
 from huton.raft.bounds import NUMBER_BITS
 from huton.raft.configurations import decode_configuration
 from huton.raft.effects import Persist
+from huton.raft.passing import passing
 from huton.raft.sizes import LogSizes
 from huton.raft.types import Boot, Configuration, Entry, EntryKind, HardState, Index, Outline, Snapshot, Term, TermRun
 from huton.storage.interface import Birth
@@ -28,7 +27,7 @@ __all__ = [
 CLUSTER_ID_BYTES = 16
 
 
-@attrs.frozen
+@passing
 class LogEnds:
     """Where a log begins and ends.
 

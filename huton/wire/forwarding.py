@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import enum
 
-import attrs
 import msgspec
 
 from huton.raft.messages import (
     Message,
 )
+from huton.raft.passing import passing
 from huton.raft.types import Index, RequestId, Term
 
 __all__ = [
@@ -55,7 +55,7 @@ class Outcome(msgspec.Struct, frozen=True):
     message: str = ""
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class ForwardWrites:
     """A follower passes its callers' writes to the leader of ``term``.
 
@@ -73,7 +73,7 @@ class ForwardWrites:
     shortcut: bool = False
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class WriteAnswers:
     """The leader's answers to forwarded writes.
 
@@ -89,7 +89,7 @@ class WriteAnswers:
     applied: tuple[Index, Term] | None = None
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class ForwardReads:
     """A follower asks the leader for indexes at which its callers' reads are linearizable (thesis §6.4).
 
@@ -104,7 +104,7 @@ class ForwardReads:
     term: Term = Term(0)
 
 
-@attrs.frozen(kw_only=True)
+@passing(kw_only=True)
 class ReadAnswers:
     """Per forwarded read the index to wait for, or None: the receiver of the request does not lead."""
 

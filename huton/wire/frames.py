@@ -27,6 +27,8 @@ _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">4sII")  # magic, version and kind; length; checksum
 _HEADER_BYTES: Final = 12
 _HEAD: Final = struct.Struct(">2sBBI")  # what stands before the checksum
+_COPIED_BYTES: Final = 4096  # To copy less once more is quicker than to make a view of it.
+_new_frame: Final = tuple.__new__  # What a named tuple calls, from Python code.
 
 
 class FrameKind(enum.IntEnum):
@@ -112,11 +114,11 @@ class FrameReader:
         end = _HEADER_BYTES + length
         if len(buffer) < end:
             return None
-        payload = bytes(memoryview(buffer)[_HEADER_BYTES:end])
+        payload = bytes(buffer[_HEADER_BYTES:end] if length < _COPIED_BYTES else memoryview(buffer)[_HEADER_BYTES:end])
         if crc32(payload, crc32(buffer[:8])) != checksum:
             raise FrameError(f"a frame of {length} bytes arrived damaged: its checksum is wrong")
         del buffer[:end]
-        return Frame(kind, payload)
+        return _new_frame(Frame, (kind, payload))
 
 
 def _bad_prefix(prefix: bytes) -> FrameError:

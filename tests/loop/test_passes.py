@@ -176,6 +176,38 @@ def test_passes_that_stay_look_for_tasks_now_and_then(monkeypatch: pytest.Monkey
     assert len(looks) < 20
 
 
+def test_passes_that_go_on_after_a_turn_of_the_tasks_look_seldom_and_poll_once_for_each_arrival(monkeypatch) -> None:
+    clock, looks, statistics = trio.testing.MockClock(), [], trio.lowlevel.current_statistics
+    monkeypatch.setattr(trio.lowlevel, "current_statistics", lambda: looks.append(None) or statistics())
+    stays = 0
+
+    class Busy(Patient):
+        async def wait(self) -> None:
+            nonlocal stays
+            stays += 1
+            if stays == 2:
+                looks.clear()
+                self.waits.clear()
+            elif stays == 3:
+                self.scope.cancel()
+            await trio.testing.wait_all_tasks_blocked()
+
+        def poll(self, wait_s: float = 0.0) -> bool:
+            clock.jump(0.0002 if wait_s else 0)
+            return super().poll(wait_s)
+
+    poller = Busy(has_to_wait=True)
+
+    async def look() -> None:
+        with trio.CancelScope() as poller.scope:
+            await Passes(poller, lambda: True).run()
+
+    trio.run(look, clock=clock)
+    assert poller.waits.count(LINGER_S) >= 0.9 * STAY_S / 0.0002
+    assert len(looks) <= STAY_S / LOOK_S + 1
+    assert poller.waits.count(0.0) <= len(looks) + 2
+
+
 def test_passes_that_always_have_work_give_way_on_a_clock_that_stands_still() -> None:
     poller = Patient()
 
@@ -306,7 +338,7 @@ async def test_a_large_buffer_is_asked_for_only_once_much_has_come(monkeypatch: 
         with closing(passes.wire(far)) as wire, monkeypatch.context() as patched:
             if wire.watched is None:
                 pytest.skip("nothing is polled here")
-            patched.setattr(poller.os, "read", read)
+            patched.setattr(poller, "_read", read)
             while arriving:
                 wire.watched.receive(1 << 18)
     assert [size > poller.SOME_BYTES for size in asked] == [False, False, True, True, False]

@@ -8,10 +8,13 @@ import pytest
 import trio
 import trio.testing
 
+from huton.node.disk import Disk
 from huton.node.environment import over_socket, system_clock
 from huton.node.timers import GRACE_NS, LATE_NS, TOGETHER_NS, Timers
 from huton.raft.types import Role
+from huton.storage.interface import Room
 from tests.loop.test_passes import running
+from tests.storage.harness import entry, persist
 
 NOTHING = SimpleNamespace(deadline=lambda: None)
 
@@ -39,6 +42,25 @@ def test_a_follower_that_has_stood_still_waits_for_its_leader_once(role: Role, w
         timers.stood_still()
         assert timers.due() == (1_000 + GRACE_NS if waits else 100)
         clock.at += 10 * GRACE_NS
+
+
+@pytest.mark.parametrize(("sync_ns", "told"), [(LATE_NS, 0), (LATE_NS + 1, 1)])
+def test_a_slow_sync_on_the_event_loop_counts_as_standing_still(sync_ns: int, told: int) -> None:
+    clock, events, stalls = SimpleNamespace(at=1_000, now=lambda: clock.at), [], []
+    room = Room(*[1 << 30] * 4, reserve=1 << 20, page=4096)
+    disk = Disk(
+        SimpleNamespace(clock=clock, offload=SimpleNamespace(may_wait=True, timed=lambda write: write())),
+        SimpleNamespace(late=lambda action: action()),
+        SimpleNamespace(room=lambda: room, persist=lambda _: setattr(clock, "at", clock.at + sync_ns)),
+        happened=events.append,
+        happened_now=print,
+        failed=print,
+        stood_still=lambda: stalls.append(None),
+    )
+
+    disk.persist(persist(entry(1), first=1))
+
+    assert (len(events), len(stalls)) == (1, told)
 
 
 @pytest.mark.anyio
