@@ -15,7 +15,7 @@ from typing import Any, Final
 import attrs
 import click
 
-from huton.bench.clusters import START_S, BenchError, Cluster, cpu_seconds, etcd_cluster, huton_cluster, redis_cluster
+from huton.bench.clusters import BenchError, Cluster, cpu_seconds, etcd_cluster, huton_cluster, redis_cluster
 from huton.bench.load import Measured, build, fill, measure, measure_pause, serves
 from huton.bench.report import Rounds, summary
 from huton.demo.children import wait_for
@@ -28,6 +28,8 @@ SETTLE_S: Final = 1.0
 PAUSE_S: Final = 6.0
 """How long a client writes while it loses the leader; no pause that is known was half as long."""
 
+RETURN_S: Final = 300.0
+"""How long a node may take to serve again: etcd reads all of its revisions, which are millions by then."""
 
 STRIKES: Final = {"killed": signal.SIGKILL, "silent": signal.SIGSTOP, "stopped": signal.SIGTERM}
 """How a leader is lost: its process dies; it says nothing more, as behind a broken network; or it is shut down."""
@@ -189,7 +191,7 @@ def _pause(program: Path, cluster: Cluster, end: str) -> float:
     else:
         server.wait()
         server.start()
-    if not wait_for(lambda: serves(program, cluster), START_S):
+    if not wait_for(lambda: serves(program, cluster), RETURN_S):
         raise BenchError(f"{cluster.kind}: a node that was killed does not come back")
     time.sleep(SETTLE_S)
     return pause
