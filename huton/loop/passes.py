@@ -92,19 +92,21 @@ class Passes:
             self._poller.close()
 
     async def _receive(self) -> None:
-        until = -inf
+        ran_out_at = -inf
         while True:
             await self._poller.wait()
             self._pass(None, 0.0)
             begun = self._look_at = self._time()
-            if not until <= begun < until + LOOK_S:  # Or else they have only let tasks have their turn.
+            if begun - ran_out_at > LOOK_S:  # Or else they have only let tasks have their turn.
                 self._begun_at = begun
-            until = begun + (STAY_S if begun - self._wanted_at > WANTED_S else LINGER_S)
+            stays = begun - self._wanted_at > WANTED_S
+            until = begun + (STAY_S if stays else LINGER_S)
             for _ in range(STAYS_MAX):
                 if not (self._go_on(until) and self._is_free(until)):
                     break
                 self._give_way()
             self._give_way()
+            ran_out_at = until if stays and self._time() >= until else -inf
 
     def _go_on(self, until: float) -> bool:
         """Make ``PASSES_MAX`` passes; return whether there was something to do for each."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Final
 
 from huton.node.callers import Caller
@@ -18,7 +19,7 @@ THRONG: Final = 32
 THRONG_ANSWERS: Final = 4
 RETURN_NS: Final = 3_000_000
 """Where so many have waited at each of the last so many answers, those who are answered mostly ask again at once. Then
-the next question waits until three quarters of them all have gathered, or for so long after the answer."""
+the next question waits until three quarters of the fewest have gathered, or for so long after the answer."""
 
 
 class Readers:
@@ -35,8 +36,8 @@ class Readers:
         self._asked: dict[RequestId, list[Caller]] = {}
         self._asked_at = 0
         self._answered_at = 0
-        # How many answers in a row have found a throng, and for how many the next question waits.
-        self._thronged = 0
+        # How many have waited at each of the last answers, and for how many the next question waits.
+        self._counts = deque([0] * THRONG_ANSWERS, THRONG_ANSWERS)
         self._expected = 0
 
     def add(self, caller: Caller) -> None:
@@ -60,8 +61,9 @@ class Readers:
     def end(self, now: int, id: RequestId) -> list[Caller]:
         """Return, and forget, who has waited for the read *id* until *now*."""
         self._answered_at = now
-        self._thronged = self._thronged + 1 if self.count >= THRONG else 0
-        self._expected = self.count * 3 // 4 if self._thronged >= THRONG_ANSWERS else 0
+        self._counts.append(self.count)
+        fewest = 0 if self.count < THRONG else min(self._counts)
+        self._expected = fewest * 3 // 4 if fewest >= THRONG else 0
         callers = self._asked.pop(id)
         self.count -= len(callers)
         return callers

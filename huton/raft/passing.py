@@ -1,7 +1,7 @@
 """``passing``: values that are made for each message, handed on, and dropped.
 
 To a type checker it is ``attrs.frozen``, so no code of huton changes one. At run time nothing guards them: a frozen
-object takes three times as long to make, and a write takes some forty. What is kept, as an entry is, stays frozen.
+object takes three times as long to make, and a write takes some forty. Entries, and what else is stored, stay frozen.
 """
 
 from __future__ import annotations

@@ -20,7 +20,6 @@ from huton.raft.types import (
     Boot,
     Configuration,
     Entry,
-    HardState,
     Index,
     NodeId,
     RaftConfig,
@@ -204,10 +203,6 @@ class RaftState:
     def electors(self) -> tuple[NodeId, ...]:
         """Every voter but this one."""
         return tuple(voter for voter in self.voters if voter != self.id)
-
-    @property
-    def hard_state(self) -> HardState:
-        return HardState(self.current_term, self.voted_for)
 
     def append(self, entries: list[Entry]) -> None:
         """Add *entries* to this node's log, in memory now and on disk at the end of the step."""

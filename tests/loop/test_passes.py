@@ -208,6 +208,45 @@ def test_passes_that_go_on_after_a_turn_of_the_tasks_look_seldom_and_poll_once_f
     assert poller.waits.count(0.0) <= len(looks) + 2
 
 
+@pytest.mark.parametrize("apart_s", [0.0012, 0.002, 0.004, 0.01])
+def test_a_task_that_the_second_arrival_of_its_request_wakes_goes_on_at_once(apart_s: float) -> None:
+    """As at a follower, which gets the entry, and then the answer."""
+    clock, late = trio.testing.MockClock(), []
+
+    class Twice(Patient):
+        arrivals, number, woken_at = 0, 0, 0.0
+
+        async def wait(self) -> None:
+            await trio.testing.wait_all_tasks_blocked()
+            self.number += 1
+            clock.jump(max(0, self.number * apart_s - trio.current_time()))
+            self.arrivals = 2
+
+        def poll(self, wait_s: float = 0.0) -> bool:
+            if self.arrivals == 2 or (self.arrivals and wait_s):
+                self.arrivals -= 1
+                if not self.arrivals:
+                    clock.jump(0.0003)
+                    self.woken_at = trio.current_time()
+                    self.work.set()
+                return True
+            clock.jump(wait_s)
+            return False
+
+    async def look() -> None:
+        poller = Twice()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Passes(poller, lambda: True).run)
+            for _ in range(20):
+                poller.work = trio.Event()
+                await poller.work.wait()
+                late.append(trio.current_time() - poller.woken_at)
+            nursery.cancel_scope.cancel()
+
+    trio.run(look, clock=clock)
+    assert max(late) == 0
+
+
 def test_passes_that_always_have_work_give_way_on_a_clock_that_stands_still() -> None:
     poller = Patient()
 

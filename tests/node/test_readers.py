@@ -64,6 +64,15 @@ def test_nobody_waits_for_others_unless_there_is_such_a_throng(counts: list[int]
     assert readers.deadline() == 0
 
 
+def test_of_bursts_in_several_sizes_none_waits_for_more() -> None:
+    readers = Readers()
+    for count in [100, 100, 50] * 5:
+        for _ in range(count):
+            readers.add(print)
+        assert readers.deadline() == 0
+        answer(readers, count, 100)
+
+
 @pytest.mark.anyio
 async def test_who_is_left_of_a_throng_is_served_once_its_time_is_over(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:

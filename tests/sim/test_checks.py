@@ -92,7 +92,7 @@ def test_a_leader_has_the_votes_of_a_majority(world: World) -> None:
         world.checks.facts.votes[name, state.current_term] = follower.storage.identity.node_id
     state.current_term = Term(state.current_term + 1)
     state.voted_for = follower.storage.identity.node_id
-    on_disk(follower, state.hard_state)
+    on_disk(follower, HardState(state.current_term, state.voted_for))
     state.role = Role.LEADER
     with fires("elected", f"leads term {state.current_term} by the votes of \\[\\] and its own"):
         check(world, follower)
@@ -119,7 +119,7 @@ def test_a_candidate_was_told_by_a_majority_that_it_would_win(world: World) -> N
     log = state.log
     ask = PreVote(term=state.current_term, last_log_index=log.last_index, last_log_term=log.last_term)
     request = RequestVote(term=state.current_term, last_log_index=log.last_index, last_log_term=log.last_term)
-    on_disk(follower, state.hard_state)
+    on_disk(follower, HardState(state.current_term, state.voted_for))
     told = Receive(peer, PreVoteReply(term=state.current_term, granted=True))
     late = Receive(peer, PreVoteReply(term=Term(state.current_term - 1), granted=True))
 
