@@ -52,7 +52,7 @@ def test_a_throng_that_keeps_asking_is_waited_for_until_most_are_back() -> None:
 
 @pytest.mark.parametrize(
     "counts",
-    [[THRONG] * (THRONG_ANSWERS - 1), [THRONG - 1] * 20, [1000, 1000, 1] * 5 + [1000], [THRONG] * 20 + [1]],
+    [[THRONG] * (THRONG_ANSWERS - 1), [THRONG - 1] * 20 + [1000], [1000, 1000, 1] * 5 + [1000], [THRONG] * 20 + [1]],
     ids=["not for long", "too few", "bursts", "gone"],
 )
 def test_nobody_waits_for_others_unless_there_is_such_a_throng(counts: list[int]) -> None:
