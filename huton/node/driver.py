@@ -51,6 +51,7 @@ from huton.replica import (
 from huton.replica.outbox import Outbox
 from huton.storage.interface import Storage
 from huton.wire import PeerMessage, spoken
+from huton.wire.messages import CHANGED
 
 __all__ = ["ReplicaDriver"]
 
@@ -273,9 +274,9 @@ class ReplicaDriver:
         for event in events:
             left -= 1
             if isinstance(event, Receive):
-                self._outbox.spares.hear(now, event.sender, event.message)
+                self._outbox.hear(now, event.sender, event.message)
             self._step(now, event, more=left > 0)
-        due = self._readers.deadline()
+        due = self._readers.deadline() if self._readers.gathered else None
         if due is not None and due <= now:
             self._last_id += 1
             id = RequestId(self._last_id)
@@ -312,7 +313,10 @@ class ReplicaDriver:
     # ------------------------------------------------------------------ effects
 
     def _carry_send(self, effect: Send[PeerMessage]) -> None:
-        self._outbox.send(self._now, effect.to, spoken(effect.message, self._speaks(effect.to)))
+        message = effect.message
+        if type(message) in CHANGED:
+            message = spoken(message, self._speaks(effect.to))
+        self._outbox.send(self._now, effect.to, message)
 
     def _carry_answer(self, effect: Answer) -> None:
         writer = self._writers.pop(effect.id, None)

@@ -67,12 +67,19 @@ class Spares:
         if progress is None:
             return
         if isinstance(message, AppendEntriesReply):
-            if _is_needed(state, progress, message):
+            if progress.match_index < message.index <= state.told_stored and not state.read_rounds:
+                # Who has asked for the shortcut has decided these, however late it says so.
+                if sender not in self._spare and not self._has_asked(now, sender):
+                    self._do_without(sender)
+            elif _is_needed(state, progress, message):
                 self._spare.pop(sender, None)
             elif sender not in self._spare and _is_news(progress, message):
                 self._do_without(sender)
-        elif isinstance(message, ForwardWrites | ForwardReads):
+        elif isinstance(message, (ForwardWrites, ForwardReads)):
             self._asked_at[sender] = now
+
+    def _has_asked(self, now: int, peer: NodeId) -> bool:
+        return peer in self._asked_at and now - self._asked_at[peer] < ASKED_NS
 
     def _do_without(self, peer: NodeId) -> None:
         """*peer* has answered when others had."""
@@ -113,7 +120,7 @@ class Spares:
         if not message.entries:
             # Heartbeats are what members go by, and commit notices have waited already.
             return message.round != before
-        if to in self._asked_at and now - self._asked_at[to] < ASKED_NS:
+        if self._has_asked(now, to):
             return False
         size = self._held_bytes.get(to, 0)
         for entry in message.entries:

@@ -199,7 +199,7 @@ class Options:
             window_bytes_max, uncommitted_bytes_max, requests_max, requests_bytes_max, log_entries_kept, log_bytes_kept,
             compact_entries, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and ``ReplicaConfig``.
         patience: how long a leader may be silent before the others elect another one, as a part of an election timeout.
-        thrifty: whether leaders let spare followers wait, as those of nodes do: see ``huton.replica.spares``.
+        thrifty: whether entries and acknowledgements wait that nobody needs, as on nodes: see ``huton.replica.outbox``.
         turns: whether requests wait for what else a member takes in at about the same time, as those of nodes do.
         shortcuts: whether followers commit by themselves, as those of nodes do: see ``huton.raft.shortcut``.
         chunk_ns: the longest time that each piece of a snapshot takes on its way.

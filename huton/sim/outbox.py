@@ -38,7 +38,7 @@ class SimOutbox:
         """Note what is about to be taken in; return whether requests are to wait for ``more``: see ``Replica.step``."""
         world = self._member.world
         if self._thrifty and isinstance(event, Receive):
-            self._outbox.spares.hear(world.now, event.sender, event.message)
+            self._outbox.hear(world.now, event.sender, event.message)
         if not self._turns or event is END_OF_TURN:
             return False
         if not self._in_turn and (isinstance(event, Submit) or _forwards_writes(event)):

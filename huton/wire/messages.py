@@ -34,6 +34,7 @@ from huton.wire.forwarding import (
 )
 
 __all__ = [
+    "CHANGED",
     "ForwardReads",
     "ForwardWrites",
     "Outcome",
@@ -48,6 +49,9 @@ __all__ = [
 
 APPLIED_SINCE: Final = 3
 """The first version of the protocol that knows ``WriteAnswers.applied``."""
+
+CHANGED: Final = (WriteAnswers,)
+"""The messages that ``spoken`` may change."""
 
 
 def spoken(message: PeerMessage, version: int) -> PeerMessage:

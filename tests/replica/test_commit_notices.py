@@ -38,6 +38,19 @@ def test_the_next_entry_says_as_much() -> None:
     assert sent == [(A, following)]
 
 
+def test_a_notice_waits_its_own_time_and_not_that_of_one_that_was_not_needed() -> None:
+    """Or else some would leave in the moment between a commit and the next write."""
+    notices, sent = make()
+    notices.send(0, A, NOTICE)
+    notices.send(1, A, attrs.evolve(NOTICE, entries=(ENTRY,)))
+    assert notices.deadline is None
+
+    notices.send(NOTICE_NS, A, attrs.evolve(NOTICE, leader_commit=Index(2)))
+    notices.release(NOTICE_NS)
+
+    assert (len(sent), notices.deadline) == (1, 2 * NOTICE_NS)
+
+
 def test_alone_it_leaves_after_a_while() -> None:
     """A follower's own copy lags no longer than that."""
     notices, sent = make()
