@@ -32,7 +32,7 @@ __all__ = [
 ]
 
 
-class Revised(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
+class Revised(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True, tag=1):
     """Done; *revision* is now the mod_revision of every key that was set."""
 
     revision: Revision

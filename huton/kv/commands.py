@@ -132,7 +132,7 @@ ANSWER_TOO_LONG: Final = "answer-too-long"
 # and never change the fields of one.
 
 
-class Set(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
+class Set(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True, tag=1):
     """Set one key; with *only_if*, fail with CompareFailed unless it is absent or present before. Answer: Revised."""
 
     bucket: BucketName

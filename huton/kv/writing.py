@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from huton.context import CHANGE_BYTES, TOLD_BYTES_MAX, ApplyContext, Told, tell
 from huton.errors import CommandFailed
 from huton.kv.commands import BAD_COMMAND, TTL_NS_MAX
 from huton.kv.keyspace import (
@@ -30,7 +31,7 @@ from huton.kv.keyspace import (
     revisions_in,
 )
 from huton.kv.times import FAR_NS_MAX, pack_time, unpack_time
-from huton.statemachine import CHANGE_BYTES, TOLD_BYTES_MAX, ApplyContext, StateWriter, tell
+from huton.statemachine import StateWriter
 
 __all__ = ["CLEARED_ALL", "DELETED", "EXPIRED", "SET", "TTL", "BucketWriter", "overwrite_plainly", "schedule"]
 
@@ -113,7 +114,7 @@ class BucketWriter:
             return
         record = next_header(old, self.revision) + value
         self._state.put(state_key, record)
-        self._tell(SET, key, record, old)
+        _tell_overwritten(self._told, self.revision, self.name, key, record=record, old=old)
 
     def put_all(self, items: dict[bytes, bytes]) -> None:
         """Set keys to live for ever, as ``put`` does it for each; without its calls for those that did, or are new."""
@@ -211,14 +212,18 @@ def overwrite_plainly(context: ApplyContext, name: bytes, key: bytes, value: byt
     revision = context.revision
     record = next_header(old, revision) + value
     state.put(state_key, record)
-    # As ``tell`` does it.
-    told = context.told
-    if told[0] > TOLD_BYTES_MAX:
+    _tell_overwritten(context.told, revision, name, key, record=record, old=old)
+    return True
+
+
+def _tell_overwritten(told: Told, revision: int, name: bytes, key: bytes, *, record: bytes, old: bytes) -> None:
+    """Do what ``tell`` does, in half the time."""
+    size: int = told[0]
+    if size > TOLD_BYTES_MAX:
         tell(told, (revision, SET, name, key, record, old))
     else:
         told.extend((revision, SET, name, key, record, old))
-        told[0] += CHANGE_BYTES + len(record) + len(old)
-    return True
+        told[0] = size + CHANGE_BYTES + len(record) + len(old)
 
 
 def schedule(state: StateWriter, state_key: bytes, bucket: bytes, before: int, expiry: int) -> None:

@@ -85,7 +85,7 @@ class Disk:
         self._failed = failed
         self._has_time = has_time
         self._stood_still = stood_still
-        self._written_at = 0
+        self._written_at = self._took_ns = 0
         self._queue = DiskQueue()
         self._writes_bell = Bell()
         # Whether a pass is to look for what has to be written.
@@ -213,7 +213,7 @@ class Disk:
             self._queue.put_back()
             self._writes_bell.ring()
         else:
-            if self._env.clock.now() - self._written_at > LATE_NS:
+            if self._took_ns > LATE_NS:
                 self._stood_still()
             self._written(room)
             if self._queue.waiting:
@@ -271,7 +271,8 @@ class Disk:
             if left.log < room.log:
                 return None
             raise
-        self.syncs.add(self._env.clock.now() - begun)
+        self._took_ns = self._env.clock.now() - begun
+        self.syncs.add(self._took_ns)
         self._room, self._written_at = left, begun
         return left
 

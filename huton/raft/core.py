@@ -93,7 +93,7 @@ def persisted(state: RaftState, now: int, event: Persisted) -> None:
     state.effects.extend(state.durability.persisted(now, event.seq))
     count_own_vote(state, now)
     finish_restoring(state)
-    if state.role is Role.LEADER:
+    if state.role is LEADER:
         commit_by_majority(state)
         if state.awaited:
             tell_stored(state)

@@ -150,6 +150,11 @@ class RaftLog:
             tuple(self.configurations.up_to(upto)),
         )
 
+    @property
+    def size(self) -> int:
+        """About how many bytes of data the log holds, as for ``size_before``."""
+        return self._sizes.size
+
     def size_before(self, index: Index) -> int:
         """Return about how many bytes of data the log holds up to *index*, to some tens of KiB or the first entry."""
         return self._sizes.size_before(index)

@@ -170,7 +170,10 @@ def _send(state: RaftState, peer: NodeId, progress: Progress, entries: tuple[Ent
             progress.asked_beyond = prev_log_index
     elif entries:
         progress.next_index = Index(progress.next_index + len(entries))
-        progress.inflights.add(Index(progress.next_index - 1), sum(len(entry.data) for entry in entries))
+        size = 0
+        for entry in entries:
+            size += len(entry.data)
+        progress.inflights.add(Index(progress.next_index - 1), size)
         if not progress.timed:
             assert state.stepped_at is not None
             progress.timed, progress.timed_at = Index(progress.next_index - 1), state.stepped_at

@@ -33,6 +33,11 @@ class LogSizes:
     def _marked(self) -> int:
         return self._marks[-1].bytes if self._marks else 0
 
+    @property
+    def size(self) -> int:
+        """About how many bytes there are; no less than ``size_before`` or ``index_before`` find."""
+        return self._total - self._marks[0].bytes if self._marks else 0
+
     def add(self, index: Index, size: int) -> None:
         """Entry *index*, the next one, has *size* bytes of data."""
         self._total += size

@@ -44,6 +44,9 @@ def compact(state: RaftState) -> None:
     if not (appended or state.full) or state.restoring is not None:
         return
     base, step = state.log.base_index, state.config.compact_entries
+    # Mostly the log is short, or was compacted a moment ago: that takes no search to find out.
+    if state.log.last_index - base < state.config.log_entries_kept + step and not (state.full or _is_large(state)):
+        return
     if not _are_enough(state, state.checkpoint):
         return
     upto = min(_last_to_drop(state), Index(base + max(step, 2 * appended)))
@@ -58,6 +61,10 @@ def compact(state: RaftState) -> None:
         if progress.next_index <= upto:
             # What is read for it is gone; see ``replicate``.
             progress.reading_from = None
+
+
+def _is_large(state: RaftState) -> bool:
+    return state.log.size >= state.config.log_bytes_kept // LARGE_SHARE
 
 
 def _are_enough(state: RaftState, upto: Index) -> bool:

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, cast
+from typing import Final
 
 import attr
 import attrs
@@ -111,8 +111,9 @@ class DiskQueue:
             self._writing = first
             return first
         batch: list[Persist] = []
-        while self._writes and isinstance(self._writes[0], Persist):
-            batch.append(cast("Persist", self._writes.popleft()))
+        while self._writes and isinstance(write := self._writes[0], Persist):
+            batch.append(write)
+            self._writes.popleft()
         self._writing = batch
         return batch
 

@@ -5,7 +5,7 @@ Those of its own callers go to whoever leads, and if that is this member, to its
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from huton.raft import Raft
@@ -153,7 +153,7 @@ class Requests:
         leader = self._leadership()
         if leader is None or not self._reaches_leader:
             return
-        reads = self.reads.take(now, leader)
+        reads = self.reads.take(now, leader) if self.reads.waiting else ()
         if self.leads:
             self._append(now, leader)
             if reads:
@@ -177,10 +177,10 @@ class Requests:
         """
         while self.leads and (self.writes.waiting or self.guests.line) and (room := self._room()) > 0:
             self._guests_first = not self._guests_first
-            forwarded = self.guests.next_writes(now, room) if self._guests_first else []
-            own = self._take_writes(now, leader, room - sum([len(command) for _, command in forwarded]))
-            if not self._guests_first:
-                forwarded = self.guests.next_writes(now, room - sum([len(command) for _, command in own]))
+            forwarded = self.guests.next_writes(now, room) if self._guests_first and self.guests.line else []
+            own = self._take_writes(now, leader, room - _size(forwarded)) if self.writes.line.waiting else ()
+            if not self._guests_first and self.guests.line:
+                forwarded = self.guests.next_writes(now, room - _size(own))
             if not (forwarded or own):
                 return
             self._drive(now, core_events.Propose((*forwarded, *own), self.guests.take_askers() if forwarded else ()))
@@ -271,6 +271,13 @@ class Requests:
         if reads.answers:
             out.extend(reads.answers)
             reads.answers.clear()
+
+
+def _size(requests: Sequence[tuple[RequestId, bytes]]) -> int:
+    size = 0
+    for _, command in requests:
+        size += len(command)
+    return size
 
 
 def _portions(

@@ -126,7 +126,8 @@ class Writes:
             return () if ticket is None else ((ticket, REGISTER),)
         proposals: list[tuple[RequestId, bytes]] = []
         kind = self._makes_room if leader == self._full else None
-        while room > 0 and (portion := self.line.next(room if batched else 1, self._answer, kind)):
+        line = self.line
+        while room > 0 and line.waiting and (portion := line.next(room if batched else 1, self._answer, kind)):
             proposal = self._try(now, portion, leader, session, batched=batched)
             proposals.append(proposal)
             room -= len(proposal[1])

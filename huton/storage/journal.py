@@ -165,7 +165,7 @@ class Journal:
         size = HEAD.size + len(payload)
         if size > RECORD_MAX or self._end + size > JOURNAL_BYTES:
             return False
-        self._write(b"%b%b%b%b" % (self._mark, *self._sized(payload, self._end), payload), self._end)
+        self._write(self._mark + self._sized(payload, self._end) + payload, self._end)
         self.sync()
         self._end += size
         self.recent[1].update(items)
@@ -197,10 +197,10 @@ class Journal:
         if written < len(data):
             raise OSError(f"{self._path}: {written} bytes of {len(data)} were written")
 
-    def _sized(self, payload: bytes, at: int) -> tuple[bytes, bytes]:
+    def _sized(self, payload: bytes, at: int) -> bytes:
         """Return the size of *payload*, and the checksum that it has where it begins at byte *at*."""
         size = len(payload).to_bytes(4, "big")
-        return size, crc32(payload, crc32(size + at.to_bytes(4, "big") + self._mark, self._covered)).to_bytes(4, "big")
+        return size + crc32(payload, crc32(size + at.to_bytes(4, "big") + self._mark, self._covered)).to_bytes(4, "big")
 
     def _find(self, data: bytes, at: int) -> bytes | None:
         """Return what the record at byte *at* holds, or None if there is no whole one of this number."""
@@ -208,4 +208,4 @@ class Journal:
         if head[:4] != self._mark or len(head) < HEAD.size:
             return None
         payload = data[begin : begin + int.from_bytes(head[4:8], "big")]
-        return payload if b"".join(self._sized(payload, at)) == head[4:] else None
+        return payload if self._sized(payload, at) == head[4:] else None

@@ -116,7 +116,9 @@ class Log:
         if self._directory.version < DATA_VERSION:
             self._directory.raise_version(_version_of(batch))
         owner = self._owner
-        added = [layout.encode_entries(owner, persist.first_index, persist.entries) for persist in batch]
+        added = []
+        for persist in batch:
+            added.append(layout.encode_entries(owner, persist.first_index, persist.entries))
         if not self._add_to_journal(batch, added, ends):
             self._commit(batch, added, ends)
         self.ends = ends

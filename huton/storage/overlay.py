@@ -99,9 +99,9 @@ class Overlay:
         self._often: dict[bytes, bytes | None] = {}
         self._active = _Generation()
         self._sealed: _Generation | None = None
-        # Bound once: get is the hottest call of a node.
-        self._active_get = self._active.changes.get
-        self._sealed_get = _Generation().changes.get
+        # Their changes, at hand: get is the hottest call of a node.
+        self._active_changes = self._active.changes
+        self._sealed_changes: dict[bytes, bytes | None] = {}
 
     @property
     def bytes_active(self) -> int:
@@ -124,9 +124,9 @@ class Overlay:
         return len(self._active.changes) + (0 if self._sealed is None else len(self._sealed.changes))
 
     def get(self, key: bytes) -> bytes | None:
-        value = self._active_get(key, _MISSING)
+        value = self._active_changes.get(key, _MISSING)
         if value is _MISSING:
-            value = self._sealed_get(key, _MISSING)
+            value = self._sealed_changes.get(key, _MISSING)
             if value is _MISSING:
                 return self._base_get(key)
         return value  # type: ignore[return-value]  # mypy does not narrow by identity with an instance
@@ -182,9 +182,9 @@ class Overlay:
         if self._sealed is not None:
             raise RuntimeError("a generation is sealed already: its checkpoint is not known to be durable")
         sealed = self._sealed = self._active
-        self._sealed_get = self._active_get
+        self._sealed_changes = self._active_changes
         self._active = _Generation()
-        self._active_get = self._active.changes.get
+        self._active_changes = self._active.changes
         return sealed.changes
 
     def drop_sealed(self) -> None:
@@ -196,7 +196,7 @@ class Overlay:
         if self._sealed is None:
             raise RuntimeError("no generation is sealed")
         self._sealed = None
-        self._sealed_get = _Generation().changes.get
+        self._sealed_changes = {}
 
     def restore(self, base: LiveState) -> None:
         """Forget every change: *base*, another one, holds the state from now on."""
@@ -206,9 +206,9 @@ class Overlay:
         self._often.clear()
         self._commits += 1
         self._active = _Generation()
-        self._active_get = self._active.changes.get
+        self._active_changes = self._active.changes
         self._sealed = None
-        self._sealed_get = _Generation().changes.get
+        self._sealed_changes = {}
 
     def _commit(self, changes: dict[bytes, bytes | None], begun_at: int) -> None:
         if begun_at != self._commits:

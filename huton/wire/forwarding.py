@@ -37,7 +37,7 @@ class OutcomeStatus(enum.IntEnum):
     APPLIED = 8
 
 
-class Outcome(msgspec.Struct, frozen=True):
+class Outcome(msgspec.Struct, frozen=True, gc=False):
     """What became of one write. Each member makes one for each, hence the cheapest kind of value.
 
     Attributes:
