@@ -1,6 +1,6 @@
 """Let a follower acknowledge its own callers' writes several at a time, while they take the shortcut.
 
-It commits those by itself (``huton.raft.shortcut``), so nobody waits for an acknowledgement. Where one write follows
+It commits those by itself (``huton.raft.shortcut``), so they wait for no acknowledgement. Where one write follows
 the other, each would still wake the leader, which commits, applies and answers it, and the follower for that answer.
 A network may be late, too, and lose messages (D5). The other members' copies lag by up to ``HOLD_NS`` more then, so it
 is only for a long series of writes, while nobody else writes and nobody reads linearizably.
@@ -65,6 +65,8 @@ class Acknowledgements:
         if isinstance(message, AppendEntriesReply) and message.success:
             if message.round != self._round:
                 self._series_at = now
+            if message.index >= self._index:
+                self._held = None
             waits = self._may_wait(message)
             self._index, self._round = message.index, message.round
             if waits:
@@ -72,7 +74,7 @@ class Acknowledgements:
                 if self.deadline is None:
                     self.deadline = now + HOLD_NS
                 return
-            self._held = self.deadline = None
+            self._release()
         elif isinstance(message, ForwardWrites) and message.shortcut:
             command = message.requests[0][1]
             self._own = command if len(command) <= OWN_BYTES_MAX else None

@@ -67,9 +67,9 @@ class Spares:
         if progress is None:
             return
         if isinstance(message, AppendEntriesReply):
-            if progress.match_index < message.index <= state.told_stored and not state.read_rounds:
-                # Who has asked for the shortcut has decided these, however late it says so.
-                if sender not in self._spare and not self._has_asked(now, sender):
+            if message.success and progress.match_index < message.index <= state.told_stored and not state.read_rounds:
+                # Who has asked for the shortcut may answer late on purpose: to be before that one says nothing.
+                if message.index <= state.commit_index and not (sender in self._spare or self._has_asked(now, sender)):
                     self._do_without(sender)
             elif _is_needed(state, progress, message):
                 self._spare.pop(sender, None)

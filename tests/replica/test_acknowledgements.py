@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 from functools import cache
 
+import attrs
 import pytest
 
 from huton.raft.messages import AppendEntries, AppendEntriesReply
-from huton.replica import Receive
-from huton.replica.acknowledgements import HOLD_NS, OWN_BYTES_MAX, SERIES_NS
+from huton.raft.types import Entry, EntryKind
+from huton.replica import Receive, ViewReady
+from huton.replica.acknowledgements import HOLD_NS, SERIES_NS, Acknowledgements
 from huton.sim.options import MS, NS
 from huton.sim.schedule import read_schedule
 from huton.sim.story import record
+from huton.wire import ForwardWrites
 
 OPTIONS = {
     "v": 2,
@@ -108,6 +111,37 @@ def test_the_other_follower_stays_spare_though_it_answers_first():
     assert 0 < len(arrivals(run(), leader, other, AppendEntries)) < (END - STEADY) // (5 * MS)
 
 
+def test_the_quicker_follower_does_not_become_spare_for_the_writes_of_a_slow_one():
+    leader, asked, _ = members()
+    slow = {"id": "f1", "do": "slow_disk", "at": "900ms", "node": asked, "for": "1s", "amount": 100}
+    others = [call(number, BEGIN + (30 + 50 * n) * MS, leader) for n, number in enumerate(operations()[0][-6:])]
+    chronicle = run(slow, *others, every=50 * MS)
+
+    assert max(one.told - one.at for one in chronicle.requests if one.node == leader and one.at > STEADY) < MS
+
+
+def test_the_answer_to_an_old_message_does_not_take_its_place():
+    sent, state = [], simulate()[1].leader().replica.raft.state
+    state.leader_stored = 1000
+    acknowledgements = Acknowledgements(state, lambda _, one: sent.append(one))
+    for index in range(1, 3 + SERIES_NS // MS):
+        entry = Entry(1, EntryKind.COMMAND, 0, b"%d" % index)
+        entries = AppendEntries(
+            term=1, prev_log_index=index - 1, prev_log_term=1, leader_commit=0, round=0, entries=(entry,)
+        )
+        reply = AppendEntriesReply(term=1, round=0, success=True, index=index, hint_index=0, hint_term=0)
+        acknowledgements.send(
+            index * MS, "l", ForwardWrites(term=1, epoch=1, requests=((1, entry.data),), shortcut=True)
+        )
+        acknowledgements.hear(index * MS, entries)
+        acknowledgements.send(index * MS, "l", reply)
+    assert reply not in sent
+
+    acknowledgements.send(index * MS, "l", attrs.evolve(reply, index=1))
+
+    assert reply in sent
+
+
 def test_the_last_one_leaves_by_itself():
     """No heartbeat comes as soon after both ends."""
     leader, asked, _ = members()
@@ -137,7 +171,6 @@ def test_none_waits_after_a_pause_or_without_the_shortcut(how):
 
 
 def test_that_of_a_long_entry_does_not_wait(monkeypatch):
-    assert OWN_BYTES_MAX > 1000
     monkeypatch.setattr("huton.replica.acknowledgements.OWN_BYTES_MAX", 10)
 
     assert max(waits(run())) < MS // 3
@@ -168,4 +201,6 @@ def test_writes_outlive_a_member_that_is_lost_while_it_waits(who, fault):
         lost = {"id": "f1", "do": fault, "at": f"{STEADY + offset}ns", "node": members()[who], "for": "1s"}
         chronicle = run(lost, call(operations()[1][0], 2 * NS, members()[2]))
 
-        assert chronicle.requests[-1].told is not None
+        assert isinstance(chronicle.requests[-1].result, ViewReady)
+        sent = [one for one in chronicle.sent if one.source == members()[1] and one.at < STEADY + offset]
+        assert not all(one.arrived for one in sent if one.at > STEADY - HOLD_NS), "some have waited"

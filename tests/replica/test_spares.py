@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
-from huton.raft.messages import AppendEntries
+from huton.raft.messages import AppendEntries, AppendEntriesReply
+from huton.raft.types import Entry, EntryKind
 from huton.replica import Receive
-from huton.replica.spares import APART_NS, ASKED_NS, HELD_BYTES_MAX, HOLD_NS
+from huton.replica.spares import APART_NS, ASKED_NS, HELD_BYTES_MAX, HOLD_NS, Spares
 from huton.sim.options import MS, NS
 from huton.sim.schedule import read_schedule
 from huton.sim.story import record
@@ -16,6 +18,7 @@ HEAD = (
     '"data_version": 7, "build_version": 7, "network": {"delay": "200us", "ordered": true}, "disk": {"sync": "200us"},'
     '"workload": {"clients": 1, "burst": %d}}\n'
 )
+ENTRY = Entry(1, EntryKind.COMMAND, 0, b"")
 CALL = '{"client": "c1", "does": "operation %d", "at": "%dms", "node": "%s"}\n'
 
 
@@ -88,6 +91,27 @@ def test_a_follower_whose_callers_wait_gets_entries_at_once(follower: int) -> No
 
     assert ASKED_NS > 2 * MS
     assert max(delays(chronicle, asked)) < MS // 3  # What the network takes.
+
+
+def test_a_spare_one_that_rejects_entries_is_spare_no_more() -> None:
+    """Also those of which another follower was told that they are stored: it has to catch up."""
+    state = record(read_schedule(HEAD % (3, "true", 1)))[2].leader().replica.raft.state
+    peer, last, sent = next(iter(state.progress)), state.commit_index, []
+    spares = Spares(state, lambda _, message: sent.append(message))
+    entries = AppendEntries(
+        term=state.current_term, prev_log_index=0, prev_log_term=0, leader_commit=0, round=0, entries=(ENTRY,)
+    )
+    reply = AppendEntriesReply(term=state.current_term, round=0, success=True, index=last, hint_index=0, hint_term=0)
+    state.progress[peer].match_index, state.told_stored = last - 1, last
+    spares.send(0, peer, entries)
+    spares.hear(0, peer, reply)
+    spares.send(0, peer, entries)
+    assert len(sent) == 1
+
+    spares.hear(0, peer, attrs.evolve(reply, success=False))
+    spares.send(0, peer, entries)
+
+    assert len(sent) == 3
 
 
 def test_much_data_does_not_wait() -> None:
