@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +18,7 @@ from hypothesis import strategies as st
 from huton.errors import CorruptRecord
 from huton.raft.configurations import encode_configuration
 from huton.raft.types import DATA_VERSION, Entry, EntryKind, Index, Term
-from huton.storage.journal import JOURNAL_BYTES, JOURNAL_SINCE, MARKED_SINCE
+from huton.storage.journal import JOURNAL_BYTES, JOURNAL_SINCE, MARKED_SINCE, PIECE_BYTES
 from huton.storage.lmdb import LmdbStorage
 from tests.storage.harness import BIRTH, Forgetful, LmdbDisk, entry, in_term, persist, read_all, snapshot_at
 
@@ -60,6 +61,20 @@ def test_new_entries_go_there_and_come_back(disk: LmdbDisk) -> None:
     assert read_all(storage, 11) == (FIRST, *added)
     assert storage.read_log(Index(7), Index(8), 100) == tuple(added[5:7])
     assert in_journal(storage) == 10
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it is Linux that keeps large pieces in its cache")
+def test_it_gets_into_the_cache_page_by_page(disk: LmdbDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When it is made, and when it is read after a restart: each sync goes through all of a piece."""
+    sizes, advice, pwrite = [], [], os.pwrite
+    monkeypatch.setattr(os, "pwrite", lambda fd, data, at: sizes.append(len(data)) or pwrite(fd, data, at))
+    monkeypatch.setattr(os, "posix_fadvise", lambda fd, *how: advice.append((os.fstat(fd).st_size, *how)))
+
+    begin(disk).close()
+    assert sizes.count(PIECE_BYTES) >= JOURNAL_BYTES // PIECE_BYTES
+
+    disk.open()
+    assert (JOURNAL_BYTES, 0, 0, os.POSIX_FADV_RANDOM) in advice
 
 
 def test_a_clean_stop_leaves_nothing_in_it(disk: LmdbDisk) -> None:
