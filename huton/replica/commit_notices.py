@@ -55,8 +55,7 @@ class CommitNotices:
                     return
             self._told[to] = (message.term, message.round, message.leader_commit)
             self._answered.pop(to, None)
-            if self._held.pop(to, None) is not None and not self._held:
-                self.deadline = None
+            self._held.pop(to, None)
         elif isinstance(message, WriteAnswers) and message.applied is not None:
             self._answer(to, message.applied[0])
         elif to in self._held:
