@@ -71,6 +71,11 @@ class CommitNotices:
             del self._held[to]
             self._told[to] = (held.term, held.round, held.leader_commit)
 
+    def begin_anew(self) -> None:
+        """More may be committed next: that notice is to wait all its time, and not the rest of one that wasn't sent."""
+        if not self._held:
+            self.deadline = None
+
     def release(self, now: int) -> None:
         """Send what has waited for long enough."""
         if self.deadline is not None and self.deadline <= now:

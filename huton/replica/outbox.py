@@ -37,6 +37,7 @@ class Outbox:
             self._acknowledgements.hear(now, message)
         elif self._state.role is LEADER:
             self._spares.hear(now, sender, message)
+            self._notices.begin_anew()
 
     def send(self, now: int, to: NodeId, message: PeerMessage) -> None:
         """Send *message*, now or by ``deadline``."""

@@ -43,9 +43,10 @@ def test_a_notice_waits_its_own_time_and_not_that_of_one_that_was_not_needed() -
     notices, sent = make()
     notices.send(0, A, NOTICE)
     notices.send(1, A, attrs.evolve(NOTICE, entries=(ENTRY,)))
-    assert notices.deadline is None
 
+    notices.begin_anew()
     notices.send(NOTICE_NS, A, attrs.evolve(NOTICE, leader_commit=Index(2)))
+    notices.begin_anew()
     notices.release(NOTICE_NS)
 
     assert (len(sent), notices.deadline) == (1, 2 * NOTICE_NS)

@@ -19,7 +19,7 @@ HEAD = (
     '"workload": {"clients": 1, "burst": %d}}\n'
 )
 ENTRY = Entry(1, EntryKind.COMMAND, 0, b"")
-CALL = '{"client": "c1", "does": "operation %d", "at": "%dms", "node": "%s"}\n'
+CALL = '{"client": "c1", "does": "operation %d", "at": "%dus", "node": "%s"}\n'
 
 
 def run(*, nodes=3, thrifty=True, follower=None, burst=1, calls=50, every=2, cut_off=None):
@@ -28,7 +28,7 @@ def run(*, nodes=3, thrifty=True, follower=None, burst=1, calls=50, every=2, cut
     world = record(read_schedule(head))[2]
     leader = world.leader().name
     asked = leader if follower is None else [name for name in world.everybody if name != leader][follower]
-    lines = [CALL % (number, 1000 + every * number, asked) for number in range(calls)]
+    lines = [CALL % (number, 1000 * (1000 + every * number), asked) for number in range(calls)]
     if cut_off:
         lines.append(f'{{"id": "f1", "do": "pause", "at": "1050ms", "node": "{cut_off}", "for": "100ms"}}\n')
     chronicle, report, _ = record(read_schedule(head + "".join(lines)))
@@ -57,6 +57,15 @@ def test_those_beyond_a_majority_are_woken_less_often_and_no_request_waits(nodes
     assert wakes(thrifty) < 0.7 * wakes(eager)
     assert slowest(thrifty) < MS
     assert max(delay for number in range(nodes) for delay in delays(thrifty, f"n{number + 1}")) < APART_NS + MS
+
+
+def test_no_notice_leaves_between_a_commit_and_the_next_write() -> None:
+    chronicle, _, _ = run(calls=150, every=1.37)
+    sent = [one for one in chronicle.sent if isinstance(one.message, AppendEntries) and NS < one.at < NS + 190 * MS]
+    notices = [one for one in sent if not one.message.entries and isinstance(one.by.event, Receive)]
+
+    assert len(notices) > 30
+    assert not any(one.arrived for one in notices)
 
 
 def test_what_has_waited_arrives_as_one_message() -> None:
