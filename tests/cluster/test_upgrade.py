@@ -21,6 +21,7 @@ from huton.config import Config
 from huton.demo.children import Child, make_children, no_child_left, wait_for
 from huton.errors import NotUpgraded
 from huton.kv.commands import SINCE, Transaction
+from huton.raft import configurations
 from huton.raft.types import DATA_VERSION
 from tests.archives import extract
 from tests.cluster.load import Writer
@@ -71,6 +72,9 @@ def data_version(child: Child) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(
+    not configurations.__file__.endswith(".py"), reason="machine code has the version built in: it can't be raised"
+)
 def test_members_are_replaced_by_newer_ones_under_load(tmp_path: Path) -> None:
     """The last of them raises the version; nothing is lost, and an older huton is told why it can't go on."""
     children = make_children(["a", "b", "c"], tmp_path)
