@@ -217,7 +217,7 @@ def overwrite_plainly(context: ApplyContext, name: bytes, key: bytes, value: byt
 
 
 def _tell_overwritten(told: Told, revision: int, name: bytes, key: bytes, *, record: bytes, old: bytes) -> None:
-    """Do what ``tell`` does, in half the time."""
+    """Do what ``tell`` does, with one tuple less: this is for each write."""
     size: int = told[0]
     if size > TOLD_BYTES_MAX:
         tell(told, (revision, SET, name, key, record, old))

@@ -35,7 +35,7 @@ class LogSizes:
 
     @property
     def size(self) -> int:
-        """About how many bytes there are; no less than ``size_before`` or ``index_before`` find."""
+        """How many bytes lie behind the first mark: no less than any ``size_before``."""
         return self._total - self._marks[0].bytes if self._marks else 0
 
     def add(self, index: Index, size: int) -> None:
