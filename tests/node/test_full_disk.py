@@ -123,11 +123,15 @@ async def test_reads_go_on_when_all_quotas_are_full(tmp_path: Path) -> None:
 async def fill_quickly(node: Node, ttl: float | None = None) -> int:
     """The same by five at once."""
     with trio.fail_after(3 * DEADLINE_S):
-        for number in range(0, 10_000, 5):
+        number = 0
+        while number < 10_000:
             try:
                 await node.bucket("b").set_many({b"%06d" % each: VALUE for each in range(number, number + 5)}, ttl=ttl)
             except StorageFull:
                 return number
+            except OutcomeUnknown:
+                continue  # As above; the same keys once more.
+            number += 5
     raise AssertionError("it is never full")
 
 
