@@ -88,7 +88,7 @@ def item_bytes(items: Items[V]) -> dict[bytes, V]:
     """
     if not isinstance(items, (dict, Mapping)):
         raise InvalidRequest(f"items of type {type(items).__name__}: give a dict of values by key")
-    found = {key_bytes(key): value for key, value in items.items()}
+    found = {key if type(key) is bytes else key_bytes(key): value for key, value in items.items()}
     if len(found) != len(items):
         raise InvalidRequest("a key is there twice, as text and as bytes")
     return found

@@ -69,7 +69,7 @@ class Passes:
         self._late_actions: list[Action] = []
         self._last_actions: list[Action] = []
         self._bell = Bell()
-        self._under_way = False
+        self._under_way = self._looked_again = False
         self._over = False
         self._wanted_at = self._begun_at = self._look_at = -inf
         self._time: Callable[[], float]
@@ -150,16 +150,28 @@ class Passes:
         # Nothing has to be rung for: it is looked at below.
         self._under_way = True
         try:
+            found = self._look(wait_s)
+        finally:
+            self._under_way = False
+        if last is not None:
+            self._late_actions.append(last)
+        self._carry_out()
+        return found
+
+    def look_again(self) -> None:
+        """In a ``late`` action that took its time: have what has arrived meanwhile be a part of this pass, once."""
+        if not self._looked_again:
+            self._looked_again = True
+            self._look(0.0)
+
+    def _look(self, wait_s: float) -> bool:
+        try:
             found = self._poller.poll(wait_s)
             # Only now: the system's code and ours would push each other out of the processor's caches.
             for receiver, data in self._arrivals:
                 receiver(data)
         finally:
             self._arrivals.clear()
-            self._under_way = False
-        if last is not None:
-            self._late_actions.append(last)
-        self._carry_out()
         return found
 
     def _give_way(self) -> None:
@@ -190,14 +202,19 @@ class Passes:
         try:
             self._go_round()
             if self._late_actions:
-                actions, self._late_actions = self._late_actions, []
-                for action in actions:
-                    action()
-                self._go_round()
+                self._do_late()
+                if self._looked_again and self._late_actions:
+                    self._do_late()  # Nothing would wake the next pass for what has been read.
         finally:
-            self._under_way = False
+            self._under_way = self._looked_again = False
         if self._actions or self._late_actions:
             self._bell.ring()
+
+    def _do_late(self) -> None:
+        actions, self._late_actions = self._late_actions, []
+        for action in actions:
+            action()
+        self._go_round()
 
     def _go_round(self) -> None:
         for _ in range(ROUNDS_MAX):

@@ -59,6 +59,7 @@ class Disk:
             ``Persist`` that is lost, 0 for none.
         has_time: returns, in any thread, whether nobody is going to wait for the checkpoint under way.
         stood_still: is told when the event loop has waited long for a sync.
+        synced_here: is told whenever it has waited for one, in that pass.
 
     Attributes:
         syncs: how long the log took to be written and synced.
@@ -75,6 +76,7 @@ class Disk:
         failed: Callable[[int, Exception], StorageError],
         has_time: Callable[[], bool] = lambda: False,
         stood_still: Callable[[], None] = lambda: None,
+        synced_here: Callable[[], None] = lambda: None,
     ) -> None:
         self.syncs: Final = Durations()
         self._env = env
@@ -85,6 +87,7 @@ class Disk:
         self._failed = failed
         self._has_time = has_time
         self._stood_still = stood_still
+        self._synced_here = synced_here
         self._written_at = self._took_ns = 0
         self._queue = DiskQueue()
         self._writes_bell = Bell()
@@ -216,6 +219,7 @@ class Disk:
             if self._took_ns > LATE_NS:
                 self._stood_still()
             self._written(room)
+            self._synced_here()
             if self._queue.waiting:
                 self._writes_bell.ring()
 

@@ -29,9 +29,10 @@ from huton.node.readers import Readers
 from huton.node.refused_messages import RefusedMessages
 from huton.node.scheduling import Scheduling
 from huton.node.timers import Timers
+from huton.node.writers import Writers
 from huton.raft.effects import DropSnapshot, MessageRefused, Persist, PersistSnapshot, ReadLog
 from huton.raft.events import PeerRestarted, PeerUnreachable, PersistFailed, SnapshotSent, Timeout
-from huton.raft.types import NodeId, RequestId, Term
+from huton.raft.types import LEADER, NodeId, RequestId, Term
 from huton.replica import (
     Answer,
     Checkpoint,
@@ -45,7 +46,6 @@ from huton.replica import (
     Receive,
     Replica,
     Send,
-    Submit,
     ViewReady,
 )
 from huton.replica.outbox import Outbox
@@ -113,6 +113,7 @@ class ReplicaDriver:
             failed=self._disk_failed,
             has_time=replica.has_time_for_checkpoint,
             stood_still=lambda: self._timers.stood_still(),  # They are made below.
+            synced_here=self._synced_here,
         )
         self._env = env
         self._passes = passes
@@ -123,14 +124,13 @@ class ReplicaDriver:
         self._reads_max = reads_max
         # What has happened since the last turn. All requests of a turn are one event: one message, one write.
         self._inbox: list[Event] = []
-        self._submits: list[tuple[RequestId, Proposal]] = []
         self._running = False
         self._turn_is_due = False
         self._last_id = 0
-        self._writers: dict[RequestId, Caller] = {}
+        self._writers = Writers()
         self._readers = Readers()
         self._scheduling = Scheduling(env.set_batch)
-        # When the turn began in which each of them was given to the replica.
+        # When the turn began in which each read was given to the replica.
         self._begun: dict[RequestId, int] = {}
         # Those whose requests have ended, until they are told.
         self._ends: list[tuple[Caller, Result]] = []
@@ -186,9 +186,7 @@ class ReplicaDriver:
     def begin_write(self, command: Proposal, caller: Caller) -> None:
         """As ``submit``; *caller* is told the end, unless the node is closed."""
         self._last_id += 1
-        id = RequestId(self._last_id)
-        self._writers[id] = caller
-        self._submits.append((id, command))
+        self._writers.add(RequestId(self._last_id), command, caller)
         self._take_turn_soon()
 
     def begin_read(self, caller: Caller) -> None:
@@ -202,7 +200,9 @@ class ReplicaDriver:
 
     def receive(self, sender: NodeId, message: PeerMessage) -> None:
         """Take in a message of another member."""
-        self.happened(Receive(sender, message))
+        self._inbox.append(Receive(sender, message))
+        if not self._turn_is_due:
+            self._take_turn_soon()
 
     def reached(self, peer: NodeId) -> None:
         """Take in that a link to *peer* stands."""
@@ -262,35 +262,39 @@ class ReplicaDriver:
         """Step the replica with everything that has happened since the last turn."""
         self._turn_is_due = False
         now = self._now = self._env.clock.now()
-        self._scheduling.note(now, self._readers.count)
-        applied = self.replica.raft.state.applied
+        replica, readers = self.replica, self._readers
+        if readers.count or self._scheduling.is_batch:
+            self._scheduling.note(now, readers.count)
+        state = replica.raft.state
+        applied = state.applied
         events, self._inbox = self._inbox, []
-        if self._submits:
-            submits, self._submits = self._submits, []
-            for id, _ in submits:
-                self._begun[id] = now
-            events.append(Submit(tuple(submits)))
+        if self._writers.gathered:
+            events.append(self._writers.give(now))
         left = len(events)
         for event in events:
             left -= 1
-            if isinstance(event, Receive):
+            if type(event) is Receive:
                 self._outbox.hear(now, event.sender, event.message)
             self._step(now, event, more=left > 0)
-        due = self._readers.deadline() if self._readers.gathered else None
+        if readers.gathered:
+            self._ask_if_due(now)
+        if self._ends:
+            # After what leaves for peers.
+            self._passes.soon(self._tell_ends)
+        if state.applied != applied:
+            self.applies.add(self._env.clock.now() - now)
+        replica.watchers.look(now, busy=bool(self._writers.given))
+        self._outbox.release(now)
+        self._timers.may_have_moved()
+
+    def _ask_if_due(self, now: int) -> None:
+        due = self._readers.deadline()
         if due is not None and due <= now:
             self._last_id += 1
             id = RequestId(self._last_id)
             self._readers.ask(now, id)
             self._begun[id] = now
             self._step(now, Read((id,)))
-        if self._ends:
-            # After what leaves for peers.
-            self._passes.soon(self._tell_ends)
-        if self.replica.raft.state.applied != applied:
-            self.applies.add(self._env.clock.now() - now)
-        self.replica.watchers.look(now, busy=bool(self._writers))
-        self._outbox.release(now)
-        self._timers.may_have_moved()
 
     def _step(self, now: int, event: Event, *, more: bool = False) -> None:
         if self._over:
@@ -308,7 +312,7 @@ class ReplicaDriver:
         elif self._readers.gathered:
             self._turn()
         else:
-            self.replica.watchers.look(now, busy=bool(self._writers))
+            self.replica.watchers.look(now, busy=bool(self._writers.given))
 
     # ------------------------------------------------------------------ effects
 
@@ -319,12 +323,12 @@ class ReplicaDriver:
         self._outbox.send(self._now, effect.to, message)
 
     def _carry_answer(self, effect: Answer) -> None:
-        writer = self._writers.pop(effect.id, None)
+        writer = self._writers.given.pop(effect.id, None)
         if writer is not None:
-            begun = self._begun.pop(effect.id)
-            if isinstance(effect.result, bytes):
+            (caller, begun), result = writer, effect.result
+            if isinstance(result, bytes):
                 self.commits.add(self._now - begun)
-            self._ends.append((writer, effect.result))
+            self._ends.append((caller, result))
         else:
             self._end_reads(effect.id, effect.result)
 
@@ -347,6 +351,11 @@ class ReplicaDriver:
             caller(result)
 
     # ------------------------------------------------------------------ the disk
+
+    def _synced_here(self) -> None:
+        """A single write that takes the shortcut mostly has the leader's word by now: one turn does for both."""
+        if len(self._writers.given) == 1 and self.replica.raft.state.role is not LEADER:
+            self._passes.look_again()
 
     def _disk_failed(self, seq: int, error: Exception) -> StorageError:
         """Answer every caller, let the replica do nothing any more, and return what ends the node (D6)."""
@@ -382,10 +391,9 @@ class ReplicaDriver:
 
     def _end_callers(self) -> None:
         """The node stops: nobody will answer those who still wait."""
-        writers, self._writers = self._writers, {}
-        readers = self._readers.end_all()
+        writers, readers = self._writers.end_all(), self._readers.end_all()
         self._tell_ends()
-        for writer in writers.values():
+        for writer in writers:
             writer(OutcomeUnknown("this node stopped; the write may have happened"))
         for reader in readers:
             reader(NoLeader("this node stopped"))

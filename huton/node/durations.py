@@ -30,5 +30,5 @@ class Durations:
     def add(self, duration_ns: int, times: int = 1) -> None:
         """Something has taken *duration_ns*, so many *times*."""
         index = ((duration_ns - 1) // SHORTEST_NS).bit_length() if duration_ns > SHORTEST_NS else 0
-        self.counts[min(BOUNDS, index)] += times
+        self.counts[index if index < BOUNDS else BOUNDS] += times
         self.total_ns += duration_ns * times

@@ -57,14 +57,14 @@ DISTRUST_NS: Final = 30_000_000_000
 for half a minute only threads do."""
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-_now: Final = time.clock_gettime_ns
 
 
 class _SystemClock:
     """CLOCK_BOOTTIME, or CLOCK_MONOTONIC where there is none."""
 
-    def now(self) -> int:
-        return _now(_CLOCK)
+    def __init__(self) -> None:
+        # No method: a write asks ten times.
+        self.now: Final[Callable[[], int]] = partial(time.clock_gettime_ns, _CLOCK)
 
     def utc(self) -> int:
         return time.time_ns()

@@ -22,20 +22,26 @@ STATUS: Final = Path("/proc/self/status")
 
 
 class Scheduling:
-    """When to wait for one's turn, which *set_batch* tells the system."""
+    """When to wait for one's turn, which *set_batch* tells the system.
+
+    Attributes:
+        is_batch: whether it was told so. Until then nothing has to be noted while nobody reads.
+    """
 
     def __init__(self, set_batch: Callable[[bool], None]) -> None:
         self._set_batch = set_batch
-        self._until: int | None = None
+        self.is_batch = False
+        self._until = 0
 
     def note(self, now: int, readers: int) -> None:
         """So many *readers* wait *now*."""
         if readers >= READERS:
-            if self._until is None:
+            if not self.is_batch:
+                self.is_batch = True
                 self._set_batch(True)
             self._until = now + LASTS_NS
-        elif self._until is not None and now >= self._until:
-            self._until = None
+        elif self.is_batch and now >= self._until:
+            self.is_batch = False
             self._set_batch(False)
 
 

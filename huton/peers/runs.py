@@ -58,16 +58,16 @@ class Runs:
 
     def note(self, sender: NodeId, message: PeerMessage) -> None:
         """Remember what *sender* promises by *message*."""
-        if isinstance(message, AppendEntriesReply):
+        if type(message) is AppendEntriesReply:
             if message.success:
                 promised = self._of(sender)
                 if promised.renew(message.term) and message.index > promised.last_index:
                     promised.last_index = message.index
-        elif isinstance(message, (AppendEntries, RequestVote)):
+        elif type(message) is AppendEntries or type(message) is RequestVote:
             promised = self._of(sender)
             if message.term > promised.term and promised.renew(message.term):
                 promised.vote = sender
-        elif isinstance(message, RequestVoteReply) and message.granted:
+        elif type(message) is RequestVoteReply and message.granted:
             promised = self._of(sender)
             if promised.renew(message.term):
                 promised.vote = self._me

@@ -53,5 +53,8 @@ def take_entries_read(state: RaftState, first: Index, entries: tuple[Entry, ...]
 def entries_applied(state: RaftState, now: int, event: Applied) -> None:
     """The state machine is done with a batch: give it the next one."""
     state.applied = event.index
-    state.log.release(state.applied)
-    apply_committed(state)
+    if state.log.keeps_many:
+        matched = [progress.match_index for progress in state.progress.values()]
+        state.log.release(state.applied, min(matched, default=state.applied))
+    if state.commit_index > state.applied:
+        apply_committed(state)

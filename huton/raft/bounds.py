@@ -51,12 +51,12 @@ def doubt_message(state: RaftState, message: Message) -> Doubt | None:
     """Return why no sound member can have sent *message*, or None if one can."""
     if message.term > COUNTED and leaps(message.term, state.current_term):
         return "a term that no election leads to", message.term
-    if isinstance(message, PreVoteReply) and message.removed_at > state.log.last_index + ENTRIES_MISSED_MAX:
+    if type(message) is PreVoteReply and message.removed_at > state.log.last_index + ENTRIES_MISSED_MAX:
         return "a removal as of an entry that is weeks away", message.removed_at
-    if isinstance(message, AppendEntries):
+    if type(message) is AppendEntries:
         stamp = max(message.stamp, message.entries[-1].stamp) if message.entries else message.stamp
         return None if stamp <= state.stamp + STAMP_STEP else _doubt_stamp(state, stamp)
-    if isinstance(message, AppendEntriesReply) and state.role is LEADER and message.term == state.current_term:
+    if type(message) is AppendEntriesReply and state.role is LEADER and message.term == state.current_term:
         # Within its term a leader drops nothing from the end of its log.
         if message.index > state.log.last_index:
             return "an entry that its leader doesn't have", message.index

@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from typing import Final
 
+from huton.raft.quorum import acknowledged_by_majority
 from huton.raft.types import DATA_VERSION, ZERO_INDEX, Configuration, Index, Member, NodeId, Part
 
 __all__ = ["Configurations", "decode_configuration", "encode_configuration", "is_possible"]
@@ -26,6 +27,7 @@ class Configurations:
 
     Attributes:
         newest: the last one.
+        newest_index: where it stands; 0 if that is in front of the log.
         quorums: its quorums.
     """
 
@@ -33,14 +35,18 @@ class Configurations:
         self._indexes = [ZERO_INDEX]
         self._configurations = [base]
         self.newest = base
+        self.newest_index = ZERO_INDEX
         self.quorums = base.quorums
+        self._pairs: dict[tuple[NodeId, NodeId], bool] = {}
         for index, configuration in later:
             self.add(index, configuration)
 
-    @property
-    def newest_index(self) -> Index:
-        """Where the newest one stands; 0 if that is in front of the log."""
-        return self._indexes[-1]
+    def are_majority(self, one: NodeId, other: NodeId) -> bool:
+        """Return whether two members are a majority in the newest one; that is worked out once."""
+        found = self._pairs.get((one, other))
+        if found is None:
+            found = self._pairs[one, other] = bool(acknowledged_by_majority(self.quorums, {one: 1, other: 1}, 0))
+        return found
 
     def at(self, index: Index) -> Configuration:
         """Return the one that holds as of entry *index*, which is in the log, or just before it."""
@@ -63,8 +69,7 @@ class Configurations:
         """Entry *index*, behind all others, is *configuration*."""
         self._indexes.append(index)
         self._configurations.append(configuration)
-        self.newest = configuration
-        self.quorums = configuration.quorums
+        self._take_newest()
 
     def truncate(self, first: Index) -> None:
         """Entry *first* and all after it are gone."""
@@ -72,8 +77,7 @@ class Configurations:
         if keep < len(self._indexes):
             del self._indexes[keep:]
             del self._configurations[keep:]
-            self.newest = self._configurations[-1]
-            self.quorums = self.newest.quorums
+            self._take_newest()
 
     def compact(self, upto: Index) -> None:
         """Entry *upto* and all before it are gone; what held as of it stands in front of the log."""
@@ -82,6 +86,12 @@ class Configurations:
             del self._indexes[:gone]
             del self._configurations[:gone]
             self._indexes[0] = ZERO_INDEX
+            self._take_newest()
+
+    def _take_newest(self) -> None:
+        self.newest, self.newest_index = self._configurations[-1], self._indexes[-1]
+        self.quorums = self.newest.quorums
+        self._pairs.clear()
 
 
 def is_possible(configuration: Configuration) -> bool:

@@ -77,7 +77,7 @@ from huton.raft.room import defer, room_changed
 from huton.raft.shortcut import commit_with_leader, hear_stored, tell_stored
 from huton.raft.snapshots import accept_snapshot, checkpointed, compact, finish_restoring, snapshot_sent
 from huton.raft.state import RaftState, new_state
-from huton.raft.types import LEADER, Boot, Index, NodeId, RaftConfig, Role, Status
+from huton.raft.types import CANDIDATE, LEADER, Boot, Index, NodeId, RaftConfig, Role, Status
 
 __all__ = ["HANDLERS", "Raft"]
 
@@ -91,8 +91,10 @@ def ignore(state: RaftState, now: int, event: Event) -> None:
 def persisted(state: RaftState, now: int, event: Persisted) -> None:
     """More is on disk: let go what waited for it, in whatever role."""
     state.effects.extend(state.durability.persisted(now, event.seq))
-    count_own_vote(state, now)
-    finish_restoring(state)
+    if state.role is CANDIDATE:
+        count_own_vote(state, now)
+    if state.restoring is not None:
+        finish_restoring(state)
     if state.role is LEADER:
         commit_by_majority(state)
         if state.awaited:
@@ -101,7 +103,8 @@ def persisted(state: RaftState, now: int, event: Persisted) -> None:
         acknowledge_durable(state)
         if state.leader_stored > state.commit_index:
             commit_with_leader(state)
-    apply_committed(state)
+    if state.commit_index > state.handed_over:
+        apply_committed(state)
 
 
 def halt(state: RaftState, now: int, event: PersistFailed) -> None:
@@ -181,14 +184,16 @@ class Raft:
         state = self.state
         if state.halted:
             raise RuntimeError("the disk failed; this run of the node is over")
-        _advance_clock(state, now)
-        if isinstance(event, Receive):
+        if now != state.stepped_at:
+            _advance_clock(state, now)
+        if type(event) is Receive:
             _receive(state, now, event)
-        elif isinstance(event, SnapshotReceived):
+        elif type(event) is SnapshotReceived:
             _receive_snapshot(state, now, event)
         else:
             HANDLERS[type(event)][COLUMN[state.role]](state, now, event)
-        compact(state)
+        if state.durability.appended or state.full:
+            compact(state)
         if state.role is LEADER:
             replicate(state)
         return self._seal(now)
@@ -277,11 +282,12 @@ def _receive(state: RaftState, now: int, event: Receive[Message]) -> None:
     if doubt is not None:
         state.effects.append(MessageRefused(event.sender, *doubt))
         return
-    if not observe_term(state, now, event):
-        return
-    if isinstance(message, AppendEntries) and message.term < state.current_term:
-        reject_stale_leader(state, event.sender, message)
-        return
+    if message.term != state.current_term:
+        if not observe_term(state, now, event):
+            return
+        if isinstance(message, AppendEntries) and message.term < state.current_term:
+            reject_stale_leader(state, event.sender, message)
+            return
     HANDLERS[type(message)][COLUMN[state.role]](state, now, event)
 
 

@@ -50,6 +50,7 @@ class Durability:
         hard_state_seq: the ``Persist`` that holds the current term and vote.
         snapshot_seq: the newest ``PersistSnapshot``, 0 for none.
         appended: the entries that this step appends.
+        unsealed: whether this step has something to write.
         write_ns: how long a write takes, smoothed; 0 if unknown.
     """
 
@@ -64,6 +65,7 @@ class Durability:
     _truncate_from: Index | None = None
     _first_index: Index = Index(0)
     appended: list[Entry] = attr.Factory(list)
+    unsealed: bool = False
     write_ns: int = 0
     _compact_to: Snapshot | None = None
     _restore: tuple[Snapshot, int, Index] | None = None
@@ -85,10 +87,12 @@ class Durability:
     def change_hard_state(self) -> None:
         """The term or the vote changed in this step."""
         self.hard_state_seq = self.seq + 1
+        self.unsealed = True
 
     def truncate(self, first: Index) -> None:
         """Entries from *first* on are dropped in this step, before any append."""
         self._truncate_from = first
+        self.unsealed = True
         self._cap(first)
 
     def _cap(self, first: Index) -> None:
@@ -112,14 +116,17 @@ class Durability:
         if not self.appended:
             self._first_index = first_index
         self.appended.extend(entries)
+        self.unsealed = True
 
     def compact(self, snapshot: Snapshot) -> None:
         """*snapshot* is in this step's end all that the log knows of what it replaces."""
         self._compact_to = snapshot
+        self.unsealed = True
 
     def restore(self, snapshot: Snapshot, source: int, applied: Index) -> None:
         """State and log are replaced in this step by what came with *source*; *applied* was the state's last entry."""
         self._restore = (snapshot, source, applied)
+        self.unsealed = True
         self._cap(Index(applied + 1))
 
     def withhold(self, send: Send[Message]) -> None:
@@ -134,19 +141,9 @@ class Durability:
         """Drop the RequestVotes that are kept back: they speak of a log that is about to change (R2)."""
         self._withheld = deque(item for item in self._withheld if not isinstance(item[1].message, RequestVote))
 
-    @property
-    def unsealed(self) -> bool:
-        """Whether this step has something to write."""
-        return bool(
-            self.hard_state_seq > self.seq
-            or self.appended
-            or self._truncate_from is not None
-            or self._compact_to is not None
-            or self._restore is not None
-        )
-
     def seal(self, now: int, term: Term, vote: NodeId | None, last_index: Index) -> list[Persist | PersistSnapshot]:
         """Return what this step has to write, in order; the others are the hard state and the log's end as of now."""
+        self.unsealed = False
         writes: list[Persist | PersistSnapshot] = []
         changed = self.hard_state_seq > self.seq
         if changed or self._truncate_from is not None or self.appended or self._compact_to is not None:
@@ -178,11 +175,13 @@ class Durability:
 
     def persisted(self, now: int, seq: int) -> list[Send[Message]]:
         """Everything up to *seq* is synced; return the messages that may leave now."""
-        self.durable_seq = max(self.durable_seq, seq)
+        if seq > self.durable_seq:
+            self.durable_seq = seq
         done = None
         while self._pending and self._pending[0].seq <= seq:
             done = self._pending.popleft()
-            self.index = max(self.index, done.last_index)
+            if done.last_index > self.index:
+                self.index = done.last_index
         if done is not None:
             self.write_ns = smoothed(self.write_ns, now - done.issued_at)
         released = []

@@ -41,13 +41,11 @@ __all__ = [
 
 
 def observe_term(state: RaftState, now: int, event: Receive[Message]) -> bool:
-    """Compare the message's term with ours; return whether the message is still worth handling.
+    """Take in a message of another term than ours; return whether the message is still worth handling.
 
     Source: Figure 2, "Rules for Servers, All Servers": a higher term makes a follower.
     """
     message = event.message
-    if message.term == state.current_term:
-        return True
     if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
         # Their term is one that somebody *would* campaign in: never change ours for it (thesis §9.6).
         return True

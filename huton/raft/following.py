@@ -28,7 +28,8 @@ def accept_entries(state: RaftState, now: int, event: Receive[Message]) -> None:
     message = event.message
     assert isinstance(message, AppendEntries)
     follow(state, now, event.sender)
-    state.round_seen = max(state.round_seen, message.round)
+    if message.round > state.round_seen:
+        state.round_seen = message.round
     if message.stamp > state.stamp or message.term > state.stamp_term:
         state.stamp, state.stamp_term = message.stamp, message.term
     prev, entries = message.prev_log_index, message.entries
@@ -47,8 +48,10 @@ def accept_entries(state: RaftState, now: int, event: Receive[Message]) -> None:
     appended = _append_new(state, prev, entries)
     # No further than this very message matched, never "my last index": what lies beyond may be another leader's.
     matched = Index(prev + len(entries))
-    state.matched = max(state.matched, matched)
-    commit(state, min(message.leader_commit, matched))
+    if matched > state.matched:
+        state.matched = matched
+    if message.leader_commit > state.commit_index:
+        commit(state, min(message.leader_commit, matched))
     if appended or (entries and matched > state.durability.index):
         state.owes_reply = True
     else:

@@ -7,12 +7,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from typing import Final
 
 from huton.raft.configurations import Configurations, decode_configuration
 from huton.raft.sizes import LogSizes
-from huton.raft.types import Boot, Entry, EntryKind, Index, Outline, Snapshot, Term, TermRun
+from huton.raft.types import CONFIGURATION, Boot, Entry, Index, Outline, Snapshot, Term, TermRun
 
 __all__ = ["RaftLog"]
+
+UNNEEDED_BYTES_MAX: Final = 128 << 10
+"""Payload bytes that stay in memory though nobody is known to lack them: a new leader's followers may."""
 
 
 class RaftLog:
@@ -25,8 +29,8 @@ class RaftLog:
 
     Args:
         boot: what storage recovered; the window starts empty.
-        window_bytes_max: payload bytes of *applied* entries kept for slow followers; the oldest
-            leave memory beyond it.
+        window_bytes_max: payload bytes of *applied* entries kept for followers that lack them; the oldest
+            leave memory beyond it, and all others beyond ``UNNEEDED_BYTES_MAX``.
 
     Attributes:
         configurations: those that hold along the log.
@@ -42,6 +46,7 @@ class RaftLog:
         self._window: list[Entry] = []
         self._window_bytes = 0
         self._window_bytes_max = window_bytes_max
+        self._unneeded_bytes_max = min(window_bytes_max, UNNEEDED_BYTES_MAX)
         self.window_first = Index(boot.last_index + 1)
         self.last_index = boot.last_index
         # Of the last entry; or later, after ``truncate``, where that is not in memory.
@@ -81,7 +86,7 @@ class RaftLog:
                 self._run_terms.append(entry.term)
             self._window_bytes += len(entry.data)
             self._sizes.add(index, len(entry.data))
-            if entry.kind is EntryKind.CONFIGURATION:
+            if entry.kind is CONFIGURATION:
                 self.configurations.add(index, decode_configuration(entry.data))
         self._window.extend(entries)
         self.last_index = index
@@ -171,6 +176,8 @@ class RaftLog:
         if first < self.window_first:
             return None
         begin = first - self.window_first
+        if first == last <= self.last_index:
+            return (self._window[begin],)
         end = begin
         size = 0
         for entry in self._window[begin : last + 1 - self.window_first]:
@@ -180,14 +187,29 @@ class RaftLog:
             end += 1
         return tuple(self._window[begin:end])
 
-    def release(self, applied: Index) -> None:
-        """Let the oldest payloads up to *applied* go while the window is over its bound."""
-        if self._window_bytes <= self._window_bytes_max:
+    @property
+    def keeps_many(self) -> bool:
+        """Whether ``release`` may have something to let go."""
+        return self._window_bytes > self._unneeded_bytes_max
+
+    def release(self, applied: Index, delivered: Index) -> None:
+        """Let the oldest payloads go while the window is over its bounds.
+
+        Args:
+            applied: later ones stay in any case.
+            delivered: nobody is known to lack one up to here. To keep many of those scatters what is allocated
+                next over memory that no cache holds.
+        """
+        self._drop(min(applied, delivered), self._unneeded_bytes_max)
+        self._drop(applied, self._window_bytes_max)
+
+    def _drop(self, last: Index, bytes_max: int) -> None:
+        if self._window_bytes <= bytes_max:
             return
         # Down to three quarters at once: dropping from the front of a list costs its length.
-        target = self._window_bytes_max * 3 // 4
+        target = bytes_max * 3 // 4
         count = 0
-        while self._window_bytes > target and self.window_first + count <= applied:
+        while self._window_bytes > target and self.window_first + count <= last:
             self._window_bytes -= len(self._window[count].data)
             count += 1
         del self._window[:count]

@@ -16,7 +16,7 @@ from huton.raft.quorum import acknowledged_by_majority
 from huton.raft.reads import confirm_rounds, open_round
 from huton.raft.snapshots import send_snapshot
 from huton.raft.state import Proposal, RaftState, Transfer
-from huton.raft.types import OWN, Entry, EntryKind, Index, NodeId
+from huton.raft.types import COMMAND, OWN, Entry, EntryKind, Index, NodeId
 
 __all__ = [
     "append_command",
@@ -66,7 +66,7 @@ def append_command(state: RaftState, now: int, event: Propose) -> None:
         if id != OWN and room_for_commands(state) <= 0:
             state.effects.append(Rejected(id, Reason.OVERLOADED, state.leader))
             continue
-        entries.append(Entry(state.current_term, EntryKind.COMMAND, state.stamp, command))
+        entries.append(Entry(state.current_term, COMMAND, state.stamp, command))
         state.proposals.append(Proposal(Index(state.log.last_index + len(entries)), id, size))
         state.uncommitted_bytes += size
     if entries:

@@ -39,7 +39,8 @@ def hear_stored(state: RaftState, now: int, event: Receive[Message]) -> None:
     message = event.message
     assert isinstance(message, Stored)
     if event.sender == state.leader and message.index <= state.matched:
-        state.leader_stored = max(state.leader_stored, message.index)
+        if message.index > state.leader_stored:
+            state.leader_stored = message.index
         commit_with_leader(state)
 
 
@@ -54,7 +55,7 @@ def _decide(state: RaftState, other: NodeId) -> bool:
     """Return whether this member and the *other* one are a majority, and no change of members is under way."""
     if state.log.configurations.newest_index > state.commit_index:
         return False
-    return bool(acknowledged_by_majority(state.quorums, {state.id: 1, other: 1}, 0))
+    return state.log.configurations.are_majority(state.config.id, other)
 
 
 def is_in_doubt_for_good(state: RaftState) -> bool:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
-from huton.raft.types import Index, SizeMark
+from huton.raft.types import ZERO_INDEX, Index, SizeMark
 
 __all__ = ["MARK_BYTES", "LogSizes"]
 
@@ -21,50 +21,45 @@ class LogSizes:
         marks: what ``marks`` returned for the same log before.
     """
 
-    def __init__(self, marks: Iterable[SizeMark] = ()) -> None:
-        self._marks = list(marks)
-        self._total = self._marked
+    def __init__(self, marks: Sequence[SizeMark] = ()) -> None:
+        # Apart, so that a search calls nothing: a long log is searched with each entry.
+        self._indexes = [mark.index for mark in marks]
+        self._bytes = [mark.bytes for mark in marks]
+        self._total = self._bytes[-1] if marks else 0
 
     @property
     def marks(self) -> tuple[SizeMark, ...]:
-        return tuple(self._marks)
-
-    @property
-    def _marked(self) -> int:
-        return self._marks[-1].bytes if self._marks else 0
+        return tuple(map(SizeMark, self._indexes, self._bytes))
 
     @property
     def size(self) -> int:
         """How many bytes lie behind the first mark: no less than any ``size_before``."""
-        return self._total - self._marks[0].bytes if self._marks else 0
+        return self._total - self._bytes[0] if self._bytes else 0
 
     def add(self, index: Index, size: int) -> None:
         """Entry *index*, the next one, has *size* bytes of data."""
         self._total += size
-        if self._total - self._marked >= MARK_BYTES:
-            self._marks.append(SizeMark(index, self._total))
+        if self._total - (self._bytes[-1] if self._bytes else 0) >= MARK_BYTES:
+            self._indexes.append(index)
+            self._bytes.append(self._total)
 
     def truncate(self, first: Index) -> None:
         """Entry *first* and all after it are gone."""
-        del self._marks[bisect_left(self._marks, first, key=_index) :]
-        self._total = self._marked
+        position = bisect_left(self._indexes, first)
+        del self._indexes[position:], self._bytes[position:]
+        self._total = self._bytes[-1] if self._bytes else 0
 
     def compact(self, upto: Index) -> None:
         """Entry *upto* and all before it are gone."""
-        del self._marks[: bisect_right(self._marks, upto, key=_index)]
+        position = bisect_right(self._indexes, upto)
+        del self._indexes[:position], self._bytes[:position]
 
     def size_before(self, index: Index) -> int:
         """Return about how many bytes lie up to *index*: those between the first mark and the last one there."""
-        position = bisect_right(self._marks, index, key=_index)
-        return self._marks[position - 1].bytes - self._marks[0].bytes if position else 0
+        position = bisect_right(self._indexes, index)
+        return self._bytes[position - 1] - self._bytes[0] if position else 0
 
     def index_before(self, size: int) -> Index:
         """Return the last mark's index behind which at least *size* bytes lie; 0 if there is none."""
-        if self._total < size:
-            return Index(0)
-        position = bisect_right(self._marks, self._total - size, key=lambda mark: mark.bytes)
-        return self._marks[position - 1].index if position else Index(0)
-
-
-def _index(mark: SizeMark) -> Index:
-    return mark.index
+        position = bisect_right(self._bytes, self._total - size)
+        return self._indexes[position - 1] if position else ZERO_INDEX

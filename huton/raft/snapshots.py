@@ -47,7 +47,7 @@ def compact(state: RaftState) -> None:
     # Mostly the log is short, or was compacted a moment ago: that takes no search to find out.
     if state.log.last_index - base < state.config.log_entries_kept + step and not (state.full or _is_large(state)):
         return
-    if not _are_enough(state, state.checkpoint):
+    if not (state.full or _are_enough(state, _last_beyond_kept(state))):
         return
     upto = min(_last_to_drop(state), Index(base + max(step, 2 * appended)))
     if not _are_enough(state, upto):
@@ -75,11 +75,15 @@ def _are_enough(state: RaftState, upto: Index) -> bool:
     return state.full or state.log.size_before(upto) > config.log_bytes_kept // LARGE_SHARE
 
 
+def _last_beyond_kept(state: RaftState) -> Index:
+    return state.log.last_to_drop(state.config.log_entries_kept, state.config.log_bytes_kept)
+
+
 def _last_to_drop(state: RaftState) -> Index:
     if state.full:
         return state.checkpoint
     entries, size = state.config.log_entries_kept, state.config.log_bytes_kept
-    upto = state.log.last_to_drop(entries, size)
+    upto = _last_beyond_kept(state)
     if upto <= state.log.base_index:
         return upto
     known = min((progress.match_index for progress in state.progress.values()), default=upto)

@@ -94,7 +94,7 @@ class RaftState:
         apply_reading: first index of a ``ReadLog`` under way for it, or None.
         heard_at: when this term's leader was last heard.
         missed: the leader whose silence has last made this node campaign; None once that one has answered.
-        election_timeout_ns: this wait's randomised timeout.
+        patience_ns: for how long this member lets a leader be silent; drawn with each election timeout.
         election_deadline: when to campaign.
         votes: answers to this node's PreVote or RequestVote, its own included once it may be counted.
         overruled: whose refusals of its last PreVote count as a yes: see ``huton.raft.overruling``.
@@ -144,7 +144,7 @@ class RaftState:
     leader: NodeId | None = None
     heard_at: int = 0
     missed: NodeId | None = None
-    election_timeout_ns: int = 0
+    patience_ns: int = 0
     election_deadline: int = 0
     votes: dict[NodeId, bool] = attr.Factory(dict)
     overruled: list[NodeId] = attr.Factory(list)
@@ -233,15 +233,15 @@ class RaftState:
 
     def await_leader(self, now: int) -> None:
         """Start a new wait of a random length before campaigning (§5.2); those with room on their disks go first."""
-        self.election_timeout_ns = self.timeouts() * (FULL_FACTOR if self.full else 1)
-        self.election_deadline = now + self.election_timeout_ns
+        drawn = self.timeouts() * (FULL_FACTOR if self.full else 1)
+        self.election_deadline = now + drawn
+        silence, shortest = self.config.silence_ns, self.config.election_timeout_ns
+        # What was drawn is for an election: the shorter the wait, the less it has to differ.
+        self.patience_ns = silence + (drawn - shortest) * silence // shortest * silence // shortest
 
     def await_heartbeat(self, now: int) -> None:
         """Somebody leads, as far as is known: wait for a sign of that, which takes less than an election."""
-        silence, shortest = self.config.silence_ns, self.config.election_timeout_ns
-        # What was drawn is for an election: the shorter the wait, the less it has to differ.
-        more = (self.election_timeout_ns - shortest) * silence // shortest * silence // shortest
-        self.election_deadline = now + silence + more
+        self.election_deadline = now + self.patience_ns
 
     def change_room(self, now: int, *, full: bool) -> None:
         """The disk is full, or has room again: wait for a leader as long as such a member does, from now on.

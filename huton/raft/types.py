@@ -73,6 +73,7 @@ class Role(enum.Enum):
     __hash__ = object.__hash__
 
 
+CANDIDATE: Final = Role.CANDIDATE
 LEADER: Final = Role.LEADER
 """For what is asked at each step: before Python 3.12 to find a member of an enum takes as long as a call."""
 
@@ -83,6 +84,11 @@ class EntryKind(enum.IntEnum):
     NOOP = 0
     COMMAND = 1
     CONFIGURATION = 2
+
+
+COMMAND: Final = EntryKind.COMMAND
+CONFIGURATION: Final = EntryKind.CONFIGURATION
+"""As ``LEADER``."""
 
 
 @attrs.frozen
@@ -272,12 +278,12 @@ class RaftConfig:
         silence_ns: how long a leader may be silent. A follower that heard it within this time refuses votes, and
             campaigns between that and twice as long. By default it is an election timeout, as in the paper.
         append_bytes_max: the payload bytes of one AppendEntries, and of one Apply; one larger
-            entry travels alone.
+            entry travels alone. Few, so that one member encodes the next batch while another one syncs or applies.
         inflight_bytes_max: payload bytes sent to one follower and not yet acknowledged.
         inflight_messages_max: AppendEntries with entries sent to one follower and not yet acknowledged.
         uncommitted_bytes_max: payload bytes a leader holds uncommitted before it refuses
             proposals as overloaded; the last one began when there was room.
-        window_bytes_max: payload bytes of applied entries kept in memory for slow followers;
+        window_bytes_max: payload bytes of applied entries kept in memory for followers that lack them;
             older ones are read from storage.
         log_entries_kept: how many of its last entries the log keeps, though a checkpoint holds what
             they did: for members that lag, which else need a snapshot. A leader keeps up to four
@@ -294,7 +300,7 @@ class RaftConfig:
     election_timeout_ns: int = 1_000_000_000
     heartbeat_interval_ns: int = 100_000_000
     silence_ns: int = attrs.field(default=attrs.Factory(lambda self: self.election_timeout_ns, takes_self=True))
-    append_bytes_max: int = 1 << 20
+    append_bytes_max: int = 1 << 18
     inflight_bytes_max: int = 8 << 20
     inflight_messages_max: int = 256
     uncommitted_bytes_max: int = 64 << 20

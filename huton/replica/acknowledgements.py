@@ -21,6 +21,9 @@ __all__ = ["HOLD_NS", "OWN_BYTES_MAX", "SERIES_NS", "Acknowledgements"]
 HOLD_NS: Final = 10_000_000
 """How long an acknowledgement waits. A pause as long ends a series."""
 
+EARLY_NS: Final = 2_000_000
+"""It leaves up to so much earlier when an entry arrives: then the leader takes it in while it waits anyway."""
+
 SERIES_NS: Final = 100_000_000
 """None waits before a series has lasted so long."""
 
@@ -58,11 +61,13 @@ class Acknowledgements:
             return
         if now - self._last_at >= HOLD_NS or len(entries) > 1 or entries[0].data != self._own:
             self._series_at = now
+        if self.deadline is not None and self.deadline <= now + EARLY_NS:
+            self._release()
         self._own, self._last_index, self._last_at = None, message.prev_log_index + 1, now
 
     def send(self, now: int, to: NodeId, message: PeerMessage) -> None:
         """Send *message*, or hold it back; what was held back goes first, unless it says less or can wait."""
-        if isinstance(message, AppendEntriesReply) and message.success:
+        if type(message) is AppendEntriesReply and message.success:
             if message.round != self._round:
                 self._series_at = now
             if message.index >= self._index:
@@ -75,7 +80,7 @@ class Acknowledgements:
                     self.deadline = now + HOLD_NS
                 return
             self._release()
-        elif isinstance(message, ForwardWrites) and message.shortcut:
+        elif type(message) is ForwardWrites and message.shortcut:
             command = message.requests[0][1]
             self._own = command if len(command) <= OWN_BYTES_MAX else None
         else:

@@ -7,7 +7,7 @@ from typing import Final
 import attr
 
 from huton.raft.log import RaftLog
-from huton.raft.types import Boot, Entry, EntryKind, Index, Snapshot, Term
+from huton.raft.types import COMMAND, Boot, Entry, Index, Snapshot, Term
 from huton.replica.contract import Checkpoint, ReplicaConfig
 from huton.replica.recent import Recent
 from huton.replica.revisions import Revisions
@@ -99,8 +99,8 @@ class AppliedState:
 
     @property
     def is_full(self) -> bool:
-        """Whether memory has to wait for the disk; then a checkpoint is under way."""
-        # As ``filled`` says; this is asked several times for each write.
+        """Whether memory has to wait for the disk; then a checkpoint is under way, or due."""
+        # As ``filled`` says, without its divisions.
         overlay, replay, sealed = self.overlay, self.replay, self._sealed
         return (
             overlay.bytes_total >= self._bytes_max
@@ -108,6 +108,11 @@ class AppliedState:
             or replay.size + sealed.size >= REPLAY_FACTOR * self._size_max
             or replay.steps + sealed.steps >= self._steps_max
         )
+
+    @property
+    def waits_for_disk(self) -> bool:
+        """The same in less time, once a checkpoint that is due has begun."""
+        return self.checkpointing is not None and self.is_full
 
     @property
     def filled(self) -> float:
@@ -129,7 +134,7 @@ class AppliedState:
         overlay, replay = self.overlay, self.replay
         overlay.stamp = entry.stamp
         outcomes: list[Outcome] = []
-        if entry.kind is EntryKind.COMMAND:
+        if entry.kind is COMMAND:
             changed = overlay.changed
             outcomes = self.sessions.apply(index, entry.stamp, entry.data, overlay)
             replay.steps += len(outcomes) + overlay.changed - changed

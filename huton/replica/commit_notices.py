@@ -42,7 +42,7 @@ class CommitNotices:
 
     def send(self, now: int, to: NodeId, message: PeerMessage) -> None:
         """Send *message*, and before it what was held back, unless it says as much."""
-        if isinstance(message, AppendEntries):
+        if type(message) is AppendEntries:
             term, round_, committed = self._told.get(to, (0, 0, 0))
             if not message.entries and (term, round_) == (message.term, message.round):
                 if committed < message.leader_commit <= self._answered.pop(to, 0):
@@ -56,7 +56,7 @@ class CommitNotices:
             self._told[to] = (message.term, message.round, message.leader_commit)
             self._answered.pop(to, None)
             self._held.pop(to, None)
-        elif isinstance(message, WriteAnswers) and message.applied is not None:
+        elif type(message) is WriteAnswers and message.applied is not None:
             self._answer(to, message.applied[0])
         elif to in self._held:
             self._release(to)

@@ -28,7 +28,7 @@ import attrs
 
 from huton.raft.effects import DropSnapshot, Persist, PersistSnapshot
 from huton.raft.events import PersistDeferred, Persisted, RoomChanged
-from huton.raft.types import EntryKind, Index
+from huton.raft.types import COMMAND, Index
 from huton.replica.contract import Checkpoint, Checkpointed, SnapshotPersisted
 from huton.storage.interface import LiveState, Room, SnapshotWriter
 
@@ -271,7 +271,7 @@ def _commands_size(batch: Sequence[Persist], page: int) -> int:
     size = 0
     for persist in batch:
         for entry in persist.entries:
-            if entry.kind is EntryKind.COMMAND:
+            if entry.kind is COMMAND:
                 size = size or PAGES * page
                 size += _size_in_pages(len(entry.data), page)
     return size

@@ -134,7 +134,7 @@ def decode_session_id(answer: bytes) -> int:
     return int.from_bytes(answer[:8], "big")
 
 
-def answer_to(data: bytes, outcomes: Sequence[Outcome]) -> Outcome:
+def answer_to(data: bytes, outcomes: list[Outcome]) -> Outcome:
     """Return what whoever proposed *data* is told of its *outcomes*: of a batch all of them, as one answer."""
     if data[0] != _BATCH:
         return outcomes[0]

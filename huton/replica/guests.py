@@ -68,6 +68,9 @@ class Guests:
 
     Args:
         config: how long a caller waits, and what one member may have in line.
+
+    Attributes:
+        has_answers: whether ``answers`` would return some.
     """
 
     def __init__(self, config: ReplicaConfig) -> None:
@@ -85,6 +88,7 @@ class Guests:
         # The last entry that one of them tells of, with its term.
         self._applied: dict[Sender, tuple[Index, Term]] = {}
         self._read_answers: dict[Sender, list[tuple[RequestId, Index | None]]] = {}
+        self.has_answers = False
 
     def lead(self, term: Term) -> None:
         """This node leads *term* from now on."""
@@ -178,6 +182,7 @@ class Guests:
         origin = (sender, message.epoch)
         if not leads:
             self._read_answers.setdefault(origin, []).extend((id, None) for id in message.requests)
+            self.has_answers = True
             return ()
         return tuple(self._admit(Guest(origin, id)) for id in message.requests)
 
@@ -188,8 +193,7 @@ class Guests:
 
     def answer_write(self, id: RequestId, outcome: Outcome) -> None:
         """The write that the core knows as *id* has ended, and was not applied here."""
-        guest = self._guests.pop(id)
-        self._write_answers.setdefault(guest.sender, []).append((guest.id, outcome))
+        self._tell(self._guests.pop(id), outcome)
 
     def answer_applied(self, id: RequestId, outcome: Outcome, applied: tuple[Index, Term], *, all: bool) -> None:
         """The same of one that an entry has ended which was *applied* just now.
@@ -204,20 +208,21 @@ class Guests:
                 outcome = _APPLIED
             else:
                 self._answers_bytes[sender] = size
-        self._write_answers.setdefault(sender, []).append((guest.id, outcome))
+        self._tell(guest, outcome)
         self._applied[sender] = applied
 
     def answer_read(self, id: RequestId, index: Index | None) -> None:
         """The read that the core knows as *id* may be served at *index*, or, for None, not by this node."""
         guest = self._guests.pop(id)
         self._read_answers.setdefault(guest.sender, []).append((guest.id, index))
+        self.has_answers = True
 
     def _answer(self, guest: Guest, status: OutcomeStatus) -> None:
-        self._write_answers.setdefault(guest.sender, []).append((guest.id, Outcome(status)))
+        self._tell(guest, Outcome(status))
 
-    @property
-    def has_answers(self) -> bool:
-        return bool(self._write_answers or self._read_answers)
+    def _tell(self, guest: Guest, outcome: Outcome) -> None:
+        self._write_answers.setdefault(guest.sender, []).append((guest.id, outcome))
+        self.has_answers = True
 
     def answers(self) -> list[Send[PeerMessage]]:
         """Return the answers gathered since the last call, one message per sender and kind."""
@@ -233,4 +238,5 @@ class Guests:
         self._answers_bytes.clear()
         self._applied.clear()
         self._read_answers.clear()
+        self.has_answers = False
         return sends

@@ -27,7 +27,8 @@ class Write:
     """A write that is not answered yet.
 
     Attributes:
-        command: what is to be carried out; bytes once it is to be given away.
+        command: what is to be carried out.
+        data: the same as bytes, once it is to be given away.
         session: with ``sequence``, its name in the log; None until it is tried.
         tried_at: when it was tried first.
         given_to: who was given it last; None while it waits.
@@ -41,6 +42,7 @@ class Write:
         self, command: CommandSource, deadline: int, session: ClientSession | None = None, sequence: int = 0
     ) -> None:
         self.command = command
+        self.data = b""
         self.deadline = deadline
         self.session = session
         self.sequence = sequence
@@ -51,7 +53,7 @@ class Write:
         self.apart = False
 
     def encode(self) -> bytes:
-        """Return the command as bytes, from now on.
+        """Return the command as bytes, which are ``data`` from now on.
 
         Raises:
             InvalidRequest: it is too long.
@@ -59,6 +61,7 @@ class Write:
         command = self.command
         if not isinstance(command, bytes):
             command = self.command = command()
+        self.data = command
         return command
 
 
@@ -71,7 +74,7 @@ class Try:
         batch: whether they are a batch, which has one answer for all.
     """
 
-    def __init__(self, ids: tuple[RequestId, ...], open: int, batch: bool) -> None:
+    def __init__(self, ids: list[RequestId], open: int, batch: bool) -> None:
         self.ids = ids
         self.open = open
         self.batch = batch
@@ -94,6 +97,7 @@ class Line:
 
     def __init__(self, config: ReplicaConfig, writes: Mapping[RequestId, Write]) -> None:
         self._config = config
+        self._bytes_max = max(config.requests_bytes_max, 1)
         self._writes = writes
         self.waiting: deque[RequestId] = deque()
         self._is_sorted = True
@@ -127,7 +131,7 @@ class Line:
         bytes_max, left = config.raft.append_bytes_max, config.requests_max - self.given
         portion: list[tuple[RequestId, Write]] = []
         size = 0
-        room = min(room, max(config.requests_bytes_max, 1) - self.given_bytes)
+        room = min(room, self._bytes_max - self.given_bytes)
         waiting, writes = self.waiting, self._writes
         while waiting and size < room and len(portion) < left:
             id = waiting[0]
@@ -140,7 +144,7 @@ class Line:
                 else:
                     if size + added > bytes_max and portion:
                         break
-                    if kind is not None and portion and kind(write.encode()) != kind(portion[0][1].encode()):
+                    if kind is not None and portion and kind(write.data) != kind(portion[0][1].data):
                         break
                     size += added
                     portion.append((id, write))
@@ -151,13 +155,13 @@ class Line:
         """*leader* gets the write, which has left the line."""
         write.given_to = leader
         self.given += 1
-        self.given_bytes += len(write.encode())
+        self.given_bytes += len(write.data)
 
     def take_back(self, write: Write) -> None:
         """Nobody has the write any more."""
         write.given_to = None
         self.given -= 1
-        self.given_bytes -= len(write.encode())
+        self.given_bytes -= len(write.data)
 
     def rejoin(self, id: RequestId, write: Write) -> None:
         """Nobody has the write any more, and the next leader is to get it."""

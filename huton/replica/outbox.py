@@ -33,7 +33,7 @@ class Outbox:
 
     def hear(self, now: int, sender: NodeId, message: PeerMessage) -> None:
         """Note what arrives, before the replica takes it in. Where nobody says this, only commit notices wait."""
-        if isinstance(message, AppendEntries):
+        if type(message) is AppendEntries:
             self._acknowledgements.hear(now, message)
         elif self._state.role is LEADER:
             self._spares.hear(now, sender, message)

@@ -7,13 +7,15 @@ callers get their answers. It decides nothing twice: what is safe to say when is
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from huton.raft import Raft
 from huton.raft import effects as core
 from huton.raft import events as core_events
+from huton.raft.effects import Apply, Committed, Persist
+from huton.raft.events import Applied, Persisted
 from huton.raft.messages import PreVote
-from huton.raft.types import OWN, Boot, EntryKind, Index, NodeId, RequestId, Role, Snapshot, Status
+from huton.raft.types import CONFIGURATION, OWN, Boot, Index, NodeId, RequestId, Role, Snapshot, Status
 from huton.replica.applied import AppliedState
 from huton.replica.contract import (
     Checkpointed,
@@ -96,7 +98,7 @@ class Replica:
         self.watchers: Final = Watchers(applied.recent, lambda: self.revision, config.quiet_ns)
         self._base = base
         # What is to be applied once there is room in the overlay.
-        self._put_off: core.Apply | None = None
+        self._put_off: Apply | None = None
         self._ended = False
         self._requests = Requests(
             config, epoch=epoch, raft=self.raft, applied=applied, may_be_full=may_be_full, drive=self._drive
@@ -166,23 +168,33 @@ class Replica:
         """
         if self._ended:
             raise RuntimeError("the disk failed; this run of the node is over")
+        # These three are for each write, and ``match`` takes several times as long.
+        if type(event) is Receive:
+            if type(event.message) in REQUESTS_AND_ANSWERS:
+                self._requests.take(now, event.sender, event.message)
+            else:
+                self._carry(now, self.raft.step(now, event))  # type: ignore[arg-type]  # all others are the core's
+        elif type(event) is Persisted:
+            self._carry(now, self.raft.step(now, event))
+        elif type(event) is Submit:
+            self.writes.add(now, event.requests)
+        else:
+            self._take(now, event)
+        out = self._out
+        self._requests.finish(now, out, route=not more)
+        self._out = []
+        return out
+
+    def _take(self, now: int, event: Event) -> None:
+        """Take in any other *event*."""
         match event:
-            case Receive():
-                if isinstance(event.message, REQUESTS_AND_ANSWERS):
-                    self._requests.take(now, event.sender, event.message)
-                else:
-                    self._drive(now, event)  # type: ignore[arg-type]  # all others are the core's
-            case core_events.Persisted():
-                self._drive(now, event)
-            case Submit():
-                self.writes.add(now, event.requests)
             case Read():
                 self.reads.add(now, event.requests)
             case Checkpointed():
                 self._checkpointed(now, event)
             case SnapshotPersisted():
                 self._base = event.base
-                self._drive(now, core_events.Persisted(event.seq))
+                self._drive(now, Persisted(event.seq))
             case core_events.Timeout():
                 self._drive(now, event)
                 self._ask_around()
@@ -201,11 +213,7 @@ class Replica:
                 self._requests.end()
                 self._ended = True
             case _:
-                self._drive(now, event)
-        out = self._out
-        self._requests.finish(now, out, route=not more)
-        self._out = []
-        return out
+                self._drive(now, cast("core_events.Event", event))
 
     # ------------------------------------------------------------------- the core
 
@@ -216,34 +224,38 @@ class Replica:
     def _carry(self, now: int, effects: list[core.Effect]) -> None:
         """Carry out here what needs no driver, and pass on the rest; *effects* grow while they are gone through."""
         for effect in effects:
-            match effect:
-                case Send() | core.Persist():
-                    self._out.append(effect)
-                case core.Committed():
-                    self._committed[effect.index] = effect.id
-                case core.Apply() if self._applied.is_full:
-                    assert self._put_off is None, "the core hands over one batch at a time"
-                    self._put_off = effect
-                case core.Apply():
-                    self._apply(effect)
-                    effects.extend(self.raft.step(now, core_events.Applied(self._applied.index)))
-                case core.ReadReady():
-                    self._requests.end_read(effect.id, effect.index)
-                case core.CatchUp():
-                    self.reads.catch_up(now)
-                case core.Rejected():
-                    self._rejected(effect)
-                case core.Undecided():
-                    self._requests.end_write(effect.id, Outcome(OutcomeStatus.UNKNOWN))
-                case core.RoleChanged():
-                    self._requests.role_changed(effect)
-                    if effect.role is Role.LEADER:
-                        self._upkeep.lead()
-                    self._out.append(effect)
-                case core.Restored():
-                    self._restored(effect.snapshot)
-                case _:
-                    self._out.append(effect)
+            if type(effect) is Send or type(effect) is Persist:
+                self._out.append(effect)
+            elif type(effect) is Committed:
+                self._committed[effect.index] = effect.id
+            elif type(effect) is not Apply:
+                self._carry_other(now, effect)
+            elif self._applied.waits_for_disk:
+                assert self._put_off is None, "the core hands over one batch at a time"
+                self._put_off = effect
+            else:
+                self._apply(effect)
+                effects.extend(self.raft.step(now, Applied(self._applied.index)))
+
+    def _carry_other(self, now: int, effect: core.Effect) -> None:
+        match effect:
+            case core.ReadReady():
+                self._requests.end_read(effect.id, effect.index)
+            case core.CatchUp():
+                self.reads.catch_up(now)
+            case core.Rejected():
+                self._rejected(effect)
+            case core.Undecided():
+                self._requests.end_write(effect.id, Outcome(OutcomeStatus.UNKNOWN))
+            case core.RoleChanged():
+                self._requests.role_changed(effect)
+                if effect.role is Role.LEADER:
+                    self._upkeep.lead()
+                self._out.append(effect)
+            case core.Restored():
+                self._restored(effect.snapshot)
+            case _:
+                self._out.append(cast("Effect", effect))
 
     def _ask_around(self) -> None:
         """Have everybody within reach asked whether this node would be elected, if it has just asked those who vote.
@@ -275,17 +287,17 @@ class Replica:
 
     # ------------------------------------------------------------------- the state
 
-    def _apply(self, effect: core.Apply) -> None:
+    def _apply(self, effect: Apply) -> None:
         """Carry out committed commands, in order, each at once or not at all; put off those that have no room."""
         index, overlay = effect.first_index, self._applied.overlay
         for position, entry in enumerate(effect.entries):
             if position and self._applied.is_full:
-                self._put_off = core.Apply(index, effect.entries[position:])
+                self._put_off = Apply(index, effect.entries[position:])
                 break
             changed = overlay.changed
             outcomes = self._applied.apply(index, entry)
             id = self._committed.pop(index, None)
-            if entry.kind is EntryKind.CONFIGURATION:
+            if entry.kind is CONFIGURATION:
                 self.revisions.change_version(index, self._version_at(index))
             elif id is None:
                 pass  # Another leader proposed it, or an earlier process.

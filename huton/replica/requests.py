@@ -5,14 +5,14 @@ Those of its own callers go to whoever leads, and if that is this member, to its
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from huton.raft import Raft
 from huton.raft import effects as core
 from huton.raft import events as core_events
 from huton.raft.replication import room_for_commands
-from huton.raft.types import Index, NodeId, RequestId, Role, Term
+from huton.raft.types import Index, NodeId, RequestId, Role
 from huton.replica.applied import AppliedState
 from huton.replica.contract import Effect, ReplicaConfig, Send
 from huton.replica.guests import Guests
@@ -24,7 +24,7 @@ from huton.wire import ForwardReads, ForwardWrites, Outcome, OutcomeStatus, Peer
 
 __all__ = ["REQUESTS_AND_ANSWERS", "Requests"]
 
-REQUESTS_AND_ANSWERS = (ForwardWrites, ForwardReads, WriteAnswers, ReadAnswers)
+REQUESTS_AND_ANSWERS: Final = frozenset((ForwardWrites, ForwardReads, WriteAnswers, ReadAnswers))
 """What replicas tell each other beside what their cores do."""
 
 CARRIED_OUT: Final = (OutcomeStatus.DONE, OutcomeStatus.FAILED)
@@ -71,8 +71,7 @@ class Requests:
         self.guests: Final = Guests(config)
         self._own_writes = OwnWrites()
         self.leads = False
-        self._leader: NodeId | None = None
-        self._term: Term = raft.state.current_term
+        self._leader: Leadership | None = None
         self.reachable: Final[dict[NodeId, None]] = {}
         # Whether others' writes go before those of this node's callers when there is room again.
         self._guests_first = False
@@ -96,7 +95,7 @@ class Requests:
 
     def expire(self, now: int) -> None:
         """Answer whose time is up, and ask again where a question may have been lost."""
-        self.writes.expire(now, self._leadership() if self._reaches_leader else None)
+        self.writes.expire(now, self._leader if self._reaches_leader else None)
         self.reads.expire(now)
         self._own_writes.expire(now)
 
@@ -111,13 +110,13 @@ class Requests:
 
     def role_changed(self, effect: core.RoleChanged) -> None:
         """Another one leads, this node, or nobody."""
-        self._leader, self._term = effect.leader, effect.term
+        self._leader = None if effect.leader is None else (effect.leader, effect.term)
         self.leads = effect.leader == self._config.raft.id
         if effect.role is Role.LEADER:
             self.guests.lead(effect.term)
         else:
             self.guests.close_line()
-        self._lose_contact(self._leadership())
+        self._lose_contact(self._leader)
 
     def reached(self, peer: NodeId) -> None:
         """A connection to *peer* stands."""
@@ -126,15 +125,12 @@ class Requests:
     def lost(self, peer: NodeId) -> None:
         """The connection to *peer* broke: what it was given may be lost."""
         self.reachable.pop(peer, None)
-        if peer == self._leader:
+        if self._leader is not None and peer == self._leader[0]:
             self._lose_contact(None)
 
     def _lose_contact(self, leader: Leadership | None) -> None:
         self.writes.lose_contact(leader)
         self.reads.lose_contact(leader)
-
-    def _leadership(self) -> Leadership | None:
-        return None if self._leader is None else (self._leader, self._term)
 
     @property
     def _reaches_leader(self) -> bool:
@@ -144,13 +140,13 @@ class Requests:
         goes to the next leader, or to this one once it can be reached. That it can be heard says nothing: what
         it sends comes on a link of its own.
         """
-        return self.leads or self._leader in self.reachable
+        return self.leads or (self._leader is not None and self._leader[0] in self.reachable)
 
     # ------------------------------------------------------------------ out
 
     def _route(self, now: int, out: list[Effect]) -> None:
         """Give what waits to the leader, if one is known: all reads, and writes as far as there is room."""
-        leader = self._leadership()
+        leader = self._leader
         if leader is None or not self._reaches_leader:
             return
         reads = self.reads.take(now, leader) if self.reads.waiting else ()
@@ -175,7 +171,7 @@ class Requests:
 
         Where there isn't enough, those of this node's callers and those of others take turns.
         """
-        while self.leads and (self.writes.waiting or self.guests.line) and (room := self._room()) > 0:
+        while self.leads and (self.guests.line or self.writes.line.waiting) and (room := self._room()) > 0:
             self._guests_first = not self._guests_first
             forwarded = self.guests.next_writes(now, room) if self._guests_first and self.guests.line else []
             own = self._take_writes(now, leader, room - _size(forwarded)) if self.writes.line.waiting else ()
@@ -189,7 +185,7 @@ class Requests:
         """Leader: return for how many bytes of commands there is room."""
         if self._raft.state.full:
             return EVERYTHING  # The core refuses them: nobody has to wait for that.
-        return 0 if self._applied.is_full else room_for_commands(self._raft.state)
+        return 0 if self._applied.waits_for_disk else room_for_commands(self._raft.state)
 
     # ------------------------------------------------------------------ back
 
@@ -282,13 +278,17 @@ def _size(requests: Sequence[tuple[RequestId, bytes]]) -> int:
 
 def _portions(
     requests: tuple[tuple[RequestId, bytes], ...], bytes_max: int
-) -> Iterator[tuple[tuple[RequestId, bytes], ...]]:
+) -> list[tuple[tuple[RequestId, bytes], ...]]:
     """Cut *requests* so that no portion is over *bytes_max* of commands, or else is a single one."""
+    if len(requests) == 1:
+        return [requests]
+    portions = []
     begin = size = 0
     for position, (_, command) in enumerate(requests):
         size += len(command)
         if size > bytes_max and position > begin:
-            yield requests[begin:position]
+            portions.append(requests[begin:position])
             begin, size = position, len(command)
     if begin < len(requests):
-        yield requests[begin:]
+        portions.append(requests[begin:])
+    return portions

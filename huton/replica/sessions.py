@@ -173,9 +173,11 @@ class Sessions:
             session = self._use(id, stamp, answered_below)
             if session is None:
                 outcomes.extend([_EXPIRED] * len(commands))
+            elif len(commands) == 1:
+                outcomes += self._carry_out(session, index, stamp, commands, overlay)
             else:
-                run = self._carry_out_run(session, index, stamp, commands, overlay) if len(commands) > 1 else []
-                outcomes.extend(run + self._carry_out(session, index, stamp, commands[len(run) :], overlay))
+                run = self._carry_out_run(session, index, stamp, commands, overlay) if commands else []
+                outcomes += run + self._carry_out(session, index, stamp, commands[len(run) :], overlay)
         return outcomes
 
     def find_outcome(self, id: int, sequence: int) -> Outcome:

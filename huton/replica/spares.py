@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from huton.raft.messages import AppendEntries, AppendEntriesReply
+from huton.raft.messages import AppendEntries, AppendEntriesReply, Stored
 from huton.raft.progress import Progress
 from huton.raft.quorum import acknowledged_by_majority
 from huton.raft.state import RaftState
@@ -27,6 +27,9 @@ HOLD_NS: Final = 5_000_000
 
 APART_NS: Final = 20_000_000
 """Where requests follow one another it waits longer, until so long after those that have waited before it."""
+
+EARLY_NS: Final = 2_000_000
+"""It leaves up to so much earlier behind a ``Stored``: the leader has nothing else to do until the next write then."""
 
 HELD_BYTES_MAX: Final = 16 << 10
 """Entries for one follower leave once they are more; so whoever catches up waits for nothing."""
@@ -66,7 +69,7 @@ class Spares:
         progress = state.progress.get(sender)
         if progress is None:
             return
-        if isinstance(message, AppendEntriesReply):
+        if type(message) is AppendEntriesReply:
             if message.success and progress.match_index < message.index <= state.told_stored and not state.read_rounds:
                 # Who has asked for the shortcut may answer late on purpose: to be before that one says nothing.
                 if message.index <= state.commit_index and not (sender in self._spare or self._has_asked(now, sender)):
@@ -96,7 +99,7 @@ class Spares:
 
     def send(self, now: int, to: NodeId, message: PeerMessage) -> None:
         """Send *message*, after what was held back for the same peer, or hold it back, too."""
-        if isinstance(message, AppendEntries) and self._may_wait(now, to, message):
+        if type(message) is AppendEntries and self._may_wait(now, to, message):
             held = self._held.setdefault(to, [])
             if held and not held[-1].entries:
                 held.pop()  # The next one says as much.
@@ -107,6 +110,8 @@ class Spares:
         if to in self._held:
             self._release(to)
         self._send(to, message)
+        if type(message) is Stored and self.deadline is not None and self.deadline <= now + EARLY_NS:
+            self._release_all(now)
 
     def _may_wait(self, now: int, to: NodeId, message: AppendEntries) -> bool:
         if message.term != self._term:
@@ -133,9 +138,12 @@ class Spares:
     def release(self, now: int) -> None:
         """Send what has waited for long enough."""
         if self.deadline is not None and self.deadline <= now:
-            self._released_at = now
-            for to in tuple(self._held):
-                self._release(to)
+            self._release_all(now)
+
+    def _release_all(self, now: int) -> None:
+        self._released_at = now
+        for to in tuple(self._held):
+            self._release(to)
 
     def _release(self, to: NodeId) -> None:
         self._held_bytes.pop(to, None)

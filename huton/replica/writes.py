@@ -10,7 +10,7 @@ Only so much is given to a leader at a time: see ``huton.replica.line``.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from huton.errors import RequestError
@@ -74,11 +74,6 @@ class Writes:
     def __len__(self) -> int:
         return len(self._writes)
 
-    @property
-    def waiting(self) -> bool:
-        """Whether some are to be given to a leader; or were, and have ended meanwhile."""
-        return bool(self.line.waiting)
-
     def deadline(self) -> int | None:
         """Return when ``expire`` has something to do, or None for never."""
         oldest = self._find_oldest()
@@ -90,7 +85,7 @@ class Writes:
             deadline = _earlier(deadline, self._given_at + self._config.raft.heartbeat_interval_ns)
         return deadline
 
-    def add(self, now: int, requests: Iterable[tuple[RequestId, Proposal]]) -> None:
+    def add(self, now: int, requests: tuple[tuple[RequestId, Proposal], ...]) -> None:
         """Take writes in."""
         deadline = now + self._config.request_timeout_ns
         for id, command in requests:
@@ -115,7 +110,7 @@ class Writes:
             batched: whether all members can read batches.
             room: for how many bytes the leader has room; the last ones may go beyond.
         """
-        if room <= 0 or self._paused or self._is_refused(now, leader):
+        if room <= 0 or self._paused or (self._refused_by is not None and self._is_refused(now, leader)):
             return ()
         self.line.tidy()
         if not self.line.waiting:
@@ -147,7 +142,7 @@ class Writes:
     def _try(
         self,
         now: int,
-        portion: Sequence[tuple[RequestId, Write]],
+        portion: list[tuple[RequestId, Write]],
         leader: Leadership,
         session: ClientSession,
         *,
@@ -156,23 +151,27 @@ class Writes:
         """Give the writes in *portion* to *leader* together; return the ticket, and what is proposed."""
         ticket = self._new_ticket()
         groups: list[Group] = []
+        ids: list[RequestId] = []
+        commands: list[tuple[int, bytes]] = []
         used: ClientSession | None = None
-        for _, write in portion:
+        apart = leader == self._full
+        for id, write in portion:
+            ids.append(id)
             if write.session is None:
                 write.session, write.sequence, write.tried_at = session, session.begin(), now
-            write.ticket, write.apart = ticket, leader == self._full
+            write.ticket, write.apart = ticket, apart
             write.tries[ticket] = None
             self.line.give(write, leader)
             if write.session is not used:
-                used = write.session
-                groups.append((used.id, used.answered_below, []))
-            groups[-1][2].append((write.sequence, write.encode()))
-        self._tickets[ticket] = Try(tuple([id for id, _ in portion]), len(portion), batched)
+                used, commands = write.session, []
+                groups.append((used.id, used.answered_below, commands))
+            commands.append((write.sequence, write.data))
+        self._tickets[ticket] = Try(ids, len(ids), batched)
         self._given_at = now
         if batched:
             return ticket, encode_batch(groups)
-        id, answered_below, ((sequence, command),) = groups[0]
-        return ticket, encode_command(id, sequence, answered_below, command)
+        number, answered_below, ((sequence, command),) = groups[0]
+        return ticket, encode_command(number, sequence, answered_below, command)
 
     # ------------------------------------------------------------------- what became of a try
 
@@ -198,7 +197,7 @@ class Writes:
 
     def end_found(self, find: Callable[[int], Session | None]) -> None:
         """End the oldest writes that were carried out here before a leader has said so; *find* returns a session."""
-        while (id := self._find_oldest()) is not None:
+        while self._writes and (id := self._find_oldest()) is not None:
             write = self._writes[id]
             known = None if write.session is None or write.ticket not in write.tries else find(write.session.id)
             outcome = None if known is None else known.answers.get(write.sequence)
@@ -206,7 +205,7 @@ class Writes:
                 return
             self._end_write(id, write, write.ticket, outcome)
 
-    def end_writes(self, ticket: RequestId, outcomes: Sequence[Outcome]) -> None:
+    def end_writes(self, ticket: RequestId, outcomes: list[Outcome]) -> None:
         """Each write of this try has ended so."""
         registration = self.session.find(ticket)
         if registration is not None:
@@ -215,20 +214,22 @@ class Writes:
         attempt = self._tickets.get(ticket)
         if attempt is None:
             return
-        for id, each in zip(attempt.ids, outcomes, strict=True):
+        assert len(outcomes) == len(attempt.ids), "one for each"
+        for number, id in enumerate(attempt.ids):
             write = self._writes.get(id)
             if write is not None and ticket in write.tries:
-                self._end_write(id, write, ticket, each)
+                self._end_write(id, write, ticket, outcomes[number])
 
     def _end_write(self, id: RequestId, write: Write, ticket: RequestId, outcome: Outcome) -> None:
         """A try of this write has ended so."""
         status = outcome.status
         if status is _DONE or status is OutcomeStatus.FAILED:
             assert write.session is not None, "it was tried"
-            write.session.used_at = max(write.session.used_at, write.tried_at)
+            if write.tried_at > write.session.used_at:
+                write.session.used_at = write.tried_at
             if self._refused_by is not None and write.given_to == self._refused_by:
                 self._refused_by = None  # It leads after all.
-            if write.apart and not self._makes_room(write.encode()):
+            if write.apart and not self._makes_room(write.data):
                 self._full = None
             if write.session.oldest < write.sequence:
                 self.ahead = (write.session, write.sequence)
@@ -279,7 +280,7 @@ class Writes:
                 self.line.rejoin(id, write)
             case OutcomeStatus.STORAGE_FULL if ticket == write.ticket:
                 self._full = write.given_to
-                if write.apart or not self._makes_room(write.encode()):
+                if write.apart or not self._makes_room(write.data):
                     self._refuse_for_good(id)
                 else:
                     # Others in the same entry take room.

@@ -144,7 +144,7 @@ def _search(
                 choices.append(i)
             else:
                 blocked.append(i)
-            if returns[i] < bound:  # noqa: PLR1730  # min() would cost a call in the innermost loop
+            if returns[i] < bound:
                 bound = returns[i]
             i += 1
         if low == count:

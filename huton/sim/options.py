@@ -230,7 +230,7 @@ class Options:
     turns: bool = False
     shortcuts: bool = False
     request_timeout_ns: int = at_least(MS, 2 * NS)
-    append_bytes_max: int = 1 << 20
+    append_bytes_max: int = 1 << 18
     inflight_messages_max: int = at_least(1, 256)
     inflight_bytes_max: int = at_least(1, 8 << 20)
     window_bytes_max: int = 16 << 20

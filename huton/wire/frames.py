@@ -16,7 +16,7 @@ __all__ = ["FRAME_BYTES_MAX", "HELLO_BYTES_MAX", "Frame", "FrameKind", "FrameRea
 
 FRAME_BYTES_MAX: Final = 32 << 20
 """The longest payload. The largest legal AppendEntries is a full batch (``RaftConfig.append_bytes_max``,
-1 MiB) and one entry of the largest command (16 MiB), each with its framing; the rest is room to spare."""
+up to 1 MiB) and one entry of the largest command (16 MiB), each with its framing; the rest is room to spare."""
 
 HELLO_BYTES_MAX: Final = 32 << 10
 """The longest payload of a stranger: what an unknown peer can make us hold before it has said who it is, and

@@ -21,7 +21,7 @@ from huton.raft.messages import (
     Stored,
     TimeoutNow,
 )
-from huton.raft.types import Entry, EntryKind
+from huton.raft.types import CONFIGURATION, Entry
 from huton.wire.codec import Codec
 from huton.wire.forwarding import (
     ForwardReads,
@@ -104,7 +104,7 @@ def _append_in_range(message: AppendEntries) -> bool:
         if entry.term < term or entry.stamp < stamp:
             return False
         term, stamp = entry.term, entry.stamp
-        if entry.kind is EntryKind.CONFIGURATION and not _is_configuration(entry):
+        if entry.kind is CONFIGURATION and not _is_configuration(entry):
             return False
     return (
         term <= message.term

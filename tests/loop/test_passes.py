@@ -58,6 +58,29 @@ async def test_what_is_late_comes_after_what_others_cause() -> None:
     assert told == ["message", "disk"]
 
 
+async def test_what_arrives_during_a_late_action_may_be_a_part_of_the_same_pass() -> None:
+    """With what it causes to be done late, for which nothing would wake the next pass; but only once."""
+    told = []
+    async with running() as passes, connected() as (near, far):
+        with closing(passes.wire(far)) as wire, closing(passes.wire(near)) as other:
+            if wire.watched is None:
+                pytest.skip("nothing is polled here")
+
+            def sync() -> None:
+                told.append("sync")
+                wire.listen(9, arrived)
+                other.send_now(b"entry")
+                passes.look_again()
+
+            def arrived(data: bytes) -> None:
+                told.append(data)
+                passes.late(sync)
+
+            passes.take(sync)
+            assert told == ["sync", b"entry", "sync"]
+            wire.listen(9, lambda _: None)
+
+
 async def test_who_always_has_more_to_do_holds_up_nobody() -> None:
     """An action that causes the next one for ever: the event loop has its turns, and so has everybody else."""
     count = 0

@@ -46,6 +46,17 @@ def test_each_entry_has_the_one_before_it(
     assert configurations.newest_index == (newest_index if newest_index > first else 0)
 
 
+def test_two_are_a_majority_as_of_the_newest_one() -> None:
+    three, five = (Configuration(tuple(Member(NodeId(id), "") for id in ids)) for ids in ("abc", "abcde"))
+    configurations = Configurations(three)
+    assert configurations.are_majority("a", "b")
+    assert not configurations.are_majority("a", "d")
+    configurations.add(Index(3), five)
+    assert not configurations.are_majority("a", "b")
+    configurations.truncate(Index(3))
+    assert configurations.are_majority("a", "b")
+
+
 @given(CONFIGURATIONS)
 def test_an_entry_holds_all_of_it(configuration: Configuration) -> None:
     """And nothing that is cut off, or goes on, is taken for one."""

@@ -84,9 +84,9 @@ def test_release_keeps_what_is_not_applied() -> None:
     log = make_log(window_bytes_max=6)
     log.append(entries_of((1,) * 9))
 
-    log.release(Index(2))
+    log.release(Index(2), Index(0))
     assert log.window_first == 3
-    log.release(Index(9))
+    log.release(Index(9), Index(0))
 
     assert log.payload(Index(9), Index(9), HUGE) == entries_of((1,), first=9)
     assert log.window_first > 7
@@ -97,11 +97,11 @@ def test_release_waits_until_the_window_is_over_its_bound() -> None:
     """Slow followers are served from memory, as far as the bound allows."""
     log = make_log(window_bytes_max=9)
     log.append(entries_of((1, 1, 1)))
-    log.release(Index(3))
+    log.release(Index(3), Index(0))
     assert log.window_first == 1
 
     log.append([entry_of(1, 4)])
-    log.release(Index(4))
+    log.release(Index(4), Index(0))
 
     assert log.window_first > 1
 
@@ -184,7 +184,7 @@ class LogMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def release(self, data: st.DataObject) -> None:
         self.model.applied = data.draw(st.integers(self.model.applied, len(self.model.terms)))
-        self.log.release(Index(self.model.applied))
+        self.log.release(Index(self.model.applied), Index(data.draw(st.integers(0, len(self.model.terms)))))
 
     @invariant()
     def terms_agree(self) -> None:

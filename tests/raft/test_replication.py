@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from huton.raft.effects import Apply, Committed, Effect, Persist, ReadLog, Reason, Rejected, Undecided
 from huton.raft.events import Applied, CommitHeard, LogRead, PeerRestarted, PeerUnreachable, Persisted, Receive, Timeout
+from huton.raft.log import UNNEEDED_BYTES_MAX
 from huton.raft.messages import AppendEntries, AppendEntriesReply
 from huton.raft.replication import room_for_commands
 from huton.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
@@ -523,8 +524,30 @@ def test_a_follower_far_behind_catches_up_through_reads() -> None:
     assert len(cluster.servers[N2].machine) == 34
 
 
+def test_many_entries_stay_in_memory_only_while_a_follower_lacks_them() -> None:
+    cluster = Cluster(3)
+    cluster.elect(N1)
+
+    def write(count: int) -> list[int]:
+        for _ in range(count):
+            cluster.propose(N1, 1, padding=UNNEEDED_BYTES_MAX // 4)
+            cluster.settle()
+        logs = [cluster.servers[name].raft.state.log for name in (N1, N2)]
+        return [log.last_index + 1 - log.window_first for log in logs]
+
+    assert all(1 < kept <= 4 for kept in write(20))
+    cluster.crash(N3)
+    at_leader, at_follower = write(20)
+    assert at_leader == 20
+    assert at_follower <= 4
+    cluster.restart(N3)
+    cluster.timeout(N1)
+    cluster.settle()
+    assert max(write(2)) <= 4
+
+
 def test_entries_that_left_the_window_are_read_for_a_follower() -> None:
-    """window_bytes_max: 'payload bytes of applied entries kept in memory for slow followers; older ones are read'."""
+    """window_bytes_max: 'payload bytes of applied entries kept in memory ...; older ones are read'."""
     cluster = Cluster(3, window_bytes_max=20)
     cluster.elect(N1)
     cluster.crash(N3)

@@ -11,7 +11,7 @@ import pytest
 from huton.raft.messages import AppendEntries, AppendEntriesReply
 from huton.raft.types import Entry, EntryKind
 from huton.replica import Receive, ViewReady
-from huton.replica.acknowledgements import HOLD_NS, SERIES_NS, Acknowledgements
+from huton.replica.acknowledgements import EARLY_NS, HOLD_NS, SERIES_NS, Acknowledgements
 from huton.sim.options import MS, NS
 from huton.sim.schedule import read_schedule
 from huton.sim.story import record
@@ -98,10 +98,10 @@ def slowest(chronicle):
 
 def test_the_leader_hears_of_many_writes_at_once_and_none_waits():
     leader, asked, _ = members()
-    chronicle = run()
+    chronicle, soonest = run(), HOLD_NS - EARLY_NS
 
-    assert 0 < len(arrivals(chronicle, asked, leader, AppendEntriesReply)) <= 3 + (END - STEADY) // HOLD_NS
-    assert HOLD_NS - 2 * MS < max(waits(chronicle)) < HOLD_NS + MS
+    assert 0 < len(arrivals(chronicle, asked, leader, AppendEntriesReply)) <= 3 + (END - STEADY) // soonest
+    assert soonest - 2 * MS < max(waits(chronicle)) < HOLD_NS + MS
     assert slowest(chronicle) < MS
 
 
@@ -120,7 +120,8 @@ def test_the_quicker_follower_does_not_become_spare_for_the_writes_of_a_slow_one
     assert max(one.told - one.at for one in chronicle.requests if one.node == leader and one.at > STEADY) < MS
 
 
-def test_the_answer_to_an_old_message_does_not_take_its_place():
+def series():
+    """Return what holds back the acknowledgement of the last of many entries, that entry, and what was sent."""
     sent, state = [], simulate()[1].leader().replica.raft.state
     state.leader_stored = 1000
     acknowledgements = Acknowledgements(state, lambda _, one: sent.append(one))
@@ -136,10 +137,25 @@ def test_the_answer_to_an_old_message_does_not_take_its_place():
         acknowledgements.hear(index * MS, entries)
         acknowledgements.send(index * MS, "l", reply)
     assert reply not in sent
+    return acknowledgements, entries, reply, sent
 
-    acknowledgements.send(index * MS, "l", attrs.evolve(reply, index=1))
+
+def test_the_answer_to_an_old_message_does_not_take_its_place():
+    acknowledgements, _, reply, sent = series()
+
+    acknowledgements.send(reply.index * MS, "l", attrs.evolve(reply, index=1))
 
     assert reply in sent
+
+
+def test_one_that_is_nearly_due_leaves_when_an_entry_arrives():
+    acknowledgements, entries, reply, sent = series()
+    soonest = acknowledgements.deadline - EARLY_NS
+
+    acknowledgements.hear(soonest - 1, entries)
+    assert reply not in sent
+    acknowledgements.hear(soonest, entries)
+    assert sent[-1] == reply
 
 
 def test_the_last_one_leaves_by_itself():

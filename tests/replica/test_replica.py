@@ -382,14 +382,14 @@ def test_forwarded_writes_travel_in_messages_of_bounded_size() -> None:
     cluster = Cluster(3, requests_max=1000)
     follower = others(cluster, cluster.elect())[0]
     cluster.open_sessions()
-    requests = tuple((RequestId(id), b"%02d" % id * 200_000) for id in range(1, 12))
+    requests = tuple((RequestId(id), b"%02d" % id * 50_000) for id in range(1, 12))
     cluster.step(follower, Submit(requests))
     sizes = [
         sum(len(command) - ENVELOPE_BYTES for _, command in send.message.requests)
         for name, send in cluster.sent
         if name == follower and isinstance(send.message, ForwardWrites)
     ]
-    assert sizes == [800_000, 800_000, 800_000, 800_000, 800_000, 400_000]
+    assert sizes == [200_000, 200_000, 200_000, 200_000, 200_000, 100_000]
     cluster.deliver()
 
     assert [cluster.result(follower, id) for id, _ in requests] == [b"did " + command for _, command in requests]

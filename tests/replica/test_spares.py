@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.raft.messages import AppendEntries, AppendEntriesReply
+from huton.raft.messages import AppendEntries, AppendEntriesReply, Stored
 from huton.raft.types import Entry, EntryKind
 from huton.replica import Receive
-from huton.replica.spares import APART_NS, ASKED_NS, HELD_BYTES_MAX, HOLD_NS, Spares
+from huton.replica.spares import APART_NS, ASKED_NS, EARLY_NS, HELD_BYTES_MAX, HOLD_NS, Spares
 from huton.sim.options import MS, NS
 from huton.sim.schedule import read_schedule
 from huton.sim.story import record
@@ -102,8 +102,8 @@ def test_a_follower_whose_callers_wait_gets_entries_at_once(follower: int) -> No
     assert max(delays(chronicle, asked)) < MS // 3  # What the network takes.
 
 
-def test_a_spare_one_that_rejects_entries_is_spare_no_more() -> None:
-    """Also those of which another follower was told that they are stored: it has to catch up."""
+def holding():
+    """Return what holds back entries for a spare follower, that one, the entries, its last reply, and what was sent."""
     state = record(read_schedule(HEAD % (3, "true", 1)))[2].leader().replica.raft.state
     peer, last, sent = next(iter(state.progress)), state.commit_index, []
     spares = Spares(state, lambda _, message: sent.append(message))
@@ -116,6 +116,22 @@ def test_a_spare_one_that_rejects_entries_is_spare_no_more() -> None:
     spares.hear(0, peer, reply)
     spares.send(0, peer, entries)
     assert len(sent) == 1
+    return spares, peer, entries, reply, sent
+
+
+def test_what_is_nearly_due_leaves_behind_a_stored() -> None:
+    spares, _, entries, _, sent = holding()
+    soonest, stored = spares.deadline - EARLY_NS, Stored(term=entries.term, index=1)
+
+    spares.send(soonest - 1, "another", stored)
+    spares.send(soonest, "another", stored)
+
+    assert sent[1:] == [stored, stored, entries]
+
+
+def test_a_spare_one_that_rejects_entries_is_spare_no_more() -> None:
+    """Also those of which another follower was told that they are stored: it has to catch up."""
+    spares, peer, entries, reply, sent = holding()
 
     spares.hear(0, peer, attrs.evolve(reply, success=False))
     spares.send(0, peer, entries)

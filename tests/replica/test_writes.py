@@ -434,7 +434,7 @@ def test_what_is_over_is_not_waited_with() -> None:
         writes.expire(now + TIMEOUT, None)
     assert len(writes.answers) == 50
 
-    assert not writes.waiting
+    assert not writes.line.waiting
 
 
 # ------------------------------------------------------------------ batches

@@ -157,8 +157,9 @@ def test_largest_legal_append_entries_fits() -> None:
     def entry(data: bytes) -> Entry:
         return Entry(Term(NUMBER_MAX), EntryKind.COMMAND, NUMBER_MAX, data)
 
+    former = 1 << 20  # What members of a former huton send.
     smallest = entry(b"\x93\x03\xc4\x01b\x91\xc4\x01k")
-    batch = (smallest,) * (RaftConfig(id=NodeId("a")).append_bytes_max // len(smallest.data))
+    batch = (smallest,) * (max(RaftConfig(id=NodeId("a")).append_bytes_max, former) // len(smallest.data))
     message = AppendEntries(
         term=Term(NUMBER_MAX),
         prev_log_index=Index(COUNT_MAX),
