@@ -272,6 +272,25 @@ def test_a_silent_leader_is_replaced_sooner_than_an_election_is_given_up() -> No
     assert raft.deadline() == NOW + 5 * ELECTION // 8 + 3 * ELECTION // 2
 
 
+@pytest.mark.parametrize(
+    ("after", "term", "campaigns_after"),
+    [
+        (ELECTION // 2, 2, 9 * ELECTION // 16),
+        (ELECTION // 2 - 1, 2, 3 * ELECTION // 4),
+        (ELECTION // 2, 1, 3 * ELECTION // 4),
+    ],
+    ids=["silent here, too", "still heard", "an old question"],
+)
+def test_who_is_asked_by_one_with_a_shorter_log_campaigns_sooner(after: int, term: int, campaigns_after: int) -> None:
+    raft = make_raft(log_terms=(1,), term=1, timeouts=lambda: 2 * ELECTION, silence_ns=ELECTION // 2)
+    raft.step(NOW, append(N2, 1))
+
+    [reply] = sent(raft.step(NOW + after, pre_vote(N3, term)))
+
+    assert not reply.granted
+    assert raft.deadline() == NOW + campaigns_after
+
+
 @pytest.mark.parametrize("event", [PeerUnreachable(N2), PeerRestarted(N2)])
 def test_whoever_lost_the_connection_to_its_leader_votes_for_another(event: PeerUnreachable | PeerRestarted) -> None:
     """All connections of a process break when it dies: nobody has to wait for an election timeout."""
