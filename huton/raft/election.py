@@ -72,7 +72,7 @@ SPREAD: Final = 8
 """Those who lost the same leader then campaign within this part of an election timeout, or else all at once."""
 
 HURRY: Final = 4
-"""Who is asked by one that can't win waits for this part of the rest of its time: several may be asked at once."""
+"""Who is asked by one that can't win waits for this part of the rest of its time."""
 
 
 def lose_leader(state: RaftState, now: int, event: PeerUnreachable | PeerRestarted) -> None:
@@ -225,15 +225,15 @@ def answer_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None
         refusal = PreVoteReply(term=state.current_term, granted=False, data_version=state.config.data_version)
         state.send_durably(event.sender, refusal)
         note_outsider(state, event.sender)
-        if message.term > state.current_term:
+        if message.term > state.current_term and event.sender in state.voters and len(state.voters) <= 3:
             _hurry(state, now)
 
 
 def _hurry(state: RaftState, now: int) -> None:
     """Follower: campaign sooner if the leader is silent here, too, so that the refusal was for the other one's log.
 
-    Under load one follower mostly lacks the last entries, and the pause would be as long as the other one has drawn.
-    Who has lost its connection to the leader campaigns soon anyway.
+    Of three voters this one alone can win then, which is usual under load; of more, several would hurry and split the
+    vote. Who has lost its connection to the leader campaigns soon anyway.
     """
     silent_for, config = now - state.heard_at, state.config
     waits = state.role is Role.FOLLOWER and state.leader is not None and not state.full

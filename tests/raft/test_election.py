@@ -272,23 +272,30 @@ def test_a_silent_leader_is_replaced_sooner_than_an_election_is_given_up() -> No
     assert raft.deadline() == NOW + 5 * ELECTION // 8 + 3 * ELECTION // 2
 
 
-@pytest.mark.parametrize(
-    ("after", "term", "campaigns_after"),
-    [
-        (ELECTION // 2, 2, 9 * ELECTION // 16),
-        (ELECTION // 2 - 1, 2, 3 * ELECTION // 4),
-        (ELECTION // 2, 1, 3 * ELECTION // 4),
-    ],
-    ids=["silent here, too", "still heard", "an old question"],
-)
-def test_who_is_asked_by_one_with_a_shorter_log_campaigns_sooner(after: int, term: int, campaigns_after: int) -> None:
-    raft = make_raft(log_terms=(1,), term=1, timeouts=lambda: 2 * ELECTION, silence_ns=ELECTION // 2)
+def hurried_by(*, after=ELECTION // 2, term=2, asker=N3, size=3, before=None) -> int:
+    """Return how much sooner a follower campaigns for being asked by one with a shorter log."""
+    raft = make_raft(log_terms=(1,), size=size, timeouts=lambda: 2 * ELECTION, silence_ns=ELECTION // 2)
     raft.step(NOW, append(N2, 1))
-
-    [reply] = sent(raft.step(NOW + after, pre_vote(N3, term)))
-
+    if before is not None:
+        raft.step(NOW + after, before)
+    deadline = raft.deadline()
+    [reply] = sent(raft.step(NOW + after, pre_vote(asker, term)), asker)
     assert not reply.granted
-    assert raft.deadline() == NOW + campaigns_after
+    return deadline - raft.deadline()
+
+
+def test_a_follower_that_alone_can_win_campaigns_sooner() -> None:
+    """It waits for a quarter of the last 250 ms."""
+    assert hurried_by() == 3 * ELECTION // 16
+
+
+@pytest.mark.parametrize(
+    "how",
+    [{"after": ELECTION // 2 - 1}, {"term": 1}, {"asker": N4}, {"size": 5}, {"before": PeerUnreachable(N2)}],
+    ids=["the leader is heard", "an old question", "of no voter", "others could win", "it campaigns soon anyway"],
+)
+def test_nobody_else_campaigns_sooner(how) -> None:
+    assert hurried_by(**how) == 0
 
 
 @pytest.mark.parametrize("event", [PeerUnreachable(N2), PeerRestarted(N2)])
