@@ -125,7 +125,7 @@ def test_members_of_released_versions_work_beside_newer_ones(commit: str, tmp_pa
         replace(children[0], newer)
 
         led: set[bool] = set()
-        for _ in range(12):
+        for _ in range(60):  # The newer one wins less than a third of the elections.
             exchange(children)
             for child in children:
                 if child.program == newer:
