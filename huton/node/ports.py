@@ -112,7 +112,7 @@ class PassPort(_NodePort):
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
         driver = self._core.driver or _refuse()
         driver.check_open()
-        return Wait(lambda ended: driver.begin_write(command, ended))  # Compiled, ``partial`` takes longer.
+        return Wait(lambda ended: driver.begin_write(command, ended))
 
     def confirm_read(self) -> Awaitable[object]:
         driver = self._core.driver or _refuse()

@@ -11,7 +11,7 @@ import pytest
 
 from huton.raft import Raft
 from huton.raft.effects import Persist, RoleChanged
-from huton.raft.events import PeerRestarted, PeerUnreachable, Persisted, Receive, Timeout
+from huton.raft.events import PeerRestarted, PeerUnreachable, Persisted, Receive, RoomChanged, Timeout
 from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from huton.raft.types import HardState, NodeId, Role, Term
 from tests.harness import (
@@ -296,6 +296,10 @@ def test_a_follower_that_alone_can_win_campaigns_sooner() -> None:
 )
 def test_nobody_else_campaigns_sooner(how) -> None:
     assert hurried_by(**how) == 0
+
+
+def test_a_follower_with_a_full_disk_does_not_campaign_sooner() -> None:
+    assert hurried_by(before=RoomChanged(enough=False)) == 0
 
 
 @pytest.mark.parametrize("event", [PeerUnreachable(N2), PeerRestarted(N2)])
