@@ -71,9 +71,6 @@ usually may take; whichever is less."""
 SPREAD: Final = 8
 """Those who lost the same leader then campaign within this part of an election timeout, or else all at once."""
 
-HURRY: Final = 4
-"""Who is asked by one that can't win waits for this part of the rest of its time."""
-
 
 def lose_leader(state: RaftState, now: int, event: PeerUnreachable | PeerRestarted) -> None:
     """Follower: the connection to the leader broke, as all of them do when its process dies, or it was started anew.
@@ -208,7 +205,7 @@ def _decide_vote(state: RaftState, now: int) -> None:
 
 
 def answer_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None:
-    """Say whether this node would vote for the sender; neither term nor vote changes by it.
+    """Say whether this node would vote for the sender; nothing here changes by it.
 
     Source: thesis §9.6: granted if the log is up-to-date and no leader was heard for a while.
     """
@@ -225,20 +222,6 @@ def answer_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None
         refusal = PreVoteReply(term=state.current_term, granted=False, data_version=state.config.data_version)
         state.send_durably(event.sender, refusal)
         note_outsider(state, event.sender)
-        if message.term > state.current_term and event.sender in state.voters and len(state.voters) <= 3:
-            _hurry(state, now)
-
-
-def _hurry(state: RaftState, now: int) -> None:
-    """Follower: campaign sooner if the leader is silent here, too, so that the refusal was for the other one's log.
-
-    Of three voters this one alone can win then, which is usual under load; of more, several would hurry and split the
-    vote. Who has lost its connection to the leader campaigns soon anyway.
-    """
-    silent_for, config = now - state.heard_at, state.config
-    waits = state.role is Role.FOLLOWER and state.leader is not None and not state.full
-    if waits and config.silence_ns <= silent_for < config.election_timeout_ns:
-        state.election_deadline = min(state.election_deadline, now + (state.election_deadline - now) // HURRY)
 
 
 def answer_request_vote(state: RaftState, now: int, event: Receive[Message]) -> None:

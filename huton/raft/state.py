@@ -236,8 +236,9 @@ class RaftState:
         drawn = self.timeouts() * (FULL_FACTOR if self.full else 1)
         self.election_deadline = now + drawn
         silence, shortest = self.config.silence_ns, self.config.election_timeout_ns
-        # What was drawn is for an election: the shorter the wait, the less it has to differ.
-        self.patience_ns = silence + (drawn - shortest) * silence // shortest * silence // shortest
+        # What was drawn is for an election. The shorter the wait, the less it differs: half of one by an eighth, as
+        # after a broken connection. Under load one follower alone has all entries, and its wait is the pause.
+        self.patience_ns = silence + (drawn - shortest) * silence**3 // shortest**3
 
     def await_heartbeat(self, now: int) -> None:
         """Somebody leads, as far as is known: wait for a sign of that, which takes less than an election."""

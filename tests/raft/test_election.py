@@ -11,7 +11,7 @@ import pytest
 
 from huton.raft import Raft
 from huton.raft.effects import Persist, RoleChanged
-from huton.raft.events import PeerRestarted, PeerUnreachable, Persisted, Receive, RoomChanged, Timeout
+from huton.raft.events import PeerRestarted, PeerUnreachable, Persisted, Receive, Timeout
 from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from huton.raft.types import HardState, NodeId, Role, Term
 from tests.harness import (
@@ -267,39 +267,20 @@ def test_a_silent_leader_is_replaced_sooner_than_an_election_is_given_up() -> No
     [granted] = sent(raft.step(NOW + ELECTION // 2, pre_vote(N3, 2)))
 
     assert (refused.granted, granted.granted) == (False, True)
-    assert raft.deadline() == NOW + 5 * ELECTION // 8
+    assert raft.deadline() == NOW + 9 * ELECTION // 16
     raft.step(raft.deadline(), Timeout())
-    assert raft.deadline() == NOW + 5 * ELECTION // 8 + 3 * ELECTION // 2
-
-
-def hurried_by(*, after=ELECTION // 2, term=2, asker=N3, size=3, before=None) -> int:
-    """Return how much sooner a follower campaigns for being asked by one with a shorter log."""
-    raft = make_raft(log_terms=(1,), size=size, timeouts=lambda: 2 * ELECTION, silence_ns=ELECTION // 2)
-    raft.step(NOW, append(N2, 1))
-    if before is not None:
-        raft.step(NOW + after, before)
-    deadline = raft.deadline()
-    [reply] = sent(raft.step(NOW + after, pre_vote(asker, term)), asker)
-    assert not reply.granted
-    return deadline - raft.deadline()
-
-
-def test_a_follower_that_alone_can_win_campaigns_sooner() -> None:
-    """It waits for a quarter of the last 250 ms."""
-    assert hurried_by() == 3 * ELECTION // 16
+    assert raft.deadline() == NOW + 9 * ELECTION // 16 + 3 * ELECTION // 2
 
 
 @pytest.mark.parametrize(
-    "how",
-    [{"after": ELECTION // 2 - 1}, {"term": 1}, {"asker": N4}, {"size": 5}, {"before": PeerUnreachable(N2)}],
-    ids=["the leader is heard", "an old question", "of no voter", "others could win", "it campaigns soon anyway"],
+    ("silence", "longest"), [(ELECTION // 2, 5 * ELECTION // 8), (ELECTION, 2 * ELECTION)], ids=["half", "paper"]
 )
-def test_nobody_else_campaigns_sooner(how) -> None:
-    assert hurried_by(**how) == 0
+def test_the_longest_wait_for_a_silent_leader(silence, longest) -> None:
+    raft = make_raft(term=1, timeouts=lambda: 2 * ELECTION, silence_ns=silence)
 
+    raft.step(NOW, append(N2, 1))
 
-def test_a_follower_with_a_full_disk_does_not_campaign_sooner() -> None:
-    assert hurried_by(before=RoomChanged(enough=False)) == 0
+    assert raft.deadline() == NOW + longest
 
 
 @pytest.mark.parametrize("event", [PeerUnreachable(N2), PeerRestarted(N2)])
