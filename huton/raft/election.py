@@ -205,7 +205,7 @@ def _decide_vote(state: RaftState, now: int) -> None:
 
 
 def answer_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None:
-    """Say whether this node would vote for the sender; nothing here changes by it.
+    """Say whether this node would vote for the sender; neither term nor vote changes by it.
 
     Source: thesis §9.6: granted if the log is up-to-date and no leader was heard for a while.
     """
@@ -218,10 +218,21 @@ def answer_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None
     )
     if granted:
         state.send(event.sender, PreVoteReply(term=message.term, granted=True))
+        _give_way(state, now, event.sender, message)
     else:
         refusal = PreVoteReply(term=state.current_term, granted=False, data_version=state.config.data_version)
         state.send_durably(event.sender, refusal)
         note_outsider(state, event.sender)
+
+
+def _give_way(state: RaftState, now: int, rival: NodeId, asked: PreVote) -> None:
+    """Pre-candidate: give up for a voter with a longer log, or with an equal one and a lower id.
+
+    Two that miss their leader within the time that a message takes would say yes to each other, and split the vote.
+    """
+    behind = (state.log.last_term, state.log.last_index, rival) < (asked.last_log_term, asked.last_log_index, state.id)
+    if state.role is Role.PRE_CANDIDATE and rival in state.voters and behind:
+        state.become_follower(now, state.current_term, None)
 
 
 def answer_request_vote(state: RaftState, now: int, event: Receive[Message]) -> None:

@@ -233,12 +233,12 @@ class RaftState:
 
     def await_leader(self, now: int) -> None:
         """Start a new wait of a random length before campaigning (§5.2); those with room on their disks go first."""
-        drawn = self.timeouts() * (FULL_FACTOR if self.full else 1)
-        self.election_deadline = now + drawn
+        drawn, factor = self.timeouts(), FULL_FACTOR if self.full else 1
+        self.election_deadline = now + drawn * factor
         silence, shortest = self.config.silence_ns, self.config.election_timeout_ns
         # What was drawn is for an election. The shorter the wait, the less it differs: half of one by an eighth, as
-        # after a broken connection. Under load one follower alone has all entries, and its wait is the pause.
-        self.patience_ns = silence + (drawn - shortest) * silence**3 // shortest**3
+        # after a broken connection. Under load only one follower may have all entries, and then its wait is the pause.
+        self.patience_ns = (silence + (drawn - shortest) * silence**3 // shortest**3) * factor
 
     def await_heartbeat(self, now: int) -> None:
         """Somebody leads, as far as is known: wait for a sign of that, which takes less than an election."""

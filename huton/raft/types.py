@@ -276,7 +276,7 @@ class RaftConfig:
             timeouts come from the injected chance.
         heartbeat_interval_ns: how often an idle leader sends an empty AppendEntries.
         silence_ns: how long a leader may be silent. A follower that heard it within this time refuses votes, and
-            campaigns between that and twice as long. By default it is an election timeout, as in the paper.
+            campaigns after that, within as long again. By default it is an election timeout, as in the paper.
         append_bytes_max: the payload bytes of one AppendEntries, and of one Apply; one larger
             entry travels alone. Few, so that one member encodes the next batch while another one syncs or applies.
         inflight_bytes_max: payload bytes sent to one follower and not yet acknowledged.

@@ -283,6 +283,21 @@ def test_the_longest_wait_for_a_silent_leader(silence, longest) -> None:
     assert raft.deadline() == NOW + longest
 
 
+@pytest.mark.parametrize(
+    ("rival", "last_log", "goes_on"),
+    [(N1, (1, 1), False), (N3, (1, 1), True), (N3, (1, 2), False), (N1, (0, 0), True), (N4, (1, 2), True)],
+    ids=["lower id", "higher id", "longer log", "shorter log", "no voter"],
+)
+def test_of_two_that_ask_each_other_for_pre_votes_one_goes_on(rival, last_log, goes_on) -> None:
+    raft = make_raft(N2, log_terms=(1,))
+    pre_campaign(raft)
+
+    raft.step(NOW, pre_vote(rival, 2, last_log=last_log))
+    raft.step(NOW, pre_vote_reply(N3, 2))
+
+    assert raft.status().role is (Role.CANDIDATE if goes_on else Role.FOLLOWER)
+
+
 @pytest.mark.parametrize("event", [PeerUnreachable(N2), PeerRestarted(N2)])
 def test_whoever_lost_the_connection_to_its_leader_votes_for_another(event: PeerUnreachable | PeerRestarted) -> None:
     """All connections of a process break when it dies: nobody has to wait for an election timeout."""

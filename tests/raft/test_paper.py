@@ -381,7 +381,12 @@ def test_split_vote_leads_to_a_new_term() -> None:
     cluster.timeout(N1)
     cluster.timeout(N2)
     supporters = {(N1, N3), (N2, N4)}  # and N5 hears from neither
-    cluster.settle(lose=lambda f: isinstance(f.message, RequestVote) and (f.sender, f.to) not in supporters)
+    rivals = {N1, N2}  # nor does either hear the other, and give way
+    cluster.settle(
+        lose=lambda f: (
+            {f.sender, f.to} == rivals or (isinstance(f.message, RequestVote) and (f.sender, f.to) not in supporters)
+        )
+    )
     assert [server.role for server in cluster.servers.values()][:2] == [Role.CANDIDATE, Role.CANDIDATE]
     before = max(server.hard_state.term for server in cluster.servers.values())
 

@@ -85,6 +85,15 @@ def test_a_full_member_campaigns_later_than_others() -> None:
     assert raft.deadline() == NOW + 4 * ELECTION
 
 
+def test_a_full_member_misses_its_leader_later_than_a_former_huton_with_room() -> None:
+    """That one waits for up to two election timeouts."""
+    raft = make_raft(term=1, silence_ns=ELECTION // 2)
+    raft.step(NOW, FULL)
+    raft.step(NOW, append(N2, 1))
+
+    assert raft.deadline() == NOW + 2 * ELECTION
+
+
 def test_with_room_again_a_member_waits_no_longer_than_others() -> None:
     """It may have the newest log when the leader dies, long after its disk was full for a moment."""
     raft = make_follower(term=1)

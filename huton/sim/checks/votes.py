@@ -116,7 +116,8 @@ class VoteDue(Check):
     """A vote is given if, and only if, it is due, by the messages that the member has had; so is a pre-vote.
 
     Due is the first vote of a term, for a complete log. Whoever has heard from a leader a short while ago, and
-    not lost the connection to it since, gives no pre-vote, is not led into another term, and does not campaign.
+    not lost the connection to it since, gives no pre-vote, is not led into another term, and does not campaign. Of two
+    voters that ask each other for pre-votes one goes on: that with the longer log, or else with the lower id.
     """
 
     name = "vote-due"
@@ -191,6 +192,13 @@ class VoteDue(Check):
         if due != any(isinstance(answer, PreVoteReply) and answer.granted for answer in answers):
             does, name = "refuses" if due else "gives", self.world.names[candidate]
             raise self.fail(f"{member.name} {does} {name} a pre-vote for term {message.term}: hears a leader: {hears}")
+        before = self.facts.seen
+        if due and before is not None and before.role is Role.PRE_CANDIDATE:
+            equal = (message.last_log_term, message.last_log_index) == (state.log.last_term, state.log.last_index)
+            goes_on = candidate not in state.voters or (equal and state.id < candidate)
+            if goes_on != (state.role is Role.PRE_CANDIDATE):
+                does, name = "gives way to" if goes_on else "goes on beside", self.world.names[candidate]
+                raise self.fail(f"{member.name} {does} {name}, which asks for pre-votes, too")
 
     def _follows(self, member: SimMember, state: RaftState, message: RequestVote) -> bool:
         """Whether *member* is in the term of *message* now, as it has to be unless it hears a leader."""
