@@ -45,6 +45,10 @@ of this apart, and it is broken. Idle clients may stay for ever, those that have
 RECEIVE_BYTES: Final = 65_536
 """What is taken from a connection at once unless its reader says otherwise."""
 
+ACCEPTS_MAX: Final = 4
+"""So many connections that wait are accepted in one turn of the event loop, which takes milliseconds under load. With
+many more, callers would push each other out before they have shown who they are."""
+
 BRIEF_NS: Final = 4_000_000
 """What takes longer on average has to go to a thread, lest everything else wait for it."""
 
@@ -136,15 +140,31 @@ class _Listener(trio.abc.Listener[_Connection]):
 
     def __init__(self, listener: trio.SocketListener) -> None:
         self.listener = listener
+        self._more = 0
         close_in_children(listener.socket)
 
     async def accept(self) -> _Connection:
-        stream = await self.listener.accept()
+        stream = self._waiting() if self._more else None
+        if stream is None:
+            stream = await self.listener.accept()
+            self._more = ACCEPTS_MAX
+        self._more -= 1
         caller = "somebody who is gone"
         with suppress(OSError):  # Gone already: whoever reads from it will find out.
             caller = stream.socket.getpeername()[0]
             _keep_alive(stream)
         return _Connection(stream, caller)
+
+    def _waiting(self) -> trio.SocketStream | None:
+        """Accept without a pause, which trio can't. Whatever is out of the ordinary is left to it."""
+        with suppress(OSError, ValueError):
+            borrowed = socket.socket(fileno=self.listener.socket.fileno())
+            try:
+                borrowed.settimeout(0)  # Or else it has the program's default.
+                return trio.SocketStream(trio.socket.from_stdlib_socket(borrowed.accept()[0]))
+            finally:
+                borrowed.detach()
+        return None
 
     async def aclose(self) -> None:
         # A child of which Python was not told would keep the port taken; and must not do this to its parent.

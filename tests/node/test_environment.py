@@ -6,7 +6,7 @@ import socket
 import ssl
 import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 
@@ -16,7 +16,7 @@ import trio.testing
 
 from huton.config import Config
 from huton.env import Env
-from huton.node.environment import BRIEF_CALLS, BRIEF_NS, DISTRUST_NS, STALL_NS, THREADS_MAX, real_env
+from huton.node.environment import ACCEPTS_MAX, BRIEF_CALLS, BRIEF_NS, DISTRUST_NS, STALL_NS, THREADS_MAX, real_env
 
 pytestmark = pytest.mark.anyio
 
@@ -165,6 +165,35 @@ async def test_a_patient_connection_waits_for_a_slow_disk(monkeypatch: pytest.Mo
             if patient:
                 assert await receive(far, len(LARGE)) == LARGE
         assert bool(failures) is not patient
+
+
+async def test_a_few_that_wait_are_accepted_in_one_turn() -> None:
+    network = make_env().network
+    [listener] = await network.listen("127.0.0.1", 0)
+    async with listener, AsyncExitStack() as streams:
+        for _ in range(2 * ACCEPTS_MAX):
+            await streams.enter_async_context(await network.connect("127.0.0.1", network.bound_port(listener)))
+
+        for n in range(2 * ACCEPTS_MAX):
+            with trio.testing.assert_no_checkpoints() if n % ACCEPTS_MAX else trio.testing.assert_checkpoints():
+                far = await listener.accept()
+            assert network.caller_of(await streams.enter_async_context(far)) == "127.0.0.1"
+
+
+async def test_to_look_for_more_callers_blocks_nobody_whatever_timeout_sockets_have() -> None:
+    network = make_env().network
+    [listener] = await network.listen("127.0.0.1", 0)
+    async with listener, await network.connect("127.0.0.1", network.bound_port(listener)), await listener.accept():
+        socket.setdefaulttimeout(10_000)
+        try:
+            with trio.move_on_after(0.01) as waited:
+                await listener.accept()
+        finally:
+            socket.setdefaulttimeout(None)
+
+    assert waited.cancelled_caught
+    with pytest.raises(trio.ClosedResourceError):
+        await listener.accept()
 
 
 async def test_whoever_calls_has_an_address() -> None:
