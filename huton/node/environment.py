@@ -46,8 +46,8 @@ RECEIVE_BYTES: Final = 65_536
 """What is taken from a connection at once unless its reader says otherwise."""
 
 ACCEPTS_MAX: Final = 4
-"""So many connections that wait are accepted in one turn of the event loop, which takes milliseconds under load. With
-many more, callers would push each other out before they have shown who they are."""
+"""So many connections that wait are accepted in one turn of the event loop, which takes milliseconds under load. The
+more they are, the sooner callers of a large crowd push each other out before they have shown who they are."""
 
 BRIEF_NS: Final = 4_000_000
 """What takes longer on average has to go to a thread, lest everything else wait for it."""
