@@ -72,11 +72,9 @@ def decode_promise(promise: bytes) -> BootstrapProposal:
     try:
         message = decode_bootstrap(promise)
     except FrameError as error:
-        raise CorruptRecord(f"the bootstrap promise in this data directory is corrupt: {error}") from None
+        raise CorruptRecord(f"the bootstrap proposal saved in this data directory is corrupt: {error}") from None
     if not isinstance(message, BootstrapProposal):
-        raise CorruptRecord(
-            f"the bootstrap promise in this data directory is a {type(message).__name__}, not a proposal"
-        )
+        raise CorruptRecord(f"expected a bootstrap proposal in this data directory, found a {type(message).__name__}")
     return message
 
 

@@ -350,7 +350,7 @@ class DiskDriver:
             try:
                 return await self._env.offload.run_sync(self._storage.release_replaced)
             except OSError as error:
-                log.error("cannot delete a replaced state: %s", error)
+                log.error("cannot delete the old data files that a snapshot replaced: %s", error)
                 return True
 
     async def _run_log_reader(self) -> NoReturn:

@@ -87,7 +87,7 @@ class PeerAuth:
         """
         dialer_nonce, acceptor_nonce = connection.nonces
         if not dialer_nonce or acceptor_nonce:
-            raise FrameError("received an unexpected challenge")
+            raise FrameError("received an unexpected authentication challenge")
         connection.nonces = (dialer_nonce, challenge.nonce)
 
     # ------------------------------------------------------------------ acceptor

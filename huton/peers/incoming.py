@@ -277,10 +277,10 @@ class IncomingConnections:
         if frame.kind is FrameKind.BOOTSTRAP:
             self._callbacks.receive_bootstrap(hello.node, decode_bootstrap(frame.payload))
         elif hello.cluster_id is None:
-            raise RemoteError("received a cluster message from a node that announced no cluster")
+            raise RemoteError("received a message for members from a node that belongs to no cluster")
         elif self._callbacks.cluster_id != hello.cluster_id:
             if self._callbacks.cluster_id is not None:
-                raise WrongCluster("the peer belongs to another cluster than the one this node bootstrapped")
+                raise WrongCluster("the peer does not belong to the cluster that this node bootstrapped")
             # This node has no cluster yet: the sender finished bootstrap first. Drop the frame; Raft retransmits.
         elif self._trusted.is_trusted(hello.node):
             self._non_members.remove(connection)

@@ -119,7 +119,9 @@ def _check_committed(state: RaftState, message: AppendEntries) -> None:
     for index, entry in enumerate(overlap, start=message.prev_log_index + 1):
         term = state.log.term_at(Index(index))
         if term not in (None, entry.term):
-            raise SafetyViolation(f"committed entry {index} has term {term}, yet the leader has term {entry.term}")
+            raise SafetyViolation(
+                f"committed entry {index} has term {term}, but the leader's entry has term {entry.term}"
+            )
 
 
 def _append_new(state: RaftState, prev: Index, entries: tuple[Entry, ...]) -> bool:

@@ -174,7 +174,7 @@ async def authenticate_client(
             return hello
         warning_log.add(core.env.clock.now(), WRONG_TOKEN, core.env.network.peer_host(stream))
         raise NotCertified("wrong client token: expected the members' client_token")
-    raise RemoteError("timed out waiting for the client's proof of the token")
+    raise RemoteError("timed out waiting for the client to authenticate with its token")
 
 
 def _check_access_without_token(core: NodeCore, stream: trio.abc.Stream) -> None:

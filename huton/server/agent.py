@@ -205,7 +205,7 @@ async def _handle_signals(
                 log.info("%s: stopping; send a second signal to exit immediately", name)
                 running.cancel()
             elif trio.current_time() - stop_started_at > SIGNAL_DEBOUNCE_S:
-                log.warning("%s again: exiting immediately", name)
+                log.warning("received %s again: exiting immediately", name)
                 os._exit(128 + number)
 
 

@@ -134,7 +134,7 @@ def read_schedule(text: str) -> Schedule:
             line = _parse_object(content)
             if "client" in line:
                 if schedule.calls is None:
-                    raise ScheduleError("client operations require `scripted` in the first line")
+                    raise ScheduleError("client operations require the option `scripted` in the schedule's first line")
                 calls.append(call_from_json(line, schedule.options))
                 if calls[-1].is_remote and not schedule.all_scripted:
                     raise ScheduleError('operations of Redis and remote clients require `scripted` to be "all"')
@@ -226,7 +226,9 @@ def _header_from_json(line: dict[str, Any]) -> Schedule:
     options = options_from_json(Options, rest)
     _check_names(options.core, member_names(options.nodes))
     if options.core and 2 * len(set(options.core)) <= options.nodes:
-        raise ScheduleError(f"core must be a majority of the {options.nodes} members, got {len(set(options.core))}")
+        raise ScheduleError(
+            f"the option `core` must name a majority of the {options.nodes} members, got {len(set(options.core))}"
+        )
     return Schedule(
         seed=seed,
         options=options,

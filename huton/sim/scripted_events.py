@@ -141,7 +141,7 @@ def delivery_from_json(line: Mapping[str, Any], options: Options) -> Delivery:
     """
     _check_keys(line, ("message", "from", "to", "nth", "arrives"))
     if options.tier != "core":
-        raise OptionsError("message lines require tier 'core': the network of this tier carries bytes, not messages")
+        raise OptionsError("only a schedule with tier='core' can script messages: this run's network carries bytes")
     message = str(line["message"])
     if message.partition(" ")[0] not in MESSAGE_TYPES:
         raise OptionsError(f"unknown message {message!r}: it must start with one of {', '.join(MESSAGE_TYPES)}")

@@ -215,7 +215,7 @@ def test_safety_violation_exits_with_1(unsafe_package: Path) -> None:
     done = run_cli_in_copy(unsafe_package, "run", "--seed", "2", *SMALL_RUN_ARGS)
 
     assert done.returncode == 1, done.stdout + done.stderr
-    verdict = r"FAILED at \d\.\d{6}s \(safety\): ack-durable: .*n\d.*\(R3\).*"
+    verdict = r"FAILED at \d\.\d{6}s \(safety\): ack-durable: .*n\d.*not on its disk.*"
     assert re.fullmatch(verdict, done.stdout.splitlines()[-1])
 
 

@@ -83,7 +83,7 @@ def test_header_may_omit_options() -> None:
         ('{"v": 2, "seed": 5, "duration": "1' + "0" * 400 + 's"}', "duration is too large"),
         ('{"v": 2, "seed": 5, "core": ' + "[" * 100_000 + "]" * 100_000 + "}", r".{60} \.\.\. is nested too deeply"),
         ('{"v": 2, "seed": 5, "core": ["n4", "n1"]}', "'n4' is not one of the 3 members"),
-        ('{"v": 2, "seed": 5, "core": ["n1"]}', "core must be a majority of the 3 members"),
+        ('{"v": 2, "seed": 5, "core": ["n1"]}', "the option `core` must name a majority of the 3 members"),
     ],
 )
 def test_invalid_header_is_rejected(head: str, message: str) -> None:

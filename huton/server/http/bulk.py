@@ -112,7 +112,7 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
         for ttl, items in by_ttl.items():
             nursery.start_soon(write, ttl, items)
     if errors and revisions:
-        raise OutcomeUnknown(f"only some of the keys are known to be written: {errors[0]}") from errors[0]
+        raise OutcomeUnknown(f"some keys were written, and the others may not have been: {errors[0]}") from errors[0]
     if errors:
         raise next((error for error in errors if isinstance(error, OutcomeUnknown)), errors[0])
     return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % max(revisions)),))

@@ -66,6 +66,6 @@ class ConnectionAccounting(Check):
                             if connection.address
                             else "an incoming connection"
                         )
-                        raise self.violation(f"{host} no longer uses {origin}, but has not closed it")
+                        raise self.violation(f"{host} no longer uses the connection {origin}, but has not closed it")
                     orphaned[connection] = None
         self._orphaned = orphaned

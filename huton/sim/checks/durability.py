@@ -66,7 +66,7 @@ class TermDurable(Check):
                 return  # A granted PreVote carries the candidate's proposed term.
             durable = member.storage.durable_hard_state.term
             if term > durable:
-                raise self.violation(f"{name} sends a message in term {term}, but its disk has term {durable} (R4)")
+                raise self.violation(f"{name} sends a message in term {term}, but its disk has term {durable}")
             self._highest_term_sent[name] = term
 
     def on_disk_rollback(self, member: SimMember, hard_state: HardState) -> None:
@@ -132,7 +132,7 @@ class AckDurable(Check):
             storage.durable_last_index >= reply.index if term is None else storage.has_durable_entry(reply.index, term)
         )
         if not held:
-            raise self.violation(f"{member.name} acknowledges entry {reply.index}, which is not on its disk (R3)")
+            raise self.violation(f"{member.name} acknowledges entry {reply.index}, which is not on its disk")
 
 
 class AckMatchesLeader(Check):
@@ -180,7 +180,7 @@ class RoundEcho(Check):
                 self._rounds[message.term] = message.round
         elif type(message) is AppendEntriesReply and message.round > self._rounds.get(message.term, 0):
             raise self.violation(
-                f"{member.name} acknowledges round {message.round} of term {message.term}, which the leader never sent"
+                f"{member.name} acknowledges read round {message.round} of term {message.term}, which was never sent"
             )
 
 
@@ -240,7 +240,7 @@ class ReadConfirmed(Check):
             before = self._opened.get(key)
             if before is not opened:
                 if before is not None and opened.round <= before.round:
-                    raise self.violation(f"{member.name} reuses round {opened.round} in term {reply.term}")
+                    raise self.violation(f"{member.name} reuses read round {opened.round} in term {reply.term}")
                 self._opened[key] = opened
         completed, known = (
             state.read_rounds[0].round - 1 if state.read_rounds else state.round,

@@ -66,7 +66,7 @@ class LatestConfigurationUsed(Check):
             if self._last_compared.get(member.name) == (local, expected):
                 return  # Fast path: the same pair was compared last time.
             if local != expected:
-                raise self.violation(f"{member.name} uses {local}, but its log has {expected}")
+                raise self.violation(f"{member.name} uses the configuration {local}, but its log has {expected}")
             self._last_compared[member.name] = local, expected
 
 

@@ -89,5 +89,6 @@ class IndexOrder(Check):
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         if not state.applied <= state.commit_index <= state.log.last_index:
             raise self.violation(
-                f"{member.name}: applied {state.applied}, commit {state.commit_index}, last {state.log.last_index}"
+                f"{member.name} violates applied <= commit <= last index: "
+                f"{state.applied}, {state.commit_index}, {state.log.last_index}"
             )

@@ -128,7 +128,7 @@ class EqualStates(Check):
                 applied = member.replica.raft.state.applied
                 sessions = member.replica.sessions.member_sessions
                 if any(item >= next_item for item, next_item in pairwise(state)):
-                    raise self.violation(f"{member.name} returns its keys out of order")
+                    raise self.violation(f"{member.name} returns the keys of its state out of order")
                 other, expected, expected_sessions = states.setdefault(applied, (member.name, state, sessions))
                 if state != expected or sessions != expected_sessions:
                     raise self.violation(f"{member.name} and {other} have different states at index {applied}")

@@ -45,13 +45,11 @@ class VoteDurable(Check):
         assert isinstance(message, RequestVote)
         self._check(member, message.term, member.storage.identity.node_id, durable)
         if not member.storage.has_durable_entry(message.last_log_index, message.last_log_term):
-            raise self.violation(f"{member.name} campaigns with entries that are not on its disk (R2)")
+            raise self.violation(f"{member.name} campaigns with entries that are not on its disk")
 
     def _check(self, member: SimMember, term: Term, candidate: NodeId, durable: HardState) -> None:
         if durable.term == term and durable.voted_for != candidate:
-            raise self.violation(
-                f"{member.name} votes for {candidate} in term {term} before the vote is on its disk (R1)"
-            )
+            raise self.violation(f"{member.name} votes for {candidate} in term {term} before the vote is on its disk")
 
 
 class VoteOnce(Check):
@@ -219,7 +217,9 @@ class VoteDecision(Check):
             continues = candidate not in state.voters or (equal and state.id < candidate)
             if continues != (state.role is Role.PRE_CANDIDATE):
                 verb, name = "yields to" if continues else "does not yield to", self.world.names[candidate]
-                raise self.violation(f"{member.name} {verb} pre-candidate {name}, contrary to the PreVote tie-break")
+                raise self.violation(
+                    f"{member.name} {verb} pre-candidate {name}, against the rule for simultaneous PreVotes"
+                )
 
     def _check_term_adopted(self, member: SimMember, state: RaftState, message: RequestVote) -> bool:
         """Return whether *member* is now in the term of *message*.

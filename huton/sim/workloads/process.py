@@ -90,7 +90,7 @@ class ProcessBackend:
         return self._check_alive().watchers
 
     def wait_for_wakeup(self, watcher: Watcher) -> CallbackFuture[None]:
-        raise AssertionError("simulated clients must wait through ProcessSleeper.wake_at")
+        raise AssertionError("a simulated client may wait only by calling ProcessSleeper.wake_at")
 
     async def wait_for_cluster(self) -> None:
         """Return immediately, since a simulated member always belongs to a cluster."""

@@ -246,7 +246,7 @@ def test_vote_is_synced_before_it_is_sent(world: World) -> None:
     member = follower_of(world)
     term = member.storage.durable_hard_state.term
     other_id = next(id for id in world.names if id != member.storage.durable_hard_state.voted_for)
-    with raises_violation("vote-durable", "R1"):
+    with raises_violation("vote-durable", "before the vote is on its disk"):
         check_step(world, member, Send(other_id, RequestVoteReply(term=term, granted=True)))
     with raises_violation("term-durable"):
         check_send(world, member, RequestVoteReply(term=higher_term(member), granted=True))

@@ -109,7 +109,7 @@ def test_round_numbers_are_not_reused(world: World) -> None:
         check_step(world, leader, event=Receive(peer, reply))
 
     state.read_rounds[0] = ReadRound(state.round + 2, Index(2), ())
-    with raises_violation("read-confirmed", f"reuses round {state.round + 2} in term 1"):
+    with raises_violation("read-confirmed", f"reuses read round {state.round + 2} in term 1"):
         check_step(world, leader, event=Receive(peer, reply))
 
 
