@@ -123,7 +123,7 @@ class Node:
     """
 
     def __init__(self, inner: inner_node.Node, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_node.Node = inner
         self._loop = loop
 
     def __repr__(self) -> str:
@@ -414,7 +414,7 @@ class Bucket:
     """
 
     def __init__(self, inner: inner_bucket.Bucket, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_bucket.Bucket = inner
         self._loop = loop
 
     @property
@@ -886,7 +886,7 @@ class View:
     """
 
     def __init__(self, inner: inner_views.View, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_views.View = inner
         self._loop = loop
 
     @property
@@ -921,7 +921,7 @@ class BucketView:
     """A bucket in a view, from ``View.bucket``. Its methods are those of ``Bucket``, without await."""
 
     def __init__(self, inner: inner_views.BucketView, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_views.BucketView = inner
         self._loop = loop
 
     @property
@@ -978,7 +978,7 @@ class Transaction:
     """
 
     def __init__(self, inner: inner_transactions.Transaction, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_transactions.Transaction = inner
         self._loop = loop
 
     @property
@@ -1030,7 +1030,7 @@ class TransactionBucket:
     """
 
     def __init__(self, inner: inner_transactions.TransactionBucket, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_transactions.TransactionBucket = inner
         self._loop = loop
 
     @property
@@ -1158,7 +1158,7 @@ class Lock:
     """
 
     def __init__(self, inner: inner_locks.Lock, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_locks.Lock = inner
         self._loop = loop
 
     def __repr__(self) -> str:
@@ -1249,7 +1249,7 @@ class Watch:
     """
 
     def __init__(self, inner: inner_watch.Watch, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_watch.Watch = inner
         self._loop = loop
 
     @property

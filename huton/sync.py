@@ -126,7 +126,7 @@ class Node:
     """
 
     def __init__(self, inner: inner_node.Node, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_node.Node = inner
         self._loop = loop
 
     def __repr__(self) -> str:
@@ -411,7 +411,7 @@ class Bucket:
     """
 
     def __init__(self, inner: inner_bucket.Bucket, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_bucket.Bucket = inner
         self._loop = loop
 
     @property
@@ -956,7 +956,7 @@ class View:
     """
 
     def __init__(self, inner: inner_views.View, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_views.View = inner
         self._loop = loop
 
     @property
@@ -991,7 +991,7 @@ class BucketView:
     """A bucket in a view, from ``View.bucket``. Its methods are those of ``Bucket``."""
 
     def __init__(self, inner: inner_views.BucketView, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_views.BucketView = inner
         self._loop = loop
 
     @property
@@ -1048,7 +1048,7 @@ class Transaction:
     """
 
     def __init__(self, inner: inner_transactions.Transaction, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_transactions.Transaction = inner
         self._loop = loop
 
     @property
@@ -1100,7 +1100,7 @@ class TransactionBucket:
     """
 
     def __init__(self, inner: inner_transactions.TransactionBucket, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_transactions.TransactionBucket = inner
         self._loop = loop
 
     @property
@@ -1228,7 +1228,7 @@ class Lock:
     """
 
     def __init__(self, inner: inner_locks.Lock, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_locks.Lock = inner
         self._loop = loop
 
     def __repr__(self) -> str:
@@ -1319,7 +1319,7 @@ class Watch:
     """
 
     def __init__(self, inner: inner_watch.Watch, loop: TrioLoop) -> None:
-        self._inner = inner
+        self._inner: inner_watch.Watch = inner
         self._loop = loop
 
     @property

@@ -272,7 +272,7 @@ class Facade:
         yield self.docstring(class_def)
         yield from parse(
             f"def __init__(self, inner: inner_{module}.{class_def.name}, loop: TrioLoop) -> None:\n"
-            "    self._inner = inner\n    self._loop = loop"
+            f"    self._inner: inner_{module}.{class_def.name} = inner\n    self._loop = loop"
         )
         plain = None
         for method in class_def.body[1:]:
