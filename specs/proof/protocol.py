@@ -1,0 +1,312 @@
+"""The abstract protocol: ``Raft.tla`` with fixed members and without write queues.
+
+- A server is its disk. Other servers see only durable state, so a step happens here when its write completes. A crash
+  loses only steps that have not happened yet, and ends a candidacy.
+- The exception is the log of each term's leader, which is sent before it is durable (R5). The leader's own disk
+  receives that log through ``handle_append_entries``, like any follower's.
+- A message is never removed, and any later step may depend on it. This covers loss, duplication, reordering and delay.
+- An entry is a pair (index, term). A leader assigns each index once, so the pair identifies the command. Every log
+  starts with the placeholder (0, 0).
+
+Each action has the name of its counterpart in ``Raft.tla``. It may happen with any arguments that meet its conditions.
+"""
+
+# ruff: noqa: PLR0917  # The parameters of an action are its unknowns, which a run lists in order.
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import attrs
+from z3 import And, BoolRef, BoolSort, BoolVal, Const, ExprRef, ForAll, Function, If, Implies, Not, Or
+
+from specs.proof.logic import INDEX_0, TERM_0, Index, Quorum, Server, Term, c, i, le, lt, member, n, u, up_to_date
+
+Relation = Callable[..., BoolRef]
+Bool: Final = BoolSort()
+
+
+def _relation(*sorts: object) -> Relation:
+    return attrs.field(metadata={"sorts": sorts})
+
+
+@attrs.frozen(kw_only=True)
+class State:
+    """The disks of all servers, and every message sent so far.
+
+    Attributes:
+        left: ``left(n, t)``: the term on the disk of server n is higher than t.
+        stored: ``stored(n, i, t)``: the log on the disk of n contains the entry (i, t).
+        candidate: ``candidate(n, t)``: n is counting its votes in term t.
+        asked: ``asked(n, t, i, u)``: n requested votes in term t, and its last entry was (i, u).
+        voted: ``voted(n, t, c)``: n voted for c in term t.
+        elected: ``elected(n, t)``: n won the election of term t.
+        led: ``led(t)``: term t has had a leader. Term 0 counts as led, because it created the placeholder entry.
+        sent: ``sent(t, i, u)``: the log of the leader of term t contains the entry (i, u).
+        acked: ``acked(n, t, i, u)``: n acknowledged the entry (i, u) to the leader of term t.
+        committed: ``committed(t, j)``: the log of the leader of term t is committed up to index j.
+        applied: ``applied(n, i, u, t, j)``: n applied the entry (i, u), because it learned of ``committed(t, j)``.
+    """
+
+    left: Relation = _relation(Server, Term)
+    stored: Relation = _relation(Server, Index, Term)
+    candidate: Relation = _relation(Server, Term)
+    asked: Relation = _relation(Server, Term, Index, Term)
+    voted: Relation = _relation(Server, Term, Server)
+    elected: Relation = _relation(Server, Term)
+    led: Relation = _relation(Term)
+    sent: Relation = _relation(Term, Index, Term)
+    acked: Relation = _relation(Server, Term, Index, Term)
+    committed: Relation = _relation(Term, Index)
+    applied: Relation = _relation(Server, Index, Term, Term, Index)
+
+
+SORTS: Final = {field.name: field.metadata["sorts"] for field in attrs.fields(State)}
+"""The argument sorts of each relation of a state."""
+
+
+def any_state(suffix: str = "") -> State:
+    """Return a state about which nothing is known. Different suffixes give independent states."""
+    return State(**{name: Function(name + suffix, *sorts, Bool) for name, sorts in SORTS.items()})
+
+
+INITIAL: Final = attrs.evolve(
+    State(**{name: lambda *_: BoolVal(False) for name in SORTS}),
+    stored=lambda n, i, t: And(i == INDEX_0, t == TERM_0),
+    led=lambda t: t == TERM_0,
+    sent=lambda t, i, u: And(t == TERM_0, i == INDEX_0, u == TERM_0),
+    acked=lambda n, t, i, u: And(t == TERM_0, i == INDEX_0, u == TERM_0),
+)
+"""Every server is in term 0, and has only the placeholder entry."""
+
+
+@attrs.frozen
+class Step:
+    """The conditions of an action, by description, and the state after it."""
+
+    conditions: Mapping[str, BoolRef]
+    after: State
+
+
+Action = Callable[..., Step]
+
+
+def any_arguments(action: Action) -> dict[str, ExprRef]:
+    """Return an unknown value for each parameter of *action* other than the state. Its annotation gives its sort."""
+    _, *parameters = inspect.signature(action, eval_str=True).parameters.values()
+    return {parameter.name: Const(parameter.name, parameter.annotation) for parameter in parameters}
+
+
+def _add(relation: Relation, *row: ExprRef) -> Relation:
+    """Return *relation* with one more row."""
+    return lambda *given: Or(relation(*given), And([a == b for a, b in zip(given, row, strict=True)]))
+
+
+def _follow(s: State, server: Server, term: Term) -> State:
+    """Return *s* after *server* has raised its term to at least *term*, and has become a follower."""
+    return attrs.evolve(
+        s,
+        left=lambda n, t: Or(s.left(n, t), And(n == server, lt(t, term))),
+        candidate=lambda n, t: And(s.candidate(n, t), n != server),
+    )
+
+
+# ------------------------------------------------------------------ elections
+
+
+def observe_term(s: State, server: Server, term: Term) -> Step:
+    """A server becomes a follower, in its own or any higher term. This includes a step-down and a restart."""
+    return Step({}, _follow(s, server, term))
+
+
+def campaign(s: State, server: Server, old_term: Term, term: Term, last: Index, last_term: Term) -> Step:
+    """A server moves to a higher term, votes for itself, and requests votes."""
+    return Step(
+        {
+            "the term is new": And(Not(s.left(server, old_term)), lt(old_term, term)),
+            "the request names the last entry": And(
+                s.stored(server, last, last_term), ForAll([i, u], Implies(s.stored(server, i, u), le(i, last)))
+            ),
+        },
+        attrs.evolve(
+            _follow(s, server, term),
+            candidate=lambda n, t: If(n == server, t == term, s.candidate(n, t)),
+            voted=_add(s.voted, server, term, server),
+            asked=_add(s.asked, server, term, last, last_term),
+        ),
+    )
+
+
+def handle_request_vote(s: State, server: Server, term: Term, candidate: Server, last: Index, last_term: Term) -> Step:
+    """A server grants its vote. It remembers only the vote of its current term."""
+    return Step(
+        {
+            "the candidate sent this request": s.asked(candidate, term, last, last_term),
+            "the term is not outdated": Not(s.left(server, term)),
+            "the server has voted for no other candidate": ForAll(
+                [c], Implies(And(s.voted(server, term, c), Not(s.left(server, term))), c == candidate)
+            ),
+            "the candidate's log is up to date": ForAll(
+                [i, u], Implies(s.stored(server, i, u), up_to_date(last, last_term, i, u))
+            ),
+        },
+        attrs.evolve(_follow(s, server, term), voted=_add(s.voted, server, term, candidate)),
+    )
+
+
+def handle_vote_reply(s: State, server: Server, term: Term, quorum: Quorum, last: Index, last_term: Term) -> Step:
+    """A candidate wins the election, and its log becomes the log of the term."""
+    return Step(
+        {
+            "the server requested votes, and is still a candidate": And(
+                s.asked(server, term, last, last_term), s.candidate(server, term)
+            ),
+            "a quorum voted for it": ForAll([n], Implies(member(n, quorum), s.voted(n, term, server))),
+        },
+        attrs.evolve(
+            _follow(s, server, term),
+            elected=_add(s.elected, server, term),
+            led=_add(s.led, term),
+            sent=lambda t, i, u: If(t == term, s.stored(server, i, u), s.sent(t, i, u)),
+        ),
+    )
+
+
+# ------------------------------------------------------------------ replication
+
+
+def handle_propose(s: State, server: Server, term: Term, index: Index) -> Step:
+    """A leader appends an entry and sends it, without waiting for its disk. It may have been deposed already."""
+    return Step(
+        {
+            "the server won the term": s.elected(server, term),
+            "the entry follows all others": ForAll([i, u], Implies(s.sent(term, i, u), lt(i, index))),
+        },
+        attrs.evolve(s, sent=_add(s.sent, term, index, term)),
+    )
+
+
+def _accept(s: State, server: Server, term: Term, last: Index, keeps_log: Bool, new_log: Relation) -> State:
+    """Return *s* after *server* has stored and acknowledged the log of *term* up to *last*."""
+    return attrs.evolve(
+        _follow(s, server, term),
+        stored=lambda n, i, u: If(And(n == server, Not(keeps_log)), new_log(i, u), s.stored(n, i, u)),
+        acked=lambda n, t, i, u: Or(s.acked(n, t, i, u), And(n == server, t == term, le(i, last), s.sent(t, i, u))),
+    )
+
+
+def handle_append_entries(
+    s: State, server: Server, term: Term, prev: Index, prev_term: Term, last: Index, last_term: Term, keeps_log: Bool
+) -> Step:
+    """A server stores the leader's entries after *prev* up to *last*, and acknowledges them."""
+
+    def in_message(i: Index, u: Term) -> BoolRef:
+        return And(lt(prev, i), le(i, last), s.sent(term, i, u))
+
+    def new_log(i: Index, u: Term) -> BoolRef:
+        return Or(And(le(i, prev), s.stored(server, i, u)), in_message(i, u))
+
+    return Step(
+        {
+            "the leader sent these entries": And(
+                s.sent(term, prev, prev_term), s.sent(term, last, last_term), le(prev, last)
+            ),
+            "the term is not outdated": Not(s.left(server, term)),
+            "the preceding entry matches": s.stored(server, prev, prev_term),
+            "the log is kept exactly if it has all the entries": keeps_log
+            == ForAll([i, u], Implies(in_message(i, u), s.stored(server, i, u))),
+        },
+        _accept(s, server, term, last, keeps_log, new_log),
+    )
+
+
+def handle_snapshot(s: State, server: Server, term: Term, last: Index, last_term: Term, keeps_log: Bool) -> Step:
+    """A server replaces its log with a snapshot, which stands for the leader's log up to *last*."""
+    return Step(
+        {
+            "the leader has the last entry": s.sent(term, last, last_term),
+            "the term is not outdated": Not(s.left(server, term)),
+            "the log is kept exactly if it has the last entry": keeps_log == s.stored(server, last, last_term),
+        },
+        _accept(s, server, term, last, keeps_log, lambda i, u: And(le(i, last), s.sent(term, i, u))),
+    )
+
+
+def defer(s: State, server: Server, term: Term, index: Index, entry_term: Term) -> Step:
+    """A server removes the entries that conflict with the leader's log, but its disk is too full for the new ones."""
+    return Step(
+        {
+            "the term is not outdated": Not(s.left(server, term)),
+            "the leader has another entry at this index": And(
+                s.sent(term, index, entry_term), Not(s.stored(server, index, entry_term))
+            ),
+        },
+        attrs.evolve(
+            _follow(s, server, term), stored=lambda n, i, u: And(s.stored(n, i, u), Or(n != server, lt(i, index)))
+        ),
+    )
+
+
+# ------------------------------------------------------------------ commitment
+
+
+def maybe_commit(s: State, term: Term, index: Index, entry_term: Term, quorum: Quorum) -> Step:
+    """The leader commits an entry and all entries before it. It counts itself only if its disk has the entry (R6)."""
+    return Step(
+        {
+            "a quorum acknowledged the entry": ForAll(
+                [n], Implies(member(n, quorum), s.acked(n, term, index, entry_term))
+            ),
+            "the entry is from the leader's term": entry_term == term,
+        },
+        attrs.evolve(s, committed=_add(s.committed, term, index)),
+    )
+
+
+def commit_with_leader(s: State, server: Server, leader: Server, term: Term, index: Index, quorum: Quorum) -> Step:
+    """A follower commits an entry that it and the leader have stored, possibly before the leader knows of it."""
+    return Step(
+        {
+            "the follower has stored the entry": s.stored(server, index, term),
+            "the entry is from the follower's term": Not(s.left(server, term)),
+            "the leader reported the entry as durable": s.acked(leader, term, index, term),
+            "the two are a quorum": ForAll([n], Implies(member(n, quorum), Or(n == server, n == leader))),
+        },
+        attrs.evolve(s, committed=_add(s.committed, term, index)),
+    )
+
+
+def handle_commit_learned(
+    s: State, server: Server, term: Term, last: Index, last_term: Term, commit_term: Term, commit: Index
+) -> Step:
+    """A server applies its log up to *last*. The leader of *term* may pass on a commit index of an earlier term."""
+    return Step(
+        {
+            "the index is committed": And(s.committed(commit_term, commit), le(commit_term, term), le(last, commit)),
+            "the server has the leader's entry": And(s.sent(term, last, last_term), s.stored(server, last, last_term)),
+        },
+        attrs.evolve(
+            s,
+            applied=lambda n, i, u, t, j: Or(
+                s.applied(n, i, u, t, j),
+                And(n == server, le(i, last), s.stored(n, i, u), t == commit_term, j == commit),
+            ),
+        ),
+    )
+
+
+ACTIONS: Final[tuple[Action, ...]] = (
+    observe_term,
+    campaign,
+    handle_request_vote,
+    handle_vote_reply,
+    handle_propose,
+    handle_append_entries,
+    handle_snapshot,
+    defer,
+    maybe_commit,
+    commit_with_leader,
+    handle_commit_learned,
+)
