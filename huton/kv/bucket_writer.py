@@ -10,7 +10,6 @@ from typing import Final
 
 from huton.errors import CommandFailed
 from huton.kv.absence_marks import LAST_MARK_EXPIRY_KEY, MARK_RECORD, get_mark, mark_key
-from huton.kv.commands import BAD_COMMAND, TTL_NS_MAX
 from huton.kv.keyspace import (
     BUCKET_COUNT,
     HAS_CLEARED_KEY,
@@ -30,6 +29,8 @@ from huton.kv.keyspace import (
     record_expiry,
     record_revisions,
 )
+from huton.kv.limits import TTL_NS_MAX
+from huton.kv.results import BAD_COMMAND
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
 from huton.statemachine import StateWriter
 from huton.statemachine.context import ApplyContext

@@ -7,13 +7,25 @@ even if the key's record has not been deleted yet.
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, ClassVar, Final
 
 import msgspec
 
 from huton.kv.field_types import AtMostKeysMax, BucketName, Key, LockName, PackedTime, RangeBound, Revision
 
-__all__ = ["AtRevision", "Condition", "ExpiryIs", "LockHeld", "RangeUnchanged", "StayedAbsent", "ValueIs"]
+__all__ = [
+    "MARKS_SINCE",
+    "AtRevision",
+    "Condition",
+    "ExpiryIs",
+    "LockHeld",
+    "RangeUnchanged",
+    "StayedAbsent",
+    "ValueIs",
+]
+
+MARKS_SINCE: Final = 8
+"""The data version that introduced ``MarkAbsent`` and ``StayedAbsent``."""
 
 
 class AtRevision(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
@@ -71,13 +83,14 @@ class LockHeld(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 class StayedAbsent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=6):
     """A condition that holds if the key has not existed at any time since an earlier ``MarkAbsent`` command.
 
-    *revision* is that command's revision. The condition no longer holds once that command's TTL has passed. It needs
-    data version 8.
+    *revision* is that command's revision. The condition no longer holds once that command's TTL has passed.
     """
 
     bucket: BucketName
     key: Key
     revision: Revision
+
+    since: ClassVar[int] = MARKS_SINCE
 
 
 Condition = AtRevision | ValueIs | ExpiryIs | RangeUnchanged | LockHeld | StayedAbsent

@@ -25,8 +25,8 @@ from itertools import islice
 from struct import Struct
 from typing import Final
 
-from huton.kv.commands import BUCKET_NAME_BYTES_MAX, check_range
 from huton.kv.entry import KeyValue
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, check_range
 from huton.kv.ttl import unpack_time
 from huton.statemachine import StateReader
 
@@ -62,6 +62,7 @@ __all__ = [
     "scan",
     "scan_cleared_prefixes",
     "scan_expiries",
+    "scan_range",
     "scan_records",
     "scan_with_expired",
     "to_key_value",
@@ -173,27 +174,29 @@ def scan(
         InvalidRequest: a bound is too long, or the limit is negative.
     """
     check_range(prefix, start, stop, limit)
+    now = max(now, reader.cluster_time)
+    found = scan_range(reader, bucket, prefix, start, stop, reverse=reverse)
+    return [to_key_value(key, record, now) for key, record in islice(found, limit)]
+
+
+def scan_range(
+    reader: StateReader, bucket: bytes, prefix: bytes, start: bytes | None, stop: bytes | None, *, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield ``(key, record)`` for the keys that ``scan`` returns. Each record is read only when it is needed."""
     bucket_record = reader.get_cached(b"b" + bucket)
     if bucket_record is None:
-        return []
+        return
     base = bucket_prefix(bucket_record, bucket)
     low = base + (prefix if start is None else max(prefix, start))
     high = prefix_end(base + prefix)
     if stop is not None:
         high = min(high, base + stop)
     if low >= high:
-        return []
+        return
     skip, cluster_time = len(base), reader.cluster_time
-    found = _skip_expired(reader.scan(low, high, reverse=reverse), cluster_time)
-    return [
-        to_key_value(state_key[skip:], record, max(now, cluster_time)) for state_key, record in islice(found, limit)
-    ]
-
-
-def _skip_expired(items: Iterator[tuple[bytes, bytes]], cluster_time: int) -> Iterator[tuple[bytes, bytes]]:
-    for item in items:
-        if not is_expired(item[1], cluster_time):
-            yield item
+    for state_key, record in reader.scan(low, high, reverse=reverse):
+        if not is_expired(record, cluster_time):
+            yield state_key[skip:], record
 
 
 def scan_records(reader: StateReader, bucket: bytes, start: bytes, stop: bytes | None) -> Iterator[bytes | None]:

@@ -1,4 +1,4 @@
-"""The replicated state of locks: each lock's holder, expiry time and FIFO queue of waiters.
+"""The lock commands, and the replicated state of locks: each lock's holder, expiry time and FIFO queue of waiters.
 
     state key       state value
     "l" name        a ``LockRecord``, as a MessagePack array
@@ -19,13 +19,14 @@ waiters already know when to retry.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from huton.errors import CommandFailed
 from huton.kv.bucket_writer import schedule_expiry
-from huton.kv.commands import Acquire, AcquireAttempt, ForceRelease, LockCommand, Release, Renew, Withdraw
+from huton.kv.declarations import LogCommand
+from huton.kv.field_types import Label, LockName, LockToken, Revision, Ttl
 from huton.kv.keyspace import prefix_end
 from huton.kv.results import ChangeResult, CommandResult, LockResult
 from huton.statemachine import ApplyContext, StateReader, StateWriter
@@ -35,10 +36,16 @@ __all__ = [
     "LOCK_NAMESPACE",
     "QUEUE_FULL",
     "WAITERS_MAX",
+    "Acquire",
+    "AcquireAttempt",
+    "ForceRelease",
+    "LockCommand",
     "LockRecord",
     "LockRequester",
+    "Release",
+    "Renew",
+    "Withdraw",
     "acquirable_at",
-    "apply_lock_command",
     "get_lock",
     "is_abandoned",
     "is_held",
@@ -206,87 +213,185 @@ def _count_claim_windows(requesters: Sequence[LockRequester]) -> int:
     return len({requester.node for requester in requesters})
 
 
-# ---------------------------------------------------------------------- writing
+# --------------------------------------------------------------------- commands
 
 
-def apply_lock_command(context: ApplyContext, command: LockCommand, state: StateWriter) -> CommandResult:
-    """Apply a lock command and return its result.
+class LockCommand(LogCommand, frozen=True):
+    """A command on a single lock."""
 
-    Raises:
-        CommandFailed: the lock already has ``WAITERS_MAX`` waiters; the code is ``QUEUE_FULL``.
+    name: LockName
+
+    def apply(self, context: ApplyContext, lock: LockRecord | None) -> tuple[LockRecord | None, CommandResult]:
+        """Return the new record (None if unchanged) and the result. *lock* is None if the lock is not in use."""
+        raise NotImplementedError
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> CommandResult:
+        stored = get_lock(state, self.name)
+        new, result = self.apply(
+            context, None if stored is None or is_abandoned(stored, context.cluster_time) else stored
+        )
+        if new is not None:
+            _put(context, self.name, stored, new, state)
+        return result
+
+
+class Acquire(LockCommand, frozen=True, tag=16):
+    """Acquire a lock for *ttl*. If it is unavailable and *waits* is true, join its queue.
+
+    *token* identifies the requester. A retry with the same *token* counts as the same request, and restarts the TTL if
+    the requester holds the lock. *label* describes the requester to humans. A free lock is reserved for each waiter in
+    turn. Waiters with the same *node* share one turn, because they are assumed to crash together.
+
+    Fail with ``QUEUE_FULL`` if the lock already has ``WAITERS_MAX`` waiters.
     """
+
+    token: LockToken
+    ttl: Ttl
+    node: Label
+    label: Label
+    waits: bool = False
+
+    since = 5
+
+    def apply(self, context: ApplyContext, lock: LockRecord | None) -> tuple[LockRecord | None, LockResult]:
+        now, token = context.cluster_time, self.token
+        attempt = self.attempt if isinstance(self, AcquireAttempt) else b""
+        until = now + self.ttl
+        if lock is not None and lock.holder.token == token and now < lock.until:
+            # The holder is retrying because the reply was lost.
+            holder = lock.holder.with_attempt(attempt)
+            return LockRecord(lock.fence, until, self.ttl, holder, lock.queue), LockResult(lock.fence, until, now)
+        requester = LockRequester(token, self.node, self.label, now, attempt)
+        if lock is None:
+            return LockRecord(context.revision, until, self.ttl, requester), LockResult(context.revision, until, now)
+        position, free_at = _queue_position(lock.queue, token), acquirable_at(lock, token)
+        waiting = lock.queue[position].with_attempt(attempt) if position < len(lock.queue) else requester
+        if now >= free_at:
+            # Any waiters ahead in the queue have missed their turn to claim the lock, so they are dropped.
+            requester = LockRequester(token, self.node, self.label, now, waiting.attempt)
+            acquired = LockRecord(context.revision, until, self.ttl, requester, lock.queue[position + 1 :])
+            return acquired, LockResult(context.revision, until, now)
+        refused = LockResult(0, free_at, now)
+        if not self.waits or waiting in lock.queue[position : position + 1]:
+            return None, refused
+        if position >= WAITERS_MAX:
+            raise CommandFailed(QUEUE_FULL, f"{WAITERS_MAX} wait for this lock already")
+        queue = (*lock.queue[:position], waiting, *lock.queue[position + 1 :])
+        return LockRecord(lock.fence, lock.until, lock.ttl, lock.holder, queue), refused
+
+
+class AcquireAttempt(Acquire, frozen=True, tag=19):
+    """An ``Acquire`` that the client may retry on another node with the same *token*.
+
+    *attempt* is a unique id for this request. The node that submitted the request can later undo it by passing this id
+    to ``Withdraw``. If the client has retried through another node in the meantime, that retry is not undone.
+    """
+
+    attempt: Annotated[bytes, msgspec.Meta(max_length=64)] = b""
+
+    since = 6
+
+    @classmethod
+    def from_acquire(cls, command: Acquire, attempt: bytes) -> AcquireAttempt:
+        """Return an ``AcquireAttempt`` with the fields of *command* and the unique request id *attempt*."""
+        fields = (command.name, command.token, command.ttl, command.node, command.label, command.waits)
+        return cls(*fields, attempt)
+
+
+class Renew(LockCommand, frozen=True, tag=17):
+    """Restart the TTL of a lock that is held with this *token* and *fence*.
+
+    An expired lock cannot be renewed, even if no other client has acquired it.
+    """
+
+    token: LockToken
+    fence: Revision
+
+    since = 5
+    frees_space = True
+
+    def apply(self, context: ApplyContext, lock: LockRecord | None) -> tuple[LockRecord | None, LockResult]:
+        now = context.cluster_time
+        if lock is None or (lock.holder.token, lock.fence) != (self.token, self.fence) or now >= lock.until:
+            return None, LockResult(0, acquirable_at(lock, self.token), now)
+        until = now + lock.ttl
+        return LockRecord(lock.fence, until, lock.ttl, lock.holder, lock.queue), LockResult(lock.fence, until, now)
+
+
+class Release(LockCommand, frozen=True, tag=18):
+    """Release a lock or leave its queue.
+
+    The result is false if the requester identified by *token* neither holds the lock nor waits for it.
+    """
+
+    token: LockToken
+
+    since = 5
+    frees_space = True
+
+    def apply(self, context: ApplyContext, lock: LockRecord | None) -> tuple[LockRecord | None, ChangeResult]:
+        return _release(
+            context, self.name, lock, [requester for requester in _requesters(lock) if requester.token == self.token]
+        )
+
+
+class Withdraw(LockCommand, frozen=True, tag=20):
+    """Undo the ``AcquireAttempt`` with the id *attempt*: release the lock or leave its queue.
+
+    Nothing changes if the client has since retried with another attempt id.
+    """
+
+    attempt: LockToken
+
+    since = 6
+    frees_space = True
+
+    def apply(self, context: ApplyContext, lock: LockRecord | None) -> tuple[LockRecord | None, ChangeResult]:
+        return _release(
+            context,
+            self.name,
+            lock,
+            [requester for requester in _requesters(lock) if requester.attempt == self.attempt],
+        )
+
+
+class ForceRelease(LockCommand, frozen=True, tag=21):
+    """Release a lock held with the fencing token *fence*, regardless of its holder."""
+
+    fence: Revision
+
+    since = 6
+    frees_space = True
+
+    def apply(self, context: ApplyContext, lock: LockRecord | None) -> tuple[LockRecord | None, ChangeResult]:
+        return _release(
+            context, self.name, lock, [lock.holder] if lock is not None and lock.fence == self.fence else []
+        )
+
+
+def _requesters(lock: LockRecord | None) -> tuple[LockRequester, ...]:
+    return () if lock is None else (lock.holder, *lock.queue)
+
+
+def _release(
+    context: ApplyContext, name: bytes, lock: LockRecord | None, matching: Sequence[LockRequester]
+) -> tuple[LockRecord | None, ChangeResult]:
+    """Release the lock if its holder is in *matching*, or else remove the waiters that are in *matching*."""
+    if lock is None:
+        return None, ChangeResult(False)
     now = context.cluster_time
-    stored = get_lock(state, command.name)
-    lock = None if stored is None or is_abandoned(stored, now) else stored
-    if isinstance(command, Acquire):
-        new, result = _acquire(context, command, lock)
-    elif isinstance(command, Renew):
-        new, result = _renew(now, command, lock)
-    else:
-        new = _release(now, command, lock)
-        result = ChangeResult(new is not None)
-        if new is not None and new.until <= now:
-            # Also notify when a waiter leaves a free lock's queue, so that the next waiter can claim the lock without
-            # waiting for that waiter's turn to end.
-            context.changes.record(context.revision, FREED, LOCK_NAMESPACE, command.name, new=None, old=None)
-    if new is not None:
-        _put(context, command.name, stored, new, state)
-    return result
-
-
-def _acquire(
-    context: ApplyContext, command: Acquire, lock: LockRecord | None
-) -> tuple[LockRecord | None, CommandResult]:
-    """Apply an ``Acquire``. Return the new lock record (None if unchanged) and the result."""
-    now, token = context.cluster_time, command.token
-    attempt = command.attempt if isinstance(command, AcquireAttempt) else b""
-    until = now + command.ttl
-    if lock is not None and lock.holder.token == token and now < lock.until:
-        # The holder is retrying because the reply was lost.
-        holder = lock.holder.with_attempt(attempt)
-        return LockRecord(lock.fence, until, command.ttl, holder, lock.queue), LockResult(lock.fence, until, now)
-    requester = LockRequester(token, command.node, command.label, now, attempt)
-    if lock is None:
-        return LockRecord(context.revision, until, command.ttl, requester), LockResult(context.revision, until, now)
-    position, free_at = _queue_position(lock.queue, token), acquirable_at(lock, token)
-    waiting = lock.queue[position].with_attempt(attempt) if position < len(lock.queue) else requester
-    if now >= free_at:
-        # Any waiters ahead in the queue have missed their turn to claim the lock, so they are dropped.
-        requester = LockRequester(token, command.node, command.label, now, waiting.attempt)
-        acquired = LockRecord(context.revision, until, command.ttl, requester, lock.queue[position + 1 :])
-        return acquired, LockResult(context.revision, until, now)
-    refused = LockResult(0, free_at, now)
-    if not command.waits or waiting in lock.queue[position : position + 1]:
-        return None, refused
-    if position >= WAITERS_MAX:
-        raise CommandFailed(QUEUE_FULL, f"{WAITERS_MAX} wait for this lock already")
-    queue = (*lock.queue[:position], waiting, *lock.queue[position + 1 :])
-    return LockRecord(lock.fence, lock.until, lock.ttl, lock.holder, queue), refused
-
-
-def _renew(now: int, command: Renew, lock: LockRecord | None) -> tuple[LockRecord | None, CommandResult]:
-    """Apply a ``Renew``. Return the new lock record (None if unchanged) and the result."""
-    if lock is None or (lock.holder.token, lock.fence) != (command.token, command.fence) or now >= lock.until:
-        return None, LockResult(0, acquirable_at(lock, command.token), now)
-    until = now + lock.ttl
-    return LockRecord(lock.fence, until, lock.ttl, lock.holder, lock.queue), LockResult(lock.fence, until, now)
-
-
-def _release(now: int, command: Release | Withdraw | ForceRelease, lock: LockRecord | None) -> LockRecord | None:
-    """Release the lock or remove a waiter. Return the new lock record, or None if it is unchanged."""
-    if lock is None:
-        return None
-    requesters = (lock.holder, *lock.queue)
-    if isinstance(command, ForceRelease):
-        matching = [lock.holder] if lock.fence == command.fence else []
-    elif isinstance(command, Withdraw):
-        matching = [requester for requester in requesters if requester.attempt == command.attempt]
-    else:
-        matching = [requester for requester in requesters if requester.token == command.token]
     if now < lock.until and lock.holder in matching:
-        return LockRecord(lock.fence, now, lock.ttl, lock.holder, lock.queue)
-    queue = tuple([requester for requester in lock.queue if requester not in matching])
-    return None if queue == lock.queue else LockRecord(lock.fence, lock.until, lock.ttl, lock.holder, queue)
+        new = LockRecord(lock.fence, now, lock.ttl, lock.holder, lock.queue)
+    else:
+        queue = tuple([requester for requester in lock.queue if requester not in matching])
+        if queue == lock.queue:
+            return None, ChangeResult(False)
+        new = LockRecord(lock.fence, lock.until, lock.ttl, lock.holder, queue)
+    if new.until <= now:
+        # Also notify when a waiter leaves a free lock's queue, so that the next waiter can claim the lock without
+        # waiting for that waiter's turn to end.
+        context.changes.record(context.revision, FREED, LOCK_NAMESPACE, name, new=None, old=None)
+    return new, ChangeResult(True)
 
 
 def _put(context: ApplyContext, name: bytes, old: LockRecord | None, new: LockRecord, state: StateWriter) -> None:

@@ -1,4 +1,4 @@
-"""The results of key-value commands, and their encoding.
+"""The results of key-value commands, their encoding, and the error codes of failed commands.
 
 Each result is encoded as an array: its tag, then its fields in order. Nodes of different versions decode them, so never
 reuse a tag or change a result's fields.
@@ -11,10 +11,16 @@ from typing import Final
 
 import msgspec
 
-from huton.errors import RemoteError
+from huton.errors import CommandFailed, RemoteError
 from huton.kv.field_types import Integer, PackedTime, Revision
+from huton.kv.limits import RESULT_BYTES_MAX
 
 __all__ = [
+    "BAD_COMMAND",
+    "BAD_COMMAND_MESSAGE",
+    "NOT_A_NUMBER",
+    "RESULT_TOO_LONG",
+    "VALUE_TOO_LONG",
     "ChangeResult",
     "CommandResult",
     "DeleteResult",
@@ -27,9 +33,24 @@ __all__ = [
     "RevisionResult",
     "SumResult",
     "TransactionResult",
+    "check_result_size",
     "decode_result",
     "encode_result",
 ]
+
+BAD_COMMAND: Final = "bad-command"
+"""The error ``code`` of an invalid command."""
+
+BAD_COMMAND_MESSAGE: Final = "not a command of the key-value machine"
+
+VALUE_TOO_LONG: Final = "too-long"
+"""The error ``code`` of a command that would make a value exceed its size limit."""
+
+NOT_A_NUMBER: Final = "not-a-number"
+"""The error ``code`` of an ``AddDecimal`` whose operand or sum is not a valid decimal number."""
+
+RESULT_TOO_LONG: Final = "answer-too-long"
+"""The error ``code`` of a command whose result would exceed ``RESULT_BYTES_MAX``."""
 
 
 class RevisionResult(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True, tag=1):
@@ -173,3 +194,13 @@ def decode_result(data: bytes) -> CommandResult:
         return _DECODER.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise RemoteError(f"invalid result from the key-value state machine: {error}") from None
+
+
+def check_result_size(size: int) -> None:
+    """Check that a result of *size* bytes is small enough to be stored.
+
+    Raises:
+        CommandFailed: *size* exceeds ``RESULT_BYTES_MAX``.
+    """
+    if size > RESULT_BYTES_MAX:
+        raise CommandFailed(RESULT_TOO_LONG, f"the answer would be over {RESULT_BYTES_MAX} bytes; nothing was written")

@@ -1,4 +1,4 @@
-"""Apply a transaction: evaluate its conditions, then execute its operations atomically.
+"""The transaction command, which evaluates conditions and then executes operations atomically.
 
 Each operation runs as a separate command and sees the effects of the earlier ones. For example, one operation can clear
 a bucket and the next can refill it. If a failure aborts the transaction, the applier discards all its writes: see
@@ -7,30 +7,30 @@ a bucket and the next can refill it. If a failure aborts the transaction, the ap
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated, Final, Union
 
 from huton.errors import CommandFailed, CompareFailed
+from huton.kv import values  # noqa: F401  # declares the operations
 from huton.kv.absence_marks import stayed_absent
-from huton.kv.bucket_writer import BucketWriter
-from huton.kv.commands import (
+from huton.kv.conditions import AtRevision, Condition, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
+from huton.kv.declarations import LogCommand, Operation, declared
+from huton.kv.field_types import AtMostKeysMax
+from huton.kv.keyspace import get_record, record_expiry, record_revisions, record_value, scan_records
+from huton.kv.limits import KEYS_MAX
+from huton.kv.locks import is_held
+from huton.kv.results import (
     BAD_COMMAND,
     RESULT_TOO_LONG,
-    Delete,
-    Get,
-    Operation,
-    SetMany,
-    SetWithOptions,
-    TransactionCommand,
+    CommandResult,
+    FailureResult,
+    GetResult,
+    TransactionResult,
+    check_result_size,
 )
-from huton.kv.conditions import AtRevision, Condition, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
-from huton.kv.keyspace import get_record, record_expiry, record_revisions, record_value, scan_records
-from huton.kv.limits import KEYS_MAX, RESULT_BYTES_MAX
-from huton.kv.locks import is_held
-from huton.kv.results import CommandResult, FailureResult, FoundKey, GetResult, TransactionResult
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["apply_get", "apply_transaction", "check_result_size", "first_unmet", "is_too_large"]
+__all__ = ["TransactionCommand", "first_unmet", "is_too_large"]
 
 EXPIRED_KEYS_MAX: Final = KEYS_MAX
 """The maximum number of expired but still stored keys that a ``RangeUnchanged`` check skips.
@@ -39,41 +39,58 @@ If a range contains more such keys, the check reports the range as changed, beca
 ``Sweep`` commands will soon remove those keys.
 """
 
-ApplyOperation = Callable[[ApplyContext, Operation, StateWriter], CommandResult]
+if TYPE_CHECKING:
+    AnyOperation = Operation
+else:
+    AnyOperation = Union[declared(Operation)]  # noqa: UP007  # msgspec decodes a union by tag, but not a base class
 
 
-def apply_transaction(
-    context: ApplyContext, command: TransactionCommand, state: StateWriter, apply_operation: ApplyOperation
-) -> TransactionResult:
-    """Apply the transaction *command*, calling *apply_operation* for each operation.
+class TransactionCommand(LogCommand, frozen=True, tag=11):
+    """Atomically execute *then* if all *conditions* hold, else *otherwise*.
 
-    Raises:
-        CommandFailed: the whole transaction failed, and the caller must discard its writes.
+    The operations may use any buckets. They run in order at one revision, each sees the earlier ones' writes, and each
+    has its own result. A ``Get`` before a write returns the previous value: GETSET is ``(Get, Set)``.
+
+    An operation's own precondition (*only_if*, *when*, *expected_revision*) affects only that operation. If it is not
+    met, the operation changes nothing and returns a ``FailureResult`` with the code ``compare-failed``, or
+    ``ChangeResult(False)``. Any other failure, such as incrementing a non-numeric value, rolls back and fails the whole
+    transaction. With *continue_on_error*, it fails only that operation, as in Redis' EXEC.
+
+    Each branch may use at most ``KEYS_MAX`` keys in total, and so may the ranges in the conditions. Nothing is written
+    if the result would exceed ``RESULT_BYTES_MAX``. ``huton.api.backend.submit_transaction`` submits this command.
     """
-    if is_too_large(command):
-        raise CommandFailed(BAD_COMMAND, f"a transaction of more than {KEYS_MAX} keys")
-    unmet = first_unmet(command.conditions, state)
-    results: list[CommandResult] = []
-    size = 0
-    for operation in command.then if unmet is None else command.otherwise:
-        result = _try_operation(context, operation, state, apply_operation, continue_on_error=command.continue_on_error)
-        if isinstance(result, GetResult):
-            size += _result_size(result)
-            check_result_size(size)
-        results.append(result)
-    return TransactionResult(unmet, context.revision, context.cluster_time, tuple(results))  # type: ignore[arg-type]  # operation results
+
+    conditions: Annotated[tuple[Condition, ...], AtMostKeysMax]
+    then: Annotated[tuple[AnyOperation, ...], AtMostKeysMax]
+    otherwise: Annotated[tuple[AnyOperation, ...], AtMostKeysMax] = ()
+    continue_on_error: bool = False
+
+    since = 5
+
+    @property
+    def frees_space(self) -> bool:
+        return all(operation.frees_space for operation in (*self.then, *self.otherwise))
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> TransactionResult:
+        if is_too_large(self):
+            raise CommandFailed(BAD_COMMAND, f"a transaction of more than {KEYS_MAX} keys")
+        unmet = first_unmet(self.conditions, state)
+        results: list[CommandResult] = []
+        size = 0
+        for operation in self.then if unmet is None else self.otherwise:
+            result = _try_operation(context, operation, state, continue_on_error=self.continue_on_error)
+            if isinstance(result, GetResult):
+                size += _result_size(result)
+                check_result_size(size)
+            results.append(result)
+        return TransactionResult(unmet, context.revision, context.cluster_time, tuple(results))  # type: ignore[arg-type]  # operation results
 
 
 def _try_operation(
-    context: ApplyContext,
-    operation: Operation,
-    state: StateWriter,
-    apply_operation: ApplyOperation,
-    *,
-    continue_on_error: bool,
+    context: ApplyContext, operation: Operation, state: StateWriter, *, continue_on_error: bool
 ) -> CommandResult:
     try:
-        return apply_operation(context, operation, state)
+        return operation.execute(context, state)
     except CommandFailed as error:
         # Nothing needs a rollback: a single-bucket command fails before its first write.
         if error.code == RESULT_TOO_LONG or not (continue_on_error or isinstance(error, CompareFailed)):
@@ -88,50 +105,7 @@ def is_too_large(command: TransactionCommand) -> bool:
 
 
 def _count_keys(operations: Sequence[Operation]) -> int:
-    count = 0
-    for operation in operations:
-        if isinstance(operation, SetWithOptions | SetMany):
-            count += len(operation.items)
-        elif isinstance(operation, Get | Delete):
-            count += len(operation.keys)
-        else:
-            count += 1
-    return count
-
-
-# ------------------------------------------------------------------------- reads
-
-
-def apply_get(bucket: BucketWriter, command: Get) -> GetResult:
-    """Read the keys of a ``Get`` command.
-
-    Raises:
-        CommandFailed: the values exceed ``RESULT_BYTES_MAX`` in total.
-    """
-    found: list[FoundKey | None] = []
-    size = 0
-    for key in command.keys:
-        record = bucket.get(key)
-        if record is None:
-            found.append(None)
-            continue
-        value = None
-        if command.values:
-            size += len(record)
-            check_result_size(size)
-            value = record_value(record)
-        found.append(FoundKey(value, *record_revisions(record), record_expiry(record)))
-    return GetResult(tuple(found))
-
-
-def check_result_size(size: int) -> None:
-    """Check that a result of *size* bytes is small enough to be stored.
-
-    Raises:
-        CommandFailed: *size* exceeds ``RESULT_BYTES_MAX``.
-    """
-    if size > RESULT_BYTES_MAX:
-        raise CommandFailed(RESULT_TOO_LONG, f"the answer would be over {RESULT_BYTES_MAX} bytes; nothing was written")
+    return sum([operation.key_count for operation in operations])
 
 
 def _result_size(result: GetResult) -> int:

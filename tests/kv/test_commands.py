@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -10,9 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton.errors import CommandFailed, InvalidRequest, RemoteError
+from huton.kv import values as value_modules
 from huton.kv.commands import (
     BAD_COMMAND,
     COMMAND_BYTES_MAX,
+    COMMAND_SINCE,
     INTEGER_MAX,
     INTEGER_MIN,
     KEYS_MAX,
@@ -26,10 +29,12 @@ from huton.kv.commands import (
     CompareAndSet,
     Delete,
     DeleteResult,
+    Expire,
     ForceRelease,
     Get,
     Increment,
     IncrementResult,
+    IncrementWithTtl,
     MarkAbsent,
     Overwrite,
     Release,
@@ -37,6 +42,8 @@ from huton.kv.commands import (
     RevisionResult,
     Set,
     SetMany,
+    SetWithOptions,
+    Sweep,
     TransactionCommand,
     Withdraw,
     decode_command,
@@ -46,6 +53,7 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import AtRevision, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
 from huton.kv.results import FailureResult, FoundKey, GetResult, LengthResult, LockResult, SumResult, TransactionResult
+from huton.raft.types import DATA_VERSION
 
 names = st.binary(min_size=1, max_size=64)
 keys = st.binary(min_size=1, max_size=400)
@@ -211,3 +219,39 @@ def test_oversized_command_is_rejected_before_it_is_proposed() -> None:
     assert len(encode_command(Set(b"b", b"k", bytes(free_bytes)))) == COMMAND_BYTES_MAX
     with pytest.raises(InvalidRequest, match=f"at most {COMMAND_BYTES_MAX} bytes, got {COMMAND_BYTES_MAX + 1}"):
         encode_command(Set(b"b", b"k", bytes(free_bytes + 1)))
+
+
+RELEASED = {
+    1: {1: Set, 2: SetMany, 3: Delete, 4: CompareAndSet, 5: Increment},
+    2: {6: SetWithOptions, 7: Expire, 8: IncrementWithTtl, 9: Clear, 10: Sweep},
+    5: {
+        11: TransactionCommand,
+        12: Append,
+        13: Overwrite,
+        14: AddDecimal,
+        15: Get,
+        16: Acquire,
+        17: Renew,
+        18: Release,
+    },
+    6: {19: AcquireAttempt, 20: Withdraw, 21: ForceRelease},
+    8: {22: MarkAbsent},
+}
+"""The commands of each released data version, by tag."""
+
+
+def test_released_versions_keep_their_commands_and_tags() -> None:
+    """A new command must use a data version that is unreleased, and that this build supports."""
+    found: dict[int, dict[object, type]] = {}
+    for command, since in COMMAND_SINCE.items():
+        found.setdefault(since, {})[command.__struct_config__.tag] = command
+
+    assert {since: commands for since, commands in found.items() if since <= max(RELEASED)} == RELEASED
+    assert max(found) <= DATA_VERSION
+
+
+def test_every_module_with_operations_is_loaded() -> None:
+    """The decoder does not know the operations of a module that ``huton.kv.values`` does not import."""
+    paths = Path(value_modules.__file__).parent.glob("*.py")
+
+    assert sorted(path.stem for path in paths if "(Operation, " in path.read_text()) == value_modules.__all__

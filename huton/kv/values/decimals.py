@@ -7,7 +7,7 @@ from decimal import ROUND_HALF_EVEN, Context, Decimal, localcontext
 from typing import Final
 
 from huton.errors import CommandFailed
-from huton.kv.commands import NOT_A_NUMBER
+from huton.kv.results import NOT_A_NUMBER
 
 __all__ = ["add_decimals"]
 

@@ -1,0 +1,86 @@
+"""The base classes of log commands. A command's class is its only declaration.
+
+The class states the command's tag, fields, data version and effect. The decoder, the version checks and the table in
+docs/formats.md are derived from these classes. docs/adding-a-command.md has an example.
+
+A command is encoded as an array: its tag, then its fields in order. Members replay stored logs, so never reuse a tag,
+and never change the fields or the effect of a released command.
+
+The message of a ``CommandFailed`` from a command is part of that effect. Client sessions store the message. The message
+also counts towards the size of a transaction's result, and a result that is too large fails the transaction. Members
+with different messages could therefore disagree on whether a command succeeds.
+
+Modules that declare commands must stay uncompiled, because mypyc drops the constraints from field annotations.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar, TypeVar
+
+import msgspec
+
+from huton.kv.bucket_writer import BucketWriter
+from huton.kv.field_types import BucketName
+from huton.kv.results import CommandResult
+from huton.statemachine import ApplyContext, StateWriter
+
+__all__ = ["LogCommand", "Operation", "declared"]
+
+
+class LogCommand(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A command of the key-value state machine. Each subclass that has a ``tag`` can appear in the log."""
+
+    since: ClassVar[int] = 1
+    """The data version that introduced the command. A member that lacks this version cannot decode the command."""
+
+    @property
+    def frees_space(self) -> bool:
+        """Whether the cluster accepts the command on a full disk: true only if the command cannot grow the state."""
+        return False
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> CommandResult:
+        """Apply the command to *state*. The effect must not depend on a local clock or on randomness.
+
+        Raises:
+            CommandFailed: the command failed, and the caller must discard its writes.
+        """
+        raise NotImplementedError
+
+
+class Operation(LogCommand, frozen=True):
+    """A command on a single bucket. Every operation can also be part of a transaction."""
+
+    bucket: BucketName
+
+    @property
+    def key_count(self) -> int:
+        """The number of keys that the operation counts towards a transaction's limit of ``KEYS_MAX``."""
+        return 1
+
+    def apply(self, bucket: BucketWriter) -> CommandResult:
+        """Apply the operation to *bucket*.
+
+        Raises:
+            CommandFailed: the operation failed. It must fail before its first write, because a transaction may continue
+                without a rollback.
+        """
+        raise NotImplementedError
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> CommandResult:
+        bucket = BucketWriter(context, self.bucket, state)
+        result = self.apply(bucket)
+        bucket.close()
+        return result
+
+
+C = TypeVar("C", bound=LogCommand)
+
+
+def declared(base: type[C]) -> tuple[type[C], ...]:
+    """Return the imported subclasses of *base* that have a tag."""
+    found: list[type[C]] = []
+    for subclass in base.__subclasses__():
+        if subclass.__struct_config__.tag is not None:
+            found.append(subclass)
+        found += declared(subclass)
+    return tuple(found)
