@@ -38,7 +38,8 @@ from huton.cli.http_client import HttpClient, Unreachable
 from huton.config import load_client_tls, parse_address
 from huton.errors import HutonError
 from huton.raft.core import HANDLERS
-from huton.server.redis.command_table import _HIDDEN, COMMANDS
+from huton.server.redis.command_table import listed_commands
+from tools import command_tables
 
 ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md"))]
@@ -491,27 +492,34 @@ def test_the_handler_table_matches_the_code() -> None:
 
 
 def test_the_page_has_each_redis_command() -> None:
-    """docs/redis.md lists every command in ``COMMANDS``, except the hidden ones."""
+    """The table of supported commands in docs/redis.md names each registered command once."""
     page = (ROOT / "docs/redis.md").read_text()
-    table = page[page.index("| command | description |") :].split("\n\n", 1)[0]
-    named = {word for shown in re.findall(r"`([^`]+)`", table) for word in re.findall(r"[A-Z]+", shown)}
+    rows = page[page.index("| command | description |") :].split("\n\n", 1)[0].splitlines()
+    named = [name for row in rows for name in re.findall(r"`([^`]+)`", row.split(" | ")[0])]
 
-    assert [name for name in map(bytes.decode, COMMANDS) if name not in named and name.encode() not in _HIDDEN] == []
+    assert sorted(named) == [name.decode() for name in listed_commands()]
+
+
+def test_the_generated_command_tables_are_current() -> None:
+    """If this test fails, run ``nox -s generate``."""
+    for path, text in command_tables.pages().items():
+        assert path.read_text() == text
 
 
 def test_the_page_on_new_commands_has_all_places() -> None:
-    """docs/adding-a-command.md names all files of its example: four for Python, and two more for Redis."""
-    named = re.findall(r"`(huton/[\w/]+\.py)`", (ROOT / "docs/adding-a-command.md").read_text())
+    """docs/adding-a-command.md names exactly the three files that contain its example, and quotes them correctly."""
+    page = (ROOT / "docs/adding-a-command.md").read_text()
+    named = re.findall(r"`(huton/[\w/]+\.py)`", page)
     places = [
         path.relative_to(ROOT).as_posix()
         for path in (ROOT / "huton").rglob("*.py")
-        if re.search(r"(?<!\")\bClear\b|async def clear\(.*-> int|FLUSHDB", path.read_text())
+        if re.search(r"\bClear\(|FLUSHDB", path.read_text())
     ]
-    # Generated files, the simulator and the published protocols need no edit for a new command.
-    places = [path for path in places if not re.match(r"huton/(sim/|aio|sync|api/protocols)", path)]
 
-    assert len(places) == 6
-    assert set(places) <= set(named)
+    assert len(named) == 3
+    assert sorted(named) == sorted(path for path in places if not path.startswith("huton/sim/"))
+    for path, example in zip(named, re.findall(r"(?s)```py\n(.*?)```", page), strict=True):
+        assert example in (ROOT / path).read_text()
 
 
 def test_the_glossary_is_in_order_and_names_nothing_twice() -> None:

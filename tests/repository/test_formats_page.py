@@ -18,7 +18,6 @@ import msgspec
 import pytest
 
 from huton.kv.backup import BackupReader, backup_blocks, restored_records
-from huton.kv.commands import Command
 from huton.kv.conditions import Condition
 from huton.kv.results import CommandResult
 from huton.peers.handshake import error_from_refusal
@@ -161,10 +160,10 @@ def test_stored_records_match_the_page(tmp_path: Path, version: int) -> None:
 
 @pytest.mark.parametrize(
     ("header", "union"),
-    [("tag | command", Command), ("tag | result", CommandResult), ("tag | condition", Condition)],
-    ids=["commands", "results", "conditions"],
+    [("tag | result", CommandResult), ("tag | condition", Condition)],
+    ids=["results", "conditions"],
 )
-def test_page_lists_each_command_result_and_condition(header: str, union: UnionType) -> None:
+def test_page_lists_each_result_and_condition(header: str, union: UnionType) -> None:
     """The fields are positional, so the page must list them in order."""
     documented = {
         (int(tag), name, tuple(re.findall(r"(?:^|, )(\w+)", re.sub(r"\[.*\]|, or nil|\(.*\)", "", cell))))

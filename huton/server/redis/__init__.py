@@ -1,1 +1,1 @@
-"""The Redis server. ``command_table`` lists the commands, and the ``commands`` package implements them."""
+"""The Redis server. The ``commands`` package implements the commands, and ``command_table`` looks them up."""

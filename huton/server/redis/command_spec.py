@@ -1,8 +1,10 @@
-"""The row type of the Redis command table, and the command kinds that determine how commands are batched."""
+"""The decorator that registers Redis commands, and the command kinds that determine how commands are batched."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from operator import itemgetter
+from typing import Final, TypeVar
 
 import attrs
 
@@ -11,6 +13,23 @@ from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
 
 __all__ = [
+    "ADMIN",
+    "ALL_KEYS",
+    "ALWAYS",
+    "COMMANDS",
+    "CONNECTION",
+    "DELETE",
+    "FIRST_KEY",
+    "GENERIC",
+    "HIDDEN",
+    "READ",
+    "SCRIPTING",
+    "SERVER",
+    "SLOW_READ",
+    "STRING",
+    "TRANSACTIONS",
+    "WRITE",
+    "CommandGroup",
     "CommandHandler",
     "CommandKind",
     "CommandSpec",
@@ -19,6 +38,9 @@ __all__ = [
     "ReadCommand",
     "SetCommand",
     "WriteCommand",
+    "alone",
+    "read_key",
+    "read_keys",
 ]
 
 
@@ -37,6 +59,14 @@ CommandHandler = Callable[[RedisSession, Command], Awaitable[Reply]]
 """A function that executes one command. It may raise ``RequestError``, which the client gets as an error reply."""
 
 
+def alone(handler: CommandHandler) -> CommandHandler:
+    """Return the kind for a command that is never batched: it starts after the earlier commands of its pipeline end."""
+    return handler
+
+
+MakeReply = Callable[[Sequence[KeyValue | None]], Reply]
+
+
 @attrs.frozen
 class ReadCommand:
     """A command that only reads keys. Consecutive commands of this kind in a pipeline share one read.
@@ -47,7 +77,17 @@ class ReadCommand:
     """
 
     keys: Callable[[Command], Sequence[bytes]]
-    make_reply: Callable[[Sequence[KeyValue | None]], Reply]
+    make_reply: MakeReply
+
+
+def read_key(make_reply: MakeReply) -> ReadCommand:
+    """Return the ``ReadCommand`` for a command whose first argument is its only key."""
+    return ReadCommand(itemgetter(slice(1, 2)), make_reply)
+
+
+def read_keys(make_reply: MakeReply) -> ReadCommand:
+    """Return the ``ReadCommand`` for a command whose arguments are all keys."""
+    return ReadCommand(itemgetter(slice(1, None)), make_reply)
 
 
 @attrs.frozen
@@ -93,16 +133,79 @@ class CommandSpec:
     """One row of the command table.
 
     Attributes:
+        group: the name of the command's group in the Redis documentation.
         action: the implementation.
         arity: the number of arguments, including the name. A negative number is a minimum.
         summary: a one-line description.
         flags: the Redis command flags.
         keys: the (first, last, step) positions of the key arguments. A negative last counts from the end.
             (0, 0, 0) means no keys.
+        in_transaction: false for a command that MULTI rejects, because it scans keys or its writes depend on a read.
     """
 
+    group: str
     action: CommandKind | Dispatch | LocalCommand
     arity: int
     summary: str
-    flags: tuple[str, ...] = ()
-    keys: tuple[int, int, int] = (0, 0, 0)
+    flags: tuple[str, ...]
+    keys: tuple[int, int, int]
+    in_transaction: bool
+
+
+COMMANDS: Final[dict[bytes, CommandSpec]] = {}
+"""The registered commands by upper-case name. Import it from ``command_table``, which loads all command modules."""
+
+F = TypeVar("F")
+
+
+@attrs.frozen
+class CommandGroup:
+    """A group of commands, as reported by ``COMMAND DOCS``."""
+
+    name: str
+
+    def register(  # noqa: PLR0917  # the columns of Redis' command table
+        self,
+        name: bytes,
+        kind: Callable[[F], CommandKind | Dispatch | LocalCommand],
+        arity: int,
+        summary: str,
+        flags: tuple[str, ...] = (),
+        keys: tuple[int, int, int] = (0, 0, 0),
+        *,
+        in_transaction: bool = True,
+    ) -> Callable[[F], F]:
+        """Return a decorator that registers a function as the command *name*, and leaves the function unchanged.
+
+        *kind* is ``LocalCommand``, ``read_key``, ``read_keys``, ``WriteCommand``, ``alone`` or ``Dispatch``. It
+        determines the function's signature. ``CommandSpec`` describes the other arguments.
+        """
+
+        def decorate(function: F) -> F:
+            assert name not in COMMANDS, f"{name.decode()} is registered twice"
+            COMMANDS[name] = CommandSpec(self.name, kind(function), arity, summary, flags, keys, in_transaction)
+            return function
+
+        return decorate
+
+
+CONNECTION: Final = CommandGroup("connection")
+SERVER: Final = CommandGroup("server")
+GENERIC: Final = CommandGroup("generic")
+STRING: Final = CommandGroup("string")
+TRANSACTIONS: Final = CommandGroup("transactions")
+SCRIPTING: Final = CommandGroup("scripting")
+HIDDEN: Final = CommandGroup("hidden")
+"""Pseudo-commands that COMMAND does not list, because clients would mistake them for features."""
+
+# Common values of ``CommandSpec.flags``.
+READ: Final = ("readonly", "fast")
+SLOW_READ: Final = ("readonly",)
+WRITE: Final = ("write", "denyoom", "fast")
+DELETE: Final = ("write",)
+ALWAYS: Final = ("noscript", "loading", "stale", "fast")
+ADMIN: Final = ("noscript", "loading", "stale")
+
+# Common values of ``CommandSpec.keys``.
+FIRST_KEY: Final = (1, 1, 1)
+ALL_KEYS: Final = (1, -1, 1)

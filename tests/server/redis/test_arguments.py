@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from huton.server.redis.command_table import _HIDDEN, COMMANDS
+from huton.server.redis.command_table import COMMANDS, listed_commands
 from tests.server.harness import open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
-OTHERS = _HIDDEN.keys() | {b"QUIT", b"MULTI", b"EXEC", b"HELLO", b"SELECT"}
+OTHERS = (COMMANDS.keys() - listed_commands()) | {b"QUIT", b"MULTI", b"EXEC", b"HELLO", b"SELECT"}
 """Commands to skip, because they close the connection or affect later commands."""
 
 NUMBERS = (b"0", b"-1", b"1", b"%d" % (2**63 - 1), b"%d" % -(2**63), b"", b"x")

@@ -27,7 +27,7 @@ from huton.server.common.reply_budget import ReplyBudget
 from huton.server.redis import client_io as resp_client
 from huton.server.redis import connection as resp_connection
 from huton.server.redis import server as resp
-from huton.server.redis.command_table import _HIDDEN, COMMANDS
+from huton.server.redis.command_table import listed_commands
 from huton.server.redis.commands import keys as resp_data
 from huton.server.redis.server_state import LOADING_NS, ServerState
 from tests.api.fake_backend import FakeBackend
@@ -78,7 +78,7 @@ EXCHANGES: list[tuple[tuple[Any, ...], Any]] = [
     (("SELECT", "users"), True),
     (("DBSIZE",), 0),
     (("CLIENT SETNAME", "me"), True),
-    (("COMMAND COUNT",), len(COMMANDS) - len(_HIDDEN)),
+    (("COMMAND COUNT",), len(listed_commands())),
     (("SELECT", "0"), True),
     (("DBSIZE",), 6),
 ]

@@ -9,27 +9,22 @@ from typing import Final
 from urllib.parse import quote_from_bytes
 
 from huton.errors import InvalidRequest
+from huton.server.redis.command_spec import (
+    ADMIN,
+    ALWAYS,
+    CONNECTION,
+    GENERIC,
+    HIDDEN,
+    SERVER,
+    LocalCommand,
+)
 from huton.server.redis.commands.info import DATABASES, REDIS_VERSION, redis_role
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.patterns import compile_pattern
 from huton.server.redis.resp import OK, Command, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 
-__all__ = [
-    "auth",
-    "client",
-    "config",
-    "echo",
-    "hello",
-    "ping",
-    "quit_",
-    "reject_http",
-    "reset",
-    "select",
-    "time",
-    "unknown_subcommand",
-    "wait",
-]
+__all__ = ["unknown_subcommand"]
 
 DEFAULT_USER: Final = b"default"
 """The name of the only user, as in a Redis server without ACLs."""
@@ -45,6 +40,7 @@ _PLACEHOLDER_FIELDS: Final = (
 """CLIENT INFO fields that huton does not track. redis-py before 6.4 fails if any is missing."""
 
 
+@CONNECTION.register(b"PING", LocalCommand, -1, "Return PONG, or the message", ALWAYS)
 def ping(session: RedisSession, command: Command) -> Reply:
     """Handle ``PING [message]``: reply with the message, or with PONG if there is none."""
     if len(command) > 2:
@@ -52,11 +48,13 @@ def ping(session: RedisSession, command: Command) -> Reply:
     return command[1] if len(command) == 2 else "PONG"
 
 
+@CONNECTION.register(b"ECHO", LocalCommand, 2, "Return the message", ALWAYS)
 def echo(session: RedisSession, command: Command) -> Reply:
     """Handle ``ECHO message``: reply with the message."""
     return command[1]
 
 
+@CONNECTION.register(b"SELECT", LocalCommand, 2, "Select a bucket by name", ALWAYS)
 def select(session: RedisSession, command: Command) -> Reply:
     """Handle ``SELECT bucket``: switch to another bucket (huton's equivalent of a Redis database).
 
@@ -66,12 +64,14 @@ def select(session: RedisSession, command: Command) -> Reply:
     return OK
 
 
+@SERVER.register(b"TIME", LocalCommand, 1, "Return the server's time", ALWAYS)
 def time(session: RedisSession, command: Command) -> Reply:
     """Handle ``TIME``: reply with the Unix time on this node's clock."""
     seconds, ns = divmod(session.server.clock.utc(), 1_000_000_000)
     return [b"%d" % seconds, b"%d" % (ns // 1000)]
 
 
+@GENERIC.register(b"WAIT", LocalCommand, 3, "Count replicas that have the writes", ADMIN)
 def wait(session: RedisSession, command: Command) -> Reply:
     """Handle ``WAIT replicas timeout``: reply with the number of replicas known to have this client's writes.
 
@@ -84,24 +84,29 @@ def wait(session: RedisSession, command: Command) -> Reply:
     return sum(member.part == "voter" for member in session.server.status().members) // 2
 
 
+@CONNECTION.register(b"QUIT", LocalCommand, -1, "Close this connection", ALWAYS)
 def quit_(session: RedisSession, command: Command) -> Reply:
     """Handle ``QUIT``: reply with OK, then close the connection."""
     session.closing = True
     return OK
 
 
+@CONNECTION.register(b"RESET", LocalCommand, 1, "Reset the connection's state", ALWAYS)
 def reset(session: RedisSession, command: Command) -> Reply:
     """Handle ``RESET``: restore the session to the state of a new connection."""
     session.reset()
     return "RESET"
 
 
+@HIDDEN.register(b"POST", LocalCommand, -1, "Close this connection")
+@HIDDEN.register(b"HOST:", LocalCommand, -1, "Close this connection")
 def reject_http(session: RedisSession, command: Command) -> Reply:
     """Close the connection after the command ``POST`` or ``Host:``, which means that a browser is sending HTTP."""
     session.closing = True
     return ErrorReply("ERR this port speaks the Redis protocol, not HTTP")
 
 
+@CONNECTION.register(b"AUTH", LocalCommand, -2, "Authenticate", ALWAYS)
 def auth(session: RedisSession, command: Command) -> Reply:
     """Handle ``AUTH [user] password``: authenticate the connection."""
     if len(command) > 3:
@@ -127,6 +132,7 @@ def _authenticate(session: RedisSession, user: bytes, password: bytes) -> ErrorR
     return None
 
 
+@CONNECTION.register(b"HELLO", LocalCommand, -1, "Choose RESP2 or RESP3", ALWAYS)
 def hello(session: RedisSession, command: Command) -> Reply:
     """Handle ``HELLO [2 | 3 [AUTH user password] [SETNAME name]]``: set the RESP version and describe the server."""
     protocol, name = session.protocol, session.name
@@ -172,6 +178,7 @@ def _checked_name(name: bytes) -> bytes:
 # ---------------------------------------------------------------------- CLIENT
 
 
+@CONNECTION.register(b"CLIENT", LocalCommand, -2, "Name or describe this connection", ADMIN)
 def client(session: RedisSession, command: Command) -> Reply:
     """Handle ``CLIENT``, which names or describes this connection.
 
@@ -226,6 +233,7 @@ _CONFIG: Final[Mapping[bytes, bytes]] = {
 }
 
 
+@SERVER.register(b"CONFIG", LocalCommand, -2, "GET: read common settings", ADMIN)
 def config(session: RedisSession, command: Command) -> Reply:
     """Handle ``CONFIG GET pattern ...``: reply with the settings whose names match a pattern."""
     if command[1].upper() != b"GET" or len(command) < 3:

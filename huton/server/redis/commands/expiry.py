@@ -6,7 +6,6 @@ The receiving node converts Unix timestamps to TTLs, because the cluster has no 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
 from huton.api.backend import remaining_ttl_ns, submit
@@ -14,7 +13,14 @@ from huton.errors import InvalidRequest
 from huton.eventloop.env import Clock
 from huton.kv.commands import TTL_NS_MAX, ChangeResult, Expire, ExpireCondition, check_key
 from huton.kv.ttl import LONG_TTL_NS_MAX, LONG_TTL_SINCE, pack_time
-from huton.server.redis.command_spec import WriteCommand
+from huton.server.redis.command_spec import (
+    FIRST_KEY,
+    GENERIC,
+    READ,
+    WRITE,
+    WriteCommand,
+    alone,
+)
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
@@ -23,13 +29,10 @@ __all__ = [
     "EXPIRY_OPTIONS",
     "MILLISECOND_NS",
     "SECOND_NS",
+    "TTL_COMMANDS",
     "change_expiry",
-    "expire",
-    "expiry_time",
     "parse_packed_ttl",
     "parse_ttl_ns",
-    "persist",
-    "time_to_live",
     "ttl_reply",
 ]
 
@@ -49,6 +52,14 @@ EXPIRY_OPTIONS: Final[Mapping[bytes, tuple[int, bool]]] = {
     b"PXAT": (MILLISECOND_NS, True),
 }
 """Maps each expiry option to a pair: its time unit in nanoseconds, and whether its argument is a Unix timestamp."""
+
+TTL_COMMANDS: Final[Mapping[bytes, tuple[int, bool]]] = {
+    b"TTL": (SECOND_NS, False),
+    b"PTTL": (MILLISECOND_NS, False),
+    b"EXPIRETIME": (SECOND_NS, True),
+    b"PEXPIRETIME": (MILLISECOND_NS, True),
+}
+"""Maps each command that reads a TTL to a pair: its time unit in nanoseconds, and whether it returns a Unix time."""
 
 EXPIRE_CONDITIONS: Final[Mapping[bytes, ExpireCondition]] = {
     b"NX": "endless",
@@ -114,15 +125,15 @@ async def change_expiry(
     return (await submit(session.backend, command, ChangeResult)).changed
 
 
-def expire(unit: int, *, absolute: bool) -> WriteCommand:
-    """Return the implementation of ``EXPIRE``, ``PEXPIRE``, ``EXPIREAT`` or ``PEXPIREAT``, which set a key's expiry.
-
-    All four take the arguments ``key time [NX | XX | GT | LT]``.
-    """
-    return WriteCommand(partial(_expire, unit=unit, absolute=absolute))
-
-
-async def _expire(session: RedisSession, command: Command, *, unit: int, absolute: bool) -> Reply:
+@GENERIC.register(b"EXPIRE", WriteCommand, -3, "Set a TTL in seconds", WRITE, FIRST_KEY)
+@GENERIC.register(b"EXPIREAT", WriteCommand, -3, "Expire at a Unix time", WRITE, FIRST_KEY)
+@GENERIC.register(b"PEXPIRE", WriteCommand, -3, "Set a TTL in milliseconds", WRITE, FIRST_KEY)
+@GENERIC.register(b"PEXPIREAT", WriteCommand, -3, "Expire at a Unix time in milliseconds", WRITE, FIRST_KEY)
+async def expire(session: RedisSession, command: Command) -> Reply:
+    """Handle ``EXPIRE key time [NX | XX | GT | LT]`` and its variants: set the key's expiry."""
+    name = command[0].upper()
+    unit = MILLISECOND_NS if name.startswith(b"P") else SECOND_NS
+    absolute = name.endswith(b"AT")
     ttl = parse_packed_ttl(session, command[2], unit, absolute=absolute, name=command[0], minimum=-(TIME_MAX // unit))
     options = {option.upper() for option in command[3:]}
     unknown = options - set(EXPIRE_CONDITIONS)
@@ -138,21 +149,21 @@ async def _expire(session: RedisSession, command: Command, *, unit: int, absolut
     return int(await change_expiry(session, command[1], ttl, when=when))
 
 
+@GENERIC.register(b"PERSIST", WriteCommand, 2, "Remove a key's TTL", WRITE, FIRST_KEY)
 async def persist(session: RedisSession, command: Command) -> Reply:
     """Handle ``PERSIST key``: remove the key's TTL, and reply with 1 if the key had a TTL, otherwise 0."""
     return int(await change_expiry(session, command[1], None))
 
 
-async def time_to_live(session: RedisSession, command: Command, *, unit: int) -> Reply:
-    """Handle ``TTL key`` and ``PTTL key``: reply with the key's remaining time to live."""
+@GENERIC.register(b"EXPIRETIME", alone, 2, "Return a key's expiry as Unix time", READ, FIRST_KEY)
+@GENERIC.register(b"PEXPIRETIME", alone, 2, "Return a key's expiry as Unix time in milliseconds", READ, FIRST_KEY)
+@GENERIC.register(b"PTTL", alone, 2, "Return a TTL in milliseconds", READ, FIRST_KEY)
+@GENERIC.register(b"TTL", alone, 2, "Return a TTL in seconds", READ, FIRST_KEY)
+async def time_to_live(session: RedisSession, command: Command) -> Reply:
+    """Handle ``TTL key`` and its variants: reply with the key's remaining time to live, or with its expiry time."""
+    unit, absolute = TTL_COMMANDS[command[0].upper()]
     remaining_ns = await remaining_ttl_ns(session.backend, session.bucket, check_key(command[1]))
-    return ttl_reply(session.server.clock, remaining_ns, unit, absolute=False)
-
-
-async def expiry_time(session: RedisSession, command: Command, *, unit: int) -> Reply:
-    """Handle ``EXPIRETIME key`` and ``PEXPIRETIME key``: reply with the Unix time at which the key expires."""
-    remaining_ns = await remaining_ttl_ns(session.backend, session.bucket, check_key(command[1]))
-    return ttl_reply(session.server.clock, remaining_ns, unit, absolute=True)
+    return ttl_reply(session.server.clock, remaining_ns, unit, absolute=absolute)
 
 
 def ttl_reply(clock: Clock, remaining_ns: int | None, unit: int, *, absolute: bool) -> int:

@@ -8,11 +8,16 @@ from typing import Final
 
 from huton.errors import NoLeader
 from huton.kv.machine import count_keys
+from huton.server.redis.command_spec import (
+    ADMIN,
+    SERVER,
+    LocalCommand,
+)
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.server_state import ServerState
 from huton.server.redis.session import RedisSession
 
-__all__ = ["DATABASES", "REDIS_VERSION", "info", "redis_role"]
+__all__ = ["DATABASES", "REDIS_VERSION", "redis_role"]
 
 REDIS_VERSION: Final = "7.0.0"
 """The Redis version that huton's commands follow. Clients use it to detect features."""
@@ -24,6 +29,7 @@ huton maps each database number to a bucket (a key namespace), and also allows b
 """
 
 
+@SERVER.register(b"INFO", LocalCommand, -1, "Describe this node", ADMIN)
 def info(session: RedisSession, command: Command) -> Reply:
     """Handle ``INFO [section ...]``: describe this node in the requested sections, by default in all of them."""
     wanted = {word.decode("ascii", "replace").lower() for word in command[1:]}

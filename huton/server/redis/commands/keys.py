@@ -23,6 +23,20 @@ from huton.kv.conditions import AtRevision
 from huton.kv.machine import KeyValue
 from huton.kv.ttl import pack_time
 from huton.server.common.paging import PAGE_BYTES_MAX, KeyRange, read_page
+from huton.server.redis.command_spec import (
+    ALL_KEYS,
+    DELETE,
+    FIRST_KEY,
+    GENERIC,
+    READ,
+    SERVER,
+    SLOW_READ,
+    WRITE,
+    WriteCommand,
+    alone,
+    read_key,
+    read_keys,
+)
 from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.patterns import GlobPattern, compile_pattern
@@ -31,24 +45,7 @@ from huton.server.redis.session import RedisSession
 from huton.server.redis.watched_key import read_watched_key
 from huton.statemachine import StateReader
 
-__all__ = [
-    "arguments",
-    "clear",
-    "clear_all",
-    "copy",
-    "count",
-    "count_existing",
-    "delete",
-    "first_argument",
-    "list_keys",
-    "matching_keys",
-    "move",
-    "random_key",
-    "rename",
-    "rename_if_absent",
-    "scan",
-    "type_reply",
-]
+__all__ = ["matching_keys", "random_key"]
 
 RANDOM_KEY_SAMPLES: Final = 8
 """The number of keys that RANDOMKEY samples before it picks one of them."""
@@ -65,24 +62,21 @@ SCAN_COUNT_MAX: Final = 4_096
 # ------------------------------------------------------------- individual keys
 
 
-def first_argument(command: Command) -> Sequence[bytes]:
-    return command[1:2]
-
-
-def arguments(command: Command) -> Sequence[bytes]:
-    return command[1:]
-
-
+@GENERIC.register(b"EXISTS", read_keys, -2, "Count existing keys", READ, ALL_KEYS)
+@GENERIC.register(b"TOUCH", read_keys, -2, "Count existing keys", READ, ALL_KEYS)
 def count_existing(entries: Sequence[KeyValue | None]) -> Reply:
     """Build the reply to ``EXISTS``: the number of keys that exist. A repeated key is counted each time."""
     return sum(entry is not None for entry in entries)
 
 
+@GENERIC.register(b"TYPE", read_key, 2, "Return a key's type", READ, FIRST_KEY)
 def type_reply(entries: Sequence[KeyValue | None]) -> Reply:
     """Build the reply to ``TYPE``: "string" if the key exists, otherwise "none"."""
     return "none" if entries[0] is None else "string"
 
 
+@GENERIC.register(b"DEL", WriteCommand, -2, "Delete keys", DELETE, ALL_KEYS)
+@GENERIC.register(b"UNLINK", WriteCommand, -2, "Delete keys", DELETE, ALL_KEYS)
 async def delete(session: RedisSession, command: Command) -> Reply:
     """Handle ``DEL`` and ``UNLINK``: delete the given keys, and reply with the number deleted."""
     return (await submit(session.backend, Delete(session.bucket, check_keys(command[1:])), DeleteResult)).count
@@ -91,11 +85,13 @@ async def delete(session: RedisSession, command: Command) -> Reply:
 # ------------------------------------------------------------- the whole bucket
 
 
+@SERVER.register(b"DBSIZE", alone, 1, "Count the keys of this bucket", SLOW_READ, in_transaction=False)
 async def count(session: RedisSession, command: Command) -> Reply:
     """Handle ``DBSIZE``: reply with the number of keys in the selected bucket."""
     return machine.count_keys(await linearizable_state(session.backend), session.bucket)
 
 
+@SERVER.register(b"FLUSHDB", WriteCommand, -1, "Delete all keys of this bucket", DELETE)
 async def clear(session: RedisSession, command: Command) -> Reply:
     """Handle ``FLUSHDB [ASYNC | SYNC]``: delete all keys of the selected bucket."""
     _check_flush_mode(command)
@@ -103,6 +99,7 @@ async def clear(session: RedisSession, command: Command) -> Reply:
     return OK
 
 
+@SERVER.register(b"FLUSHALL", alone, -1, "Delete all keys of all buckets", DELETE, in_transaction=False)
 async def clear_all(session: RedisSession, command: Command) -> Reply:
     """Handle ``FLUSHALL [ASYNC | SYNC]``: delete all keys of all buckets."""
     _check_flush_mode(command)
@@ -120,6 +117,7 @@ def _check_flush_mode(command: Command) -> None:
         raise InvalidRequest("syntax error")
 
 
+@GENERIC.register(b"RANDOMKEY", alone, 1, "Return a random key", SLOW_READ, in_transaction=False)
 async def random_key(session: RedisSession, command: Command) -> Reply:
     """Handle ``RANDOMKEY``: reply with a random key of the selected bucket.
 
@@ -171,6 +169,7 @@ def _sample_key(state: StateReader, bucket: bytes, random_bits: Callable[[int], 
         prefix = key[: common_length + 1]
 
 
+@GENERIC.register(b"KEYS", alone, 2, "List the keys that match a pattern", SLOW_READ, in_transaction=False)
 async def list_keys(session: RedisSession, command: Command) -> Reply:
     """Handle ``KEYS pattern``: reply with the keys of the selected bucket that match the glob pattern."""
     return await matching_keys(session, command[1])
@@ -195,6 +194,7 @@ async def matching_keys(session: RedisSession, text: bytes) -> list[bytes]:
     return keys
 
 
+@GENERIC.register(b"SCAN", alone, -2, "Iterate over keys", SLOW_READ, in_transaction=False)
 async def scan(session: RedisSession, command: Command) -> Reply:
     """Handle ``SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]``: return the next cursor and a page of keys."""
     pattern, limit, wants_strings = _parse_scan_options(command)
@@ -249,6 +249,7 @@ NO_SUCH_KEY: Final = "no such key"
 SAME_OBJECT: Final = "source and destination objects are the same"
 
 
+@GENERIC.register(b"RENAME", alone, 3, "Rename a key", WRITE, (1, 2, 1), in_transaction=False)
 async def rename(session: RedisSession, command: Command) -> Reply:
     """Handle ``RENAME key newkey``: rename the key, overwriting ``newkey`` if it exists."""
     if await _copy_or_move(session, command, session.bucket, replace=True, move=True) is None:
@@ -256,6 +257,9 @@ async def rename(session: RedisSession, command: Command) -> Reply:
     return OK
 
 
+@GENERIC.register(
+    b"RENAMENX", alone, 3, "Rename a key unless the target exists", WRITE, (1, 2, 1), in_transaction=False
+)
 async def rename_if_absent(session: RedisSession, command: Command) -> Reply:
     """Handle ``RENAMENX key newkey``: rename the key, unless ``newkey`` exists."""
     done = await _copy_or_move(session, command, session.bucket, replace=False, move=True)
@@ -264,6 +268,7 @@ async def rename_if_absent(session: RedisSession, command: Command) -> Reply:
     return int(done)
 
 
+@GENERIC.register(b"COPY", alone, -3, "Copy a key", WRITE, (1, 2, 1), in_transaction=False)
 async def copy(session: RedisSession, command: Command) -> Reply:
     """Handle ``COPY source destination [DB bucket] [REPLACE]``: copy a key's value and TTL to another key."""
     bucket, replace = session.bucket, False
@@ -281,6 +286,7 @@ async def copy(session: RedisSession, command: Command) -> Reply:
     return int(bool(await _copy_or_move(session, command, bucket, replace=replace, move=False)))
 
 
+@GENERIC.register(b"MOVE", alone, 3, "Move a key to another bucket", WRITE, FIRST_KEY, in_transaction=False)
 async def move(session: RedisSession, command: Command) -> Reply:
     """Handle ``MOVE key bucket``: move the key to another bucket, unless it already exists there."""
     key, bucket = command[1], check_bucket_name(command[2])

@@ -26,35 +26,28 @@ from huton.kv.commands import SetWithOptions as StoreItems
 from huton.kv.machine import KeyValue
 from huton.kv.results import DeleteResult, GetResult, IncrementResult, LengthResult, SumResult
 from huton.server.common.tracebacks import clear_tracebacks
-from huton.server.redis.command_spec import CommandKind, ReadCommand, SetCommand, WriteCommand
+from huton.server.redis.command_spec import (
+    ALL_KEYS,
+    FIRST_KEY,
+    READ,
+    STRING,
+    WRITE,
+    CommandKind,
+    Dispatch,
+    SetCommand,
+    WriteCommand,
+    alone,
+    read_key,
+    read_keys,
+)
 from huton.server.redis.commands import legacy_cas
-from huton.server.redis.commands.expiry import EXPIRY_OPTIONS, parse_packed_ttl
+from huton.server.redis.commands.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, SECOND_NS, parse_packed_ttl
 from huton.server.redis.commands.legacy_cas import change_value, read_entry
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
 
-__all__ = [
-    "append",
-    "decrement",
-    "decrement_by",
-    "get_and_delete",
-    "get_and_expire",
-    "get_and_set",
-    "get_range",
-    "get_reply",
-    "increment",
-    "increment_by",
-    "increment_by_float",
-    "mget_reply",
-    "mset",
-    "mset_if_absent",
-    "set_",
-    "set_if_absent",
-    "set_range",
-    "set_with_ttl",
-    "strlen_reply",
-]
+__all__ = ["get_reply"]
 
 STRING_BYTES_MAX: Final = 16 << 20
 """Upper limit on the size of a value, regardless of the node's configuration."""
@@ -63,23 +56,28 @@ STRING_BYTES_MAX: Final = 16 << 20
 # ------------------------------------------------------------------------- GET
 
 
+@STRING.register(b"GET", read_key, 2, "Return a value", READ, FIRST_KEY)
 def get_reply(entries: Sequence[KeyValue | None]) -> Reply:
     """Build the reply to ``GET``: the key's value, or null if the key does not exist."""
     entry = entries[0]
     return None if entry is None else entry.value
 
 
+@STRING.register(b"MGET", read_keys, -2, "Read keys atomically", READ, ALL_KEYS)
 def mget_reply(entries: Sequence[KeyValue | None]) -> Reply:
     """Build the reply to ``MGET``: the value of each key, with null for a key that does not exist."""
     return [None if entry is None else entry.value for entry in entries]
 
 
+@STRING.register(b"STRLEN", read_key, 2, "Return a value's length", READ, FIRST_KEY)
 def strlen_reply(entries: Sequence[KeyValue | None]) -> Reply:
     """Build the reply to ``STRLEN``: the length of the key's value in bytes, or 0 if the key does not exist."""
     entry = entries[0]
     return 0 if entry is None else len(entry.value)
 
 
+@STRING.register(b"GETRANGE", Dispatch, 4, "Return a substring", READ, FIRST_KEY)
+@STRING.register(b"SUBSTR", Dispatch, 4, "Alias of GETRANGE", READ, FIRST_KEY)
 def get_range(command: Command) -> CommandKind:
     """Parse ``GETRANGE key start end``, and return a read that replies with that range of the key's value."""
     start, end = parse_integer(command[2]), parse_integer(command[3])
@@ -89,7 +87,7 @@ def get_range(command: Command) -> CommandKind:
         first, last = (max(bound + len(value), 0) if bound < 0 else bound for bound in (start, end))
         return b"" if start < 0 and end < 0 and start > end else value[first : last + 1]
 
-    return ReadCommand(lambda command: command[1:2], make_reply)
+    return read_key(make_reply)
 
 
 # ------------------------------------------------------------------------- SET
@@ -108,29 +106,36 @@ def _pairs(command: Command) -> Sequence[tuple[bytes, bytes]]:
 PLAIN_SET: Final = SetCommand(_pairs)
 
 
+@STRING.register(b"MSET", Dispatch, -3, "Set keys atomically", WRITE, (1, -1, 2))
 def mset(command: Command) -> CommandKind:
     """Validate ``MSET key value [key value ...]``, and return the write that sets all of the keys atomically."""
     _check_pairs(command)
     return PLAIN_SET
 
 
+@STRING.register(b"MSETNX", WriteCommand, -3, "Set keys if none exists", WRITE, (1, -1, 2))
 async def mset_if_absent(session: RedisSession, command: Command) -> Reply:
     """Handle ``MSETNX key value [key value ...]``: set all of the keys, but only if none of them exists."""
     return int(await _put_if(session, dict(_pairs(command)), "absent"))
 
 
+@STRING.register(b"SETNX", WriteCommand, 3, "Set a key if it is absent", WRITE, FIRST_KEY)
 async def set_if_absent(session: RedisSession, command: Command) -> Reply:
     """Handle ``SETNX key value``: set the key, but only if it does not exist."""
     return int(await _put_if(session, {command[1]: command[2]}, "absent"))
 
 
-async def set_with_ttl(session: RedisSession, command: Command, *, unit: int) -> Reply:
+@STRING.register(b"PSETEX", WriteCommand, 4, "Set a value with a TTL in milliseconds", WRITE, FIRST_KEY)
+@STRING.register(b"SETEX", WriteCommand, 4, "Set a value with a TTL in seconds", WRITE, FIRST_KEY)
+async def set_with_ttl(session: RedisSession, command: Command) -> Reply:
     """Handle ``SETEX key seconds value`` and ``PSETEX key milliseconds value``: set the key with a TTL."""
+    unit = SECOND_NS if command[0].upper() == b"SETEX" else MILLISECOND_NS
     ttl = parse_packed_ttl(session, command[2], unit, absolute=False, name=command[0])
     await put(session.backend, session.bucket, {command[1]: command[3]}, ttl)
     return OK
 
 
+@STRING.register(b"SET", Dispatch, -3, "Set a value", WRITE, FIRST_KEY)
 def set_(command: Command) -> CommandKind:
     """Parse the options of a ``SET`` command, and return the implementation that they require.
 
@@ -229,6 +234,7 @@ async def _get_and_apply(session: RedisSession, key: bytes, operation: Operation
     return None if got.found[0] is None else got.found[0].value
 
 
+@STRING.register(b"GETSET", alone, 3, "Set a value and return the old one", WRITE, FIRST_KEY)
 async def get_and_set(session: RedisSession, command: Command) -> Reply:
     """Handle ``GETSET key value``: set the key, and reply with its previous value."""
     return await _get_and_store(session, command[1], command[2])
@@ -254,6 +260,7 @@ async def _get_and_store(
     return None if entry is None else entry.value
 
 
+@STRING.register(b"GETDEL", alone, 2, "Return a value and delete its key", WRITE, FIRST_KEY)
 async def get_and_delete(session: RedisSession, command: Command) -> Reply:
     """Handle ``GETDEL key``: delete the key, and reply with the value that it had."""
     key = command[1]
@@ -262,6 +269,7 @@ async def get_and_delete(session: RedisSession, command: Command) -> Reply:
     return await legacy_cas.get_and_delete(session, key)
 
 
+@STRING.register(b"GETEX", alone, -2, "Return a value and change its TTL", WRITE, FIRST_KEY)
 async def get_and_expire(session: RedisSession, command: Command) -> Reply:
     """Handle ``GETEX``: reply with the key's value, and optionally change or remove its TTL.
 
@@ -289,6 +297,7 @@ def _value_bytes_max(session: RedisSession) -> int:
     return min(STRING_BYTES_MAX, session.backend.value_bytes_max)
 
 
+@STRING.register(b"APPEND", alone, 3, "Append to a value", WRITE, FIRST_KEY)
 async def append(session: RedisSession, command: Command) -> Reply:
     """Handle ``APPEND key value``: append to the key's value, and reply with the new length."""
     key, added = command[1:]
@@ -301,6 +310,7 @@ async def append(session: RedisSession, command: Command) -> Reply:
     ).length
 
 
+@STRING.register(b"SETRANGE", alone, 4, "Overwrite part of a value", WRITE, FIRST_KEY)
 async def set_range(session: RedisSession, command: Command) -> Reply:
     """Handle ``SETRANGE key offset value``: overwrite part of the key's value, and reply with the new length."""
     key, offset, part = command[1], parse_integer(command[2]), command[3]
@@ -322,21 +332,25 @@ async def _increment(session: RedisSession, key: bytes, amount: int) -> int:
     return (await submit(session.backend, Increment(session.bucket, check_key(key), amount), IncrementResult)).value
 
 
+@STRING.register(b"INCR", WriteCommand, 2, "Increment by one", WRITE, FIRST_KEY)
 async def increment(session: RedisSession, command: Command) -> Reply:
     """Handle ``INCR key``: add 1 to the key's integer value, and reply with the result."""
     return await _increment(session, command[1], 1)
 
 
+@STRING.register(b"INCRBY", WriteCommand, 3, "Increment by an integer", WRITE, FIRST_KEY)
 async def increment_by(session: RedisSession, command: Command) -> Reply:
     """Handle ``INCRBY key amount``: add the amount to the key's integer value, and reply with the result."""
     return await _increment(session, command[1], parse_integer(command[2]))
 
 
+@STRING.register(b"DECR", WriteCommand, 2, "Decrement by one", WRITE, FIRST_KEY)
 async def decrement(session: RedisSession, command: Command) -> Reply:
     """Handle ``DECR key``: subtract 1 from the key's integer value, and reply with the result."""
     return await _increment(session, command[1], -1)
 
 
+@STRING.register(b"DECRBY", WriteCommand, 3, "Decrement by an integer", WRITE, FIRST_KEY)
 async def decrement_by(session: RedisSession, command: Command) -> Reply:
     """Handle ``DECRBY key amount``: subtract the amount from the key's integer value, and reply with the result."""
     amount = parse_integer(command[2])
@@ -345,6 +359,7 @@ async def decrement_by(session: RedisSession, command: Command) -> Reply:
     return await _increment(session, command[1], -amount)
 
 
+@STRING.register(b"INCRBYFLOAT", alone, 3, "Increment by a float", WRITE, FIRST_KEY)
 async def increment_by_float(session: RedisSession, command: Command) -> Reply:
     """Handle ``INCRBYFLOAT key amount``: add a decimal amount to the key's value, and reply with the result."""
     key, amount = command[1:]

@@ -7,7 +7,7 @@ Commands therefore behave the same inside and outside a transaction.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn
 
@@ -28,32 +28,29 @@ from huton.kv.commands import (
 from huton.kv.machine import KeyValue, remaining_ns
 from huton.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
 from huton.replica import CommandSource
-from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCommand, SetCommand, WriteCommand
-from huton.server.redis.commands.expiry import MILLISECOND_NS, SECOND_NS, ttl_reply
+from huton.server.redis.command_spec import (
+    ADMIN,
+    ALL_KEYS,
+    ALWAYS,
+    COMMANDS,
+    TRANSACTIONS,
+    CommandKind,
+    LocalCommand,
+    ReadCommand,
+    SetCommand,
+    WriteCommand,
+    alone,
+    read_key,
+)
+from huton.server.redis.commands.expiry import TTL_COMMANDS, ttl_reply
 from huton.server.redis.commands.strings import get_reply
 from huton.server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 from huton.server.redis.write_batching import WriteBatch, batch_writes, submit_one
 
-__all__ = ["discard", "exec_", "multi", "queue_command", "unwatch", "watch"]
+__all__ = ["queue_command"]
 
-NOT_IN_TRANSACTION: Final = frozenset(
-    [
-        *(b"COPY", b"DBSIZE", b"EVAL", b"EVALSHA", b"FLUSHALL", b"KEYS", b"MOVE", b"RANDOMKEY", b"RENAME"),
-        *(b"RENAMENX", b"SCAN", b"SCRIPT"),
-    ]
-)
-"""The commands that are not allowed in a transaction, because they scan keys or their writes depend on a read."""
-
-TTL_COMMANDS: Final[Mapping[bytes, tuple[int, bool]]] = {
-    b"TTL": (SECOND_NS, False),
-    b"PTTL": (MILLISECOND_NS, False),
-    b"EXPIRETIME": (SECOND_NS, True),
-    b"PEXPIRETIME": (MILLISECOND_NS, True),
-}
-"""Maps each command that reads a TTL to a pair: its time unit in nanoseconds, and whether it returns a Unix time."""
-
-GET: Final = ReadCommand(lambda command: command[1:2], get_reply)
+GET: Final = read_key(get_reply)
 
 NULL_ARRAY: Final = EncodedReply(b"*-1\r\n")
 """The RESP2 reply to EXEC after a watched key has changed: a null array.
@@ -62,6 +59,7 @@ Some clients hang if they get a null string instead.
 """
 
 
+@TRANSACTIONS.register(b"MULTI", LocalCommand, 1, "Begin a transaction", ALWAYS)
 def multi(session: RedisSession, _command: Command) -> Reply:
     """Handle ``MULTI``: begin a transaction, in which commands are queued until ``EXEC``."""
     if session.queue is not None:
@@ -70,6 +68,7 @@ def multi(session: RedisSession, _command: Command) -> Reply:
     return OK
 
 
+@TRANSACTIONS.register(b"DISCARD", LocalCommand, 1, "Discard the queued commands", ALWAYS)
 def discard(session: RedisSession, _command: Command) -> Reply:
     """Handle ``DISCARD``: drop the open transaction's queued commands, and stop watching all keys."""
     if session.queue is None:
@@ -89,7 +88,7 @@ def queue_command(
         refusal = session.server.error_reply(action)
     elif command[0].upper() == b"WATCH":
         return ErrorReply("ERR WATCH inside MULTI is not allowed")  # As in Redis, the transaction continues.
-    elif command[0].upper() in NOT_IN_TRANSACTION:
+    elif not COMMANDS[command[0].upper()].in_transaction:
         refusal = ErrorReply(f"ERR {command[0].upper().decode()} is not allowed in a transaction")
     elif not session.transaction_aborted:
         queued.append((action, command))
@@ -103,6 +102,7 @@ def queue_command(
     return refusal
 
 
+@TRANSACTIONS.register(b"WATCH", alone, -2, "Abort EXEC if a key changes", ADMIN, ALL_KEYS)
 async def watch(session: RedisSession, command: Command) -> Reply:
     """Handle ``WATCH key [key ...]``: make the next ``EXEC`` abort if one of the keys changes before then."""
     bucket, backend = session.bucket, session.backend
@@ -116,12 +116,14 @@ async def watch(session: RedisSession, command: Command) -> Reply:
     return OK
 
 
+@TRANSACTIONS.register(b"UNWATCH", LocalCommand, 1, "Stop watching all keys", ALWAYS)
 def unwatch(session: RedisSession, _command: Command) -> Reply:
     """Handle ``UNWATCH``: stop watching all keys on this connection."""
     session.unwatch()
     return OK
 
 
+@TRANSACTIONS.register(b"EXEC", alone, 1, "Execute the queued commands atomically", ADMIN)
 async def exec_(session: RedisSession, _command: Command) -> Reply:
     """Handle ``EXEC``: apply the queued commands atomically and return their replies, unless a watched key changed."""
     queued, is_broken = session.queue, session.transaction_aborted

@@ -16,7 +16,14 @@ from typing import Final
 from huton.api.backend import submit
 from huton.errors import InvalidRequest
 from huton.kv.commands import KEYS_MAX, Delete, DeleteResult, check_keys
-from huton.server.redis.command_spec import CommandHandler
+from huton.server.redis.command_spec import (
+    ADMIN,
+    SCRIPTING,
+    WRITE,
+    CommandHandler,
+    Dispatch,
+    LocalCommand,
+)
 from huton.server.redis.commands.keys import matching_keys
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import Command, ErrorReply, Reply
@@ -24,7 +31,7 @@ from huton.server.redis.scripting import locks, rate_limits
 from huton.server.redis.scripting.held_replies import run_held
 from huton.server.redis.session import RedisSession
 
-__all__ = ["eval_", "evalsha", "script"]
+__all__ = ["SCRIPTS"]
 
 Script = Callable[[RedisSession, Sequence[bytes], Sequence[bytes]], Awaitable[Reply]]
 """A function that executes one script, given the script's KEYS and ARGV."""
@@ -44,6 +51,7 @@ The script's text contains the namespace, so the script cannot be recognized by 
 """
 
 
+@SCRIPTING.register(b"EVAL", Dispatch, -3, "Run a supported script", WRITE, in_transaction=False)
 def eval_(command: Command) -> CommandHandler:
     """Return the handler for ``EVAL script numkeys [key ...] [argument ...]``, if huton implements that script."""
     found = SCRIPTS.get(sha1(command[1], usedforsecurity=False).hexdigest())
@@ -55,6 +63,7 @@ def eval_(command: Command) -> CommandHandler:
     return partial(_clear_namespace, pattern=clear_match[1])
 
 
+@SCRIPTING.register(b"EVALSHA", Dispatch, -3, "Run a supported script by its SHA1", WRITE, in_transaction=False)
 def evalsha(command: Command) -> CommandHandler:
     """Return the handler for ``EVALSHA sha1 numkeys [key ...] [argument ...]``. An unknown SHA1 gets NOSCRIPT."""
     found = SCRIPTS.get(command[1].decode("latin-1").lower())
@@ -63,6 +72,7 @@ def evalsha(command: Command) -> CommandHandler:
     return _script_handler(found, command)
 
 
+@SCRIPTING.register(b"SCRIPT", LocalCommand, -2, "LOAD, EXISTS: look up scripts", ADMIN, in_transaction=False)
 def script(_session: RedisSession, command: Command) -> Reply:
     """Handle ``SCRIPT LOAD script``, ``SCRIPT EXISTS sha1 [sha1 ...]`` and ``SCRIPT FLUSH``.
 
