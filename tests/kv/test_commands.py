@@ -16,8 +16,6 @@ from huton.kv.commands import (
     BAD_COMMAND,
     COMMAND_BYTES_MAX,
     COMMAND_SINCE,
-    INTEGER_MAX,
-    INTEGER_MIN,
     KEYS_MAX,
     Acquire,
     AcquireAttempt,
@@ -52,6 +50,7 @@ from huton.kv.commands import (
     encode_result,
 )
 from huton.kv.conditions import AtRevision, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
+from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
 from huton.kv.results import FailureResult, FoundKey, GetResult, LengthResult, LockResult, SumResult, TransactionResult
 from huton.raft.types import DATA_VERSION
 

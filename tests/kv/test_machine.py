@@ -15,8 +15,6 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from huton.errors import CommandFailed, CompareFailed, InvalidRequest, NotAnInteger
 from huton.kv.commands import (
     BAD_COMMAND,
-    INTEGER_MAX,
-    INTEGER_MIN,
     TTL_NS_MAX,
     ChangeResult,
     Clear,
@@ -26,7 +24,6 @@ from huton.kv.commands import (
     Delete,
     DeleteResult,
     Expire,
-    ExpireCondition,
     Increment,
     IncrementResult,
     IncrementWithTtl,
@@ -41,6 +38,7 @@ from huton.kv.commands import (
     encode_command,
 )
 from huton.kv.keyspace import scan_with_expired
+from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, ExpireCondition
 from huton.kv.machine import KeyValue, KeyValueMachine, count_keys, get_entry, get_expiry, get_value, list_buckets, scan
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
 from huton.raft.types import DATA_VERSION

@@ -14,9 +14,6 @@ from huton.errors import CommandFailed, CompareFailed, NotAnInteger
 from huton.kv.commands import (
     BAD_COMMAND,
     KEYS_MAX,
-    NOT_A_NUMBER,
-    RESULT_TOO_LONG,
-    VALUE_TOO_LONG,
     AddDecimal,
     Append,
     Clear,
@@ -38,6 +35,9 @@ from huton.kv.commands import (
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs, RangeUnchanged, ValueIs
 from huton.kv.machine import count_keys, get_entry, get_value, list_buckets, scan
 from huton.kv.results import (
+    NOT_A_NUMBER,
+    RESULT_TOO_LONG,
+    VALUE_TOO_LONG,
     ChangeResult,
     DeleteResult,
     FailureResult,

@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from huton.kv.commands import KEY_BYTES_MAX
+from huton.kv.limits import KEY_BYTES_MAX
 
 __all__ = ["GlobPattern", "compile_pattern"]
 

@@ -9,17 +9,9 @@ import attrs
 
 from huton.api.backend import WatchBackend
 from huton.api.status import NodeStatus
-from huton.errors import (
-    CommandFailed,
-    NoLeader,
-    NotAnInteger,
-    OutcomeUnknown,
-    Overloaded,
-    RequestError,
-    StorageFull,
-)
+from huton.errors import CommandFailed, NoLeader, NotAnInteger, OutcomeUnknown, Overloaded, RequestError, StorageFull
 from huton.eventloop.env import Env
-from huton.kv.commands import NOT_A_NUMBER, VALUE_TOO_LONG
+from huton.kv.results import NOT_A_NUMBER, VALUE_TOO_LONG
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.redis.resp import ErrorReply

@@ -9,15 +9,7 @@ from typing import Final
 from urllib.parse import quote_from_bytes
 
 from huton.errors import InvalidRequest
-from huton.server.redis.command_spec import (
-    ADMIN,
-    ALWAYS,
-    CONNECTION,
-    GENERIC,
-    HIDDEN,
-    SERVER,
-    LocalCommand,
-)
+from huton.server.redis.command_spec import ADMIN, ALWAYS, CONNECTION, GENERIC, HIDDEN, SERVER, LocalCommand
 from huton.server.redis.commands.info import DATABASES, REDIS_VERSION, redis_role
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.patterns import compile_pattern

@@ -11,16 +11,10 @@ from typing import Final
 from huton.api.backend import remaining_ttl_ns, submit
 from huton.errors import InvalidRequest
 from huton.eventloop.env import Clock
-from huton.kv.commands import TTL_NS_MAX, ChangeResult, Expire, ExpireCondition, check_key
+from huton.kv.commands import TTL_NS_MAX, ChangeResult, Expire, check_key
+from huton.kv.limits import ExpireCondition
 from huton.kv.ttl import LONG_TTL_NS_MAX, LONG_TTL_SINCE, pack_time
-from huton.server.redis.command_spec import (
-    FIRST_KEY,
-    GENERIC,
-    READ,
-    WRITE,
-    WriteCommand,
-    alone,
-)
+from huton.server.redis.command_spec import FIRST_KEY, GENERIC, READ, WRITE, WriteCommand, alone
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession

@@ -16,14 +16,7 @@ from typing import Final
 from huton.api.backend import submit
 from huton.errors import InvalidRequest
 from huton.kv.commands import KEYS_MAX, Delete, DeleteResult, check_keys
-from huton.server.redis.command_spec import (
-    ADMIN,
-    SCRIPTING,
-    WRITE,
-    CommandHandler,
-    Dispatch,
-    LocalCommand,
-)
+from huton.server.redis.command_spec import ADMIN, SCRIPTING, WRITE, CommandHandler, Dispatch, LocalCommand
 from huton.server.redis.commands.keys import matching_keys
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import Command, ErrorReply, Reply
