@@ -391,6 +391,14 @@ for each in PYTHONS:
 
 
 @nox.session
+def proof(session: nox.Session) -> None:
+    """Check the safety proof of the abstract Raft protocol with Z3, and check that each broken rule fails it."""
+    session.install("-e", ".", *group("quick"), "--requirement", "specs/proof/requirements.txt")
+    session.run("pytest", "tests/specs/test_proof.py")
+    session.run("python", "-m", "specs.proof")
+
+
+@nox.session
 def specs(session: nox.Session) -> None:
     """Model-check the TLA+ specifications, and validate simulated runs against them. Needs Java."""
     _install_tlc(session)
