@@ -2,18 +2,36 @@
 
 ``huton.Node``, ``huton.Bucket`` and their ``huton.aio`` equivalents implement them, whether embedded, shared or remote.
 Use ``huton.testing.check_store`` to check that your own implementation behaves the same way.
+
+Transactions, watches and locks each have a protocol that extends ``NodeProtocol``, so a store may leave them out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl
+from huton.api.changes import Batch
+from huton.api.fencing import FencingToken
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
 
-__all__ = ["BucketProtocol", "LocalReadsProtocol", "NodeProtocol"]
+__all__ = [
+    "BucketProtocol",
+    "FencedBucketProtocol",
+    "LocalReadsProtocol",
+    "LockProtocol",
+    "LocksProtocol",
+    "NodeProtocol",
+    "TransactionBucketProtocol",
+    "TransactionProtocol",
+    "TransactionsProtocol",
+    "WatchProtocol",
+    "WatchedBucketProtocol",
+    "WatchesProtocol",
+]
 
 
 class BucketProtocol(Protocol):
@@ -91,3 +109,89 @@ class NodeProtocol(Protocol):
     def bucket(self, name: str | bytes) -> BucketProtocol: ...
 
     async def buckets(self) -> list[bytes]: ...
+
+
+# ---------------------------------------------------------------------- transactions
+
+
+class TransactionBucketProtocol(Protocol):
+    """A bucket within a transaction. ``huton.TransactionBucket`` documents each method."""
+
+    def get(self, key: Key) -> bytes | None: ...
+
+    def scan(self, prefix: Key = b"") -> list[KeyValue]: ...
+
+    def set(self, key: Key, value: bytes) -> None: ...
+
+    def delete(self, *keys: Key) -> object: ...
+
+
+class TransactionProtocol(Protocol):
+    """An open transaction, such as ``huton.Transaction``."""
+
+    @property
+    def revision(self) -> int | None: ...
+
+    def bucket(self, name: str | bytes) -> TransactionBucketProtocol: ...
+
+
+class TransactionsProtocol(NodeProtocol, Protocol):
+    """A store that also has transactions. ``huton.Node`` documents each method."""
+
+    def transaction(self) -> AbstractAsyncContextManager[TransactionProtocol]: ...
+
+    async def transact(self, function: Callable[..., Any], *args: Any) -> Any: ...
+
+
+# ---------------------------------------------------------------------- watches
+
+
+class WatchProtocol(Protocol):
+    """An open watch, such as ``huton.Watch``."""
+
+    async def next(self) -> Batch[bytes]: ...
+
+
+class WatchedBucketProtocol(BucketProtocol, Protocol):
+    """A bucket that can also be watched."""
+
+    def watch(self, prefix: Key = b"", *, since: int = 0) -> AbstractAsyncContextManager[WatchProtocol]: ...
+
+
+class WatchesProtocol(NodeProtocol, Protocol):
+    """A store whose buckets also have ``watch``. ``huton.Bucket`` documents that method."""
+
+    def bucket(self, name: str | bytes) -> WatchedBucketProtocol: ...
+
+
+# ---------------------------------------------------------------------- locks
+
+
+class LockProtocol(FencingToken, Protocol):
+    """An acquired lock, such as ``huton.Lock``."""
+
+    def check(self) -> None: ...
+
+
+class FencedBucketProtocol(BucketProtocol, Protocol):
+    """A bucket whose ``set`` can require that a lock is still held."""
+
+    async def set(
+        self,
+        key: Key,
+        value: bytes,
+        *,
+        ttl: Ttl | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
+    ) -> int: ...
+
+
+class LocksProtocol(NodeProtocol, Protocol):
+    """A store that also has ``lock``, and whose ``set`` takes ``holding``. ``huton.Node`` documents locks."""
+
+    def bucket(self, name: str | bytes) -> FencedBucketProtocol: ...
+
+    def lock(
+        self, name: str | bytes, *, ttl: Seconds = 10.0, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[LockProtocol]: ...

@@ -4,7 +4,10 @@
 """
 
 from huton.testing.cluster import Cluster, SyncCluster, open_cluster
-from huton.testing.conformance import check_local_reads, check_store
+from huton.testing.conformance.locks import check_locks
+from huton.testing.conformance.store import check_local_reads, check_store
+from huton.testing.conformance.transactions import check_transactions
+from huton.testing.conformance.watches import check_watches
 from huton.testing.consistency import (
     Inconsistent,
     Operation,
@@ -31,8 +34,11 @@ __all__ = [
     "Undecided",
     "check_linearizable",
     "check_local_reads",
+    "check_locks",
     "check_serializable",
     "check_store",
+    "check_transactions",
+    "check_watches",
     "open_cluster",
     "simulate",
 ]

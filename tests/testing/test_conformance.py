@@ -3,40 +3,92 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 
 import huton
+from tests.testing.wrong_stores import WRONG_STORES
 
-pytestmark = pytest.mark.real_time
 
-
-async def check(node: huton.NodeProtocol, bucket: huton.LocalReadsProtocol | None = None) -> None:
+async def check(node: huton.Node) -> None:
     await huton.testing.check_store(node)
-    if bucket is not None:
-        await huton.testing.check_local_reads(node, bucket)
+    await huton.testing.check_local_reads(node, node.bucket("contract"))
 
 
-def test_nodes_and_remote_clients_conform(tmp_path: Path) -> None:
-    """Covers trio and asyncio. Local reads are checked only on nodes, since remote clients have none."""
-    config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
-
-    async def on_trio() -> None:
+@pytest.mark.real_time
+def test_embedded_node_conforms_on_trio(tmp_path: Path) -> None:
+    async def main() -> None:
+        config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
         async with huton.open_node(config) as node:
-            await check(node, node.bucket("contract"))
+            await check(node)
 
-    async def on_asyncio() -> None:
+    trio.run(main)
+
+
+@pytest.mark.real_time
+def test_remote_client_conforms_on_asyncio(tmp_path: Path) -> None:
+    """The embedded node that serves the client competes with it."""
+
+    async def main() -> None:
+        config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
         async with huton.aio.open_node(config) as node:
-            await check(node, node.bucket("contract"))
-            async with huton.aio.connect(str(node.address)) as far:
-                await check(far)
+            await huton.testing.check_local_reads(node, node.bucket("contract"))
+            async with huton.aio.connect(str(node.address)) as client:
+                await huton.testing.check_store(client, others=[node])
 
-    trio.run(on_trio)
-    asyncio.run(on_asyncio())
+    asyncio.run(main())
+
+
+def run_simulated(program: Callable[[Any], Awaitable[None]], *, nodes: int = 1) -> None:
+    """Run *program* in virtual time, on a follower if there is one."""
+    with huton.testing.open_cluster(nodes=nodes) as cluster:
+        cluster.bucket("ready").get("ready")
+        cluster.start(program, on=max(cluster.names, key=lambda name: name != cluster.leader))
+        cluster.finished(within=600)
+
+
+def test_simulated_follower_conforms() -> None:
+    run_simulated(check, nodes=3)
+
+
+def test_store_with_only_the_bucket_protocols_can_be_checked() -> None:
+    """A store needs no transactions, watches or locks, and an attribute called ``lock`` is not taken for one."""
+    methods = [name for name in vars(huton.BucketProtocol) if not name.startswith("_")]
+
+    async def program(node: Any) -> None:
+        def bucket(name: str) -> SimpleNamespace:
+            return SimpleNamespace(**{method: getattr(node.bucket(name), method) for method in methods})
+
+        await huton.testing.check_store(SimpleNamespace(bucket=bucket, buckets=node.buckets, lock=trio.Lock()))
+
+    run_simulated(program)
+
+
+@pytest.mark.parametrize("name", WRONG_STORES)
+def test_wrong_store_fails_the_check_that_covers_its_mistake(name: str) -> None:
+    wrap, failing_check, message = WRONG_STORES[name]
+
+    async def program(node: Any) -> None:
+        with pytest.raises(AssertionError, match=message):
+            await failing_check(wrap(node))
+
+    run_simulated(program)
+
+
+@pytest.mark.parametrize("name", ["forget_ranges", "ignore_since", "ignore_holding"])
+def test_check_store_includes_transactions_watches_and_locks(name: str) -> None:
+    wrap, _, message = WRONG_STORES[name]
+
+    async def program(node: Any) -> None:
+        with pytest.raises(AssertionError, match=message):
+            await huton.testing.check_store(wrap(node))
+
+    run_simulated(program)
 
 
 class FaultyStore:
@@ -61,6 +113,7 @@ class FaultyStore:
         return changed
 
 
+@pytest.mark.real_time
 def test_faulty_store_fails_with_expected_and_actual_result(tmp_path: Path) -> None:
     """Altering the result of any one of five methods makes ``check_store`` fail."""
     config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
