@@ -27,6 +27,7 @@ __all__ = [
     "Set",
     "SetMany",
     "SetWithOptions",
+    "add_integer",
 ]
 
 _DECIMAL: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
@@ -199,9 +200,7 @@ class AddDecimal(Operation, frozen=True, tag=14):
 
 def _increment(bucket: BucketWriter, key: bytes, amount: int, ttl: int | None) -> IncrementResult:
     old = bucket.get(key)
-    value = amount + (0 if old is None else _parse_integer(record_value(old)))
-    if not INTEGER_MIN <= value <= INTEGER_MAX:
-        raise NotAnInteger("the sum is out of the range of 64 bits")
+    value = add_integer(None if old is None else record_value(old), amount)
     if old is not None:
         expiry = record_expiry(old)
     else:
@@ -225,15 +224,20 @@ def _describe_revision(revision: int) -> str:
     return f"at revision {revision}" if revision else "absent"
 
 
-def _parse_integer(value: bytes) -> int:
-    """Parse *value* as a signed 64-bit decimal integer.
+def add_integer(value: bytes | None, amount: int) -> int:
+    """Return *value*, a signed 64-bit integer in decimal, plus *amount*. None counts as 0.
 
     Raises:
-        NotAnInteger: *value* is not such an integer.
+        NotAnInteger: *value* or the sum is not such an integer.
     """
-    if _DECIMAL.fullmatch(value) is None or not INTEGER_MIN <= (number := int(value)) <= INTEGER_MAX:
+    number = 0
+    if value is not None and (
+        _DECIMAL.fullmatch(value) is None or not INTEGER_MIN <= (number := int(value)) <= INTEGER_MAX
+    ):
         raise NotAnInteger("the value is no 64-bit integer in decimal")
-    return number
+    if not INTEGER_MIN <= number + amount <= INTEGER_MAX:
+        raise NotAnInteger("the sum is out of the range of 64 bits")
+    return number + amount
 
 
 def _value_or_empty(record: bytes | None) -> bytes:
