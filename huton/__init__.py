@@ -26,8 +26,17 @@ if TYPE_CHECKING:
     from huton.api.open import connect as connect
     from huton.api.open import open_node as open_node
     from huton.api.protocols import BucketProtocol as BucketProtocol
+    from huton.api.protocols import FencedBucketProtocol as FencedBucketProtocol
     from huton.api.protocols import LocalReadsProtocol as LocalReadsProtocol
+    from huton.api.protocols import LockProtocol as LockProtocol
+    from huton.api.protocols import LocksProtocol as LocksProtocol
     from huton.api.protocols import NodeProtocol as NodeProtocol
+    from huton.api.protocols import TransactionBucketProtocol as TransactionBucketProtocol
+    from huton.api.protocols import TransactionProtocol as TransactionProtocol
+    from huton.api.protocols import TransactionsProtocol as TransactionsProtocol
+    from huton.api.protocols import WatchedBucketProtocol as WatchedBucketProtocol
+    from huton.api.protocols import WatchesProtocol as WatchesProtocol
+    from huton.api.protocols import WatchProtocol as WatchProtocol
     from huton.api.status import MemberReport as MemberReport
     from huton.api.status import MemberStatus as MemberStatus
     from huton.api.status import NodeStatus as NodeStatus
@@ -107,6 +116,7 @@ _HOMES = {
     "DirectoryLocked": "huton.errors",
     "DuplicateMember": "huton.errors",
     "Entry": "huton.api.codecs",
+    "FencedBucketProtocol": "huton.api.protocols",
     "FormatTooNew": "huton.errors",
     "FrameError": "huton.errors",
     "Histogram": "huton.api.metrics",
@@ -116,7 +126,9 @@ _HOMES = {
     "LocalReadsProtocol": "huton.api.protocols",
     "Lock": "huton.api.locks",
     "LockLost": "huton.errors",
+    "LockProtocol": "huton.api.protocols",
     "LockTaken": "huton.errors",
+    "LocksProtocol": "huton.api.protocols",
     "MemberRemoved": "huton.errors",
     "MemberReport": "huton.api.status",
     "MemberStatus": "huton.api.status",
@@ -145,9 +157,15 @@ _HOMES = {
     "StorageFull": "huton.errors",
     "Transaction": "huton.api.transactions",
     "TransactionBucket": "huton.api.transactions",
+    "TransactionBucketProtocol": "huton.api.protocols",
+    "TransactionProtocol": "huton.api.protocols",
+    "TransactionsProtocol": "huton.api.protocols",
     "View": "huton.api.views",
     "ViewExpired": "huton.errors",
     "Watch": "huton.api.watch",
+    "WatchProtocol": "huton.api.protocols",
+    "WatchedBucketProtocol": "huton.api.protocols",
+    "WatchesProtocol": "huton.api.protocols",
     "WrongCluster": "huton.errors",
     "WrongIdentity": "huton.errors",
     "WrongProcess": "huton.errors",
