@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import AbstractContextManager
-from threading import Lock, get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
+from threading import RLock, get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
 from typing import Final, NoReturn
 
 import trio
@@ -32,13 +32,13 @@ class ThreadGuard:
         thread_id: ``thread_id[0]`` is the id of the loop's thread. It is ``NO_THREAD`` after the node is closed and in
             a forked child, so one comparison with the current thread id detects a wrong thread, a closed node and a
             fork.
-        read_lock: held by other threads while they read. Acquiring it after a state was replaced guarantees that no
-            thread still reads the old state.
+        read_lock: held by threads while they read. Acquiring it after a state was replaced guarantees that no thread
+            still reads the old state. It is reentrant, because a signal handler may read too.
     """
 
     def __init__(self) -> None:
         self.thread_id: Final[ProcessLocalInt] = process_local_int(get_ident())
-        self.read_lock: Final[AbstractContextManager[object]] = Lock()
+        self.read_lock: Final[AbstractContextManager[object]] = RLock()
         self._closed = False
 
     def close(self) -> None:

@@ -22,6 +22,7 @@ from huton.eventloop.thread_guard import ThreadGuard
 from huton.node.admin import AdminRequests, MembershipAdmin
 from huton.node.bootstrap import BootstrapDriver, bootstrap_protocol_for
 from huton.node.cross_thread import CrossThreadReader, GuardedStorage
+from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
 from huton.node.event_log import EventLog
 from huton.node.outage_log import OutageLogger
@@ -62,6 +63,7 @@ class NodeCore:
         event_log: recent cluster events, for operators.
         driver: the replica driver; None before bootstrap.
         guard: rejects calls from outside the event loop in which the node was created.
+        direct_reads: answers reads of single keys in the caller's thread or process.
         reactor: runs the connection handlers and the replica.
         serve_rpc_client: serves a remote client that connects to the peer port.
     """
@@ -71,6 +73,7 @@ class NodeCore:
         self.me: Final = Member(storage.identity.node_id, str(address))
         self.bootstrapped: Final = trio.Event()
         self.guard: Final = ThreadGuard()
+        self.direct_reads: Final = DirectReads(self.guard)
         self.reactor: Final = Reactor(env.network.poller(), lambda: env.offload.may_run_inline)
         self.env: Final = env
         self.serve_rpc_client: ServeRpcClient | None = None
@@ -299,6 +302,7 @@ class NodeCore:
         if self._failed:
             return
         self._failed = True
+        self.direct_reads.close()
 
         async def fail() -> NoReturn:
             raise error
@@ -319,6 +323,7 @@ class NodeCore:
 
     def _set_refusal(self, reason: str | None) -> None:
         self._refusal = reason
+        self.direct_reads.set_paused(reason is not None)
         if self.driver is not None:
             self.driver.refusal = reason
 
@@ -358,6 +363,7 @@ class NodeCore:
             self.reactor,
             storage,
             replica,
+            direct_reads=self.direct_reads,
             send=self._transport.send,
             protocol_version=self.peers.protocol_version,
             effect_handlers={

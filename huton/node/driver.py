@@ -23,6 +23,7 @@ from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
+from huton.node.direct_reads import DirectReads
 from huton.node.disk import DiskDriver
 from huton.node.histogram import LatencyHistogram
 from huton.node.refused_messages import RefusedMessages
@@ -71,6 +72,7 @@ class ReplicaDriver:
         reactor: runs the batches.
         storage: the storage of a bootstrapped node.
         replica: the replica, recovered from the storage.
+        direct_reads: serves the reads that bypass the replica. The driver tells it about every step.
         send: tries to deliver a message, at once or in the background.
         protocol_version: returns the protocol version that a peer speaks.
         effect_handlers: handlers for the effects that the driver does not execute itself, by effect type.
@@ -93,6 +95,7 @@ class ReplicaDriver:
         storage: Storage,
         replica: Replica,
         *,
+        direct_reads: DirectReads,
         send: Callable[[NodeId, PeerMessage], None],
         protocol_version: Callable[[NodeId], int],
         effect_handlers: Mapping[type[Effect], Callable[[Any], None]],
@@ -119,6 +122,7 @@ class ReplicaDriver:
             on_inline_sync=self._on_inline_sync,
         )
         self._env = env
+        self._direct_reads = direct_reads
         self._reactor = reactor
         self._outbox = Outbox(replica.raft, send)
         self._protocol_version = protocol_version
@@ -250,6 +254,7 @@ class ReplicaDriver:
                 nursery.start_soon(self.disk.run)
         finally:
             self._stopped = True
+            self._direct_reads.close()
             self._fail_pending_requests()
 
     # ------------------------------------------------------------------ batches
@@ -307,7 +312,11 @@ class ReplicaDriver:
     def _step(self, now: int, event: Event, *, more: bool = False) -> None:
         if self._stopped:
             return
-        for effect in self.replica.step(now, event, more=more):
+        self._direct_reads.grant = None
+        effects = self.replica.step(now, event, more=more)
+        # The effects reveal the new state to callers and members, so direct reads must reflect that state first.
+        self._direct_reads.update(self.replica)
+        for effect in effects:
             self._effect_handlers[type(effect)](effect)
 
     def _on_deadline(self) -> None:
@@ -375,6 +384,7 @@ class ReplicaDriver:
         Source: rule D6 in ``docs/disk.md``.
         """
         log.error("the disk failed, stopping this node: %s", error)
+        self._direct_reads.close()
         self._step(self._env.clock.now(), PersistFailed(seq, str(error)))
         self._stopped = True
         self._deliver_results()

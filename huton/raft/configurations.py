@@ -29,6 +29,7 @@ class ConfigurationHistory:
         newest: the latest configuration.
         newest_index: its log index, or 0 if it precedes the log.
         quorums: its sets of voters.
+        only_voter: the member that is the only voter in every configuration, or None if there is no such member.
     """
 
     def __init__(self, base: Configuration, later: Iterable[tuple[Index, Configuration]] = ()) -> None:
@@ -37,6 +38,7 @@ class ConfigurationHistory:
         self.newest = base
         self.newest_index = ZERO_INDEX
         self.quorums = base.quorums
+        self.only_voter = _only_voter(self._configurations)
         self._majority_pairs: dict[tuple[NodeId, NodeId], bool] = {}
         for index, configuration in later:
             self.add(index, configuration)
@@ -94,6 +96,15 @@ class ConfigurationHistory:
         self.newest, self.newest_index = self._configurations[-1], self._indexes[-1]
         self.quorums = self.newest.quorums
         self._majority_pairs.clear()
+        self.only_voter = _only_voter(self._configurations)
+
+
+def _only_voter(configurations: list[Configuration]) -> NodeId | None:
+    voters = configurations[0].voters
+    for configuration in configurations:
+        if len(voters) != 1 or configuration.voters != voters:
+            return None
+    return voters[0]
 
 
 def is_valid_configuration(configuration: Configuration) -> bool:

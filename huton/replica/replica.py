@@ -18,6 +18,7 @@ from huton.raft.messages import PreVote
 from huton.raft.types import (
     CONFIGURATION,
     INTERNAL_REQUEST_ID,
+    LEADER,
     Index,
     NodeId,
     RaftStatus,
@@ -81,6 +82,7 @@ class Replica:
             of events to ``step``, and ``watchers.close`` at shutdown.
         history: the recent state changes, which watchers read.
         raft: the Raft core. It and the following attributes are public for the simulator's invariant checks.
+        overlay: the same object as ``state``, for the driver's direct reads.
         sessions: the session table, which deduplicates retried writes.
         revisions: the revision counter.
         writes, reads: the pending requests of this node's callers.
@@ -106,6 +108,7 @@ class Replica:
         self.revisions: Final = applied.revisions
         self.sessions: Final = applied.sessions
         self.history: Final = applied.history
+        self.overlay: Final = applied.overlay
         self.raft: Final = Raft(config.raft, boot, timeouts, lambda entry: all_commands_match(entry, may_be_full))
         self.contact: Final = ContactTracker(self.raft)
         self._maintenance = LeaderMaintenance(config, machine, self.raft, applied)
@@ -141,6 +144,25 @@ class Replica:
     def revision(self) -> int:
         """The revision of the locally applied state. No change in that state has a higher revision."""
         return self.revisions.last if self.revisions.is_counted else self._applied.index
+
+    @property
+    def may_read_alone(self) -> bool:
+        """Whether a read of ``state`` is linearizable without a read index, until the next step.
+
+        No other member can be elected or commit anything while this member is the only voter in every configuration in
+        its log. A new voter needs a configuration entry, which leaves this member only in the effects of a later step.
+        The state must also hold the writes of earlier terms, and every entry that a learner may have applied.
+        """
+        raft = self.raft
+        configurations, applied = raft.log.configurations, raft.applied
+        return (
+            configurations.only_voter == self.config.raft.id
+            and configurations.newest_index <= applied
+            and raft.role is LEADER
+            and raft.log.term_at(applied) == raft.current_term
+            and raft.commit_index <= applied
+            and raft.announced_durable_index <= applied
+        )
 
     @property
     def lags_acknowledged_writes(self) -> bool:

@@ -16,7 +16,7 @@ from huton.storage.interface import PinnedState
 from huton.storage.lmdb_env import LmdbEnvironment
 from huton.storage.log_summary import read_summary, write_summary
 
-__all__ = ["LmdbState", "open_state"]
+__all__ = ["LmdbState", "LmdbStateReader", "open_state"]
 
 SUMMARY_INTERVAL_ENTRIES: Final = 4096
 """The number of new log entries after which the log summary is saved again.
@@ -47,7 +47,7 @@ class LmdbState:
         self.generation = generation
         headroom = map_size_bytes // HEADROOM_DIVISOR
         self.environment = LmdbEnvironment(path, map_size_bytes, readahead=False, headroom_bytes=headroom)
-        self.reader = _LiveState(self.environment)
+        self.reader = LmdbStateReader(self.environment, generation)
         self.checkpoint: Snapshot
         # The index of the last log entry covered by the summary (cached log metadata) that this process last saved.
         self._summary_index = 0
@@ -164,18 +164,20 @@ def open_state(
     return state
 
 
-class _LiveState:
+class LmdbStateReader:
     """A ``LiveState`` that uses a separate read transaction for each call.
 
     An unfinished scan keeps its transaction open, which prevents page reuse until the scan is dropped.
 
     Attributes:
+        generation: the number N of the state's directory, ``state.N``.
         pins: the number of open pinned views.
         cluster_time: see ``StateReader``.
     """
 
-    def __init__(self, environment: LmdbEnvironment) -> None:
+    def __init__(self, environment: LmdbEnvironment, generation: int) -> None:
         self.environment = environment
+        self.generation = generation
         self.pins = 0
         self.cluster_time = 0
         # A placeholder for the checksum seed. Bootstrap sets the real seed, and there is nothing to read before then.
@@ -207,7 +209,7 @@ class _LiveState:
 class _PinnedState:
     """A point-in-time view of the state, backed by one read transaction. LMDB cannot reuse the pages that it shows."""
 
-    def __init__(self, state: _LiveState) -> None:
+    def __init__(self, state: LmdbStateReader) -> None:
         self.cluster_time = state.cluster_time
         self._state = state
         try:

@@ -6,7 +6,7 @@
 
 Each in-memory layer, called a generation, is a dict of changes in which None means a deletion. ``seal`` freezes the
 active generation so that it can be written to disk while new commands are applied. ``drop_sealed`` discards it once its
-checkpoint is durable and visible in the base. The overlay is single-threaded; other threads may use only the base.
+checkpoint is durable and visible in the base. Other threads may call only ``get``, which may see half of a commit.
 
 A point-in-time view from ``pin`` keeps references to the generations and pins the base. The active generation still
 changes, so it records the previous values in an undo log for each such view.
@@ -93,11 +93,15 @@ class Overlay:
     Attributes:
         cluster_time: see ``StateReader``. The applier sets it.
         change_count: the total number of record changes so far, counting repeated changes to a key.
+        base_count: how often the overlay has passed its buffered changes on to the base, or has replaced the base.
+        recorded: if this is a dict, each commit also adds its changes to it.
     """
 
     def __init__(self, base: LiveState) -> None:
         self.cluster_time = base.cluster_time
         self.change_count = 0
+        self.base_count = 0
+        self.recorded: dict[bytes, bytes | None] | None = None
         self._base = base
         self._base_get = base.get
         self._commits = 0
@@ -108,6 +112,15 @@ class Overlay:
         # Direct references to the dicts of buffered changes, because ``get`` is the node's most frequent call.
         self._active_changes = self._active.changes
         self._sealed_changes: dict[bytes, bytes | None] = {}
+
+    @property
+    def base(self) -> LiveState:
+        """The state below the buffered changes."""
+        return self._base
+
+    def layers(self) -> tuple[Mapping[bytes, bytes | None], ...]:
+        """Return the buffered changes, with the older layer first. The result is valid until the next commit."""
+        return self._sealed_changes, self._active_changes
 
     @property
     def bytes_active(self) -> int:
@@ -212,6 +225,7 @@ class Overlay:
         """
         if self._sealed is None:
             raise RuntimeError("no generation is sealed")
+        self.base_count += 1
         self._sealed = None
         self._sealed_changes = {}
 
@@ -220,6 +234,7 @@ class Overlay:
         self.cluster_time = base.cluster_time
         self._base = base
         self._base_get = base.get
+        self.base_count += 1
         self._cache.clear()
         self._commits += 1
         self._active = _Generation()
@@ -232,6 +247,8 @@ class Overlay:
             raise RuntimeError("another transaction was committed since this one began")
         self._commits += 1
         self.change_count += len(changes)
+        if self.recorded is not None:
+            self.recorded.update(changes)
         active, undo_logs, cache = self._active.changes, self._active.undo_logs, self._cache
         size = self._active.size
         for key, value in changes.items():

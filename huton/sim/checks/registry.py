@@ -19,6 +19,7 @@ from huton.sim.checks.cluster_time import ClusterTimeCheck
 from huton.sim.checks.connections import ConnectionAccounting
 from huton.sim.checks.counters import CounterAccuracy
 from huton.sim.checks.coverage import CoverageProbes
+from huton.sim.checks.direct_reads import ReadAloneFreshness
 from huton.sim.checks.disaster_recovery import DisasterRecovery
 from huton.sim.checks.durability import (
     AckDurable,
@@ -146,6 +147,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     DisasterRecovery,
     EqualStates,
     ReadFreshness,
+    ReadAloneFreshness,
     StaleEpochIgnored,
     ScanConsistency,
     RejectedWriteNotApplied,

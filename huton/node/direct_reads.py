@@ -1,0 +1,141 @@
+"""Answer reads of single keys in the caller's thread or process; see docs/direct-reads.md."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from huton.base.declined import DECLINED, Declined
+from huton.eventloop.thread_guard import ThreadGuard
+from huton.kv.keyspace import NO_TTL_PREFIX, bucket_key, bucket_prefix, is_expired, record_value
+from huton.replica import Replica
+from huton.storage.mapped.publisher import ChangePublisher
+
+__all__ = ["DirectReads"]
+
+CACHED_BUCKETS_MAX: Final = 1024
+"""The maximum number of key prefixes that are cached for one state."""
+
+_NO_TTL_HEADER_BYTES: Final = NO_TTL_PREFIX[0]
+
+
+class _Grant:
+    """The permission to read the current state of *replica*. Each change of that state creates a new grant.
+
+    Attributes:
+        version: differs between two grants whenever a reader could tell their states apart.
+        prefixes: the key prefixes of the buckets that have been read so far.
+    """
+
+    __slots__ = ("cluster_time", "get", "is_linearizable", "prefixes", "revision", "version")
+
+    def __init__(self, replica: Replica, version: tuple[int, int, bool]) -> None:
+        self.version = version
+        self.is_linearizable = version[2]
+        self.revision = replica.revision
+        self.cluster_time = replica.overlay.cluster_time
+        self.get = replica.overlay.get
+        self.prefixes: dict[bytes, bytes] = {}
+
+
+class DirectReads:
+    """Decides whether callers may read a node's state without asking its replica, and serves the callers in threads.
+
+    Only ``try_get`` may be called from other threads.
+
+    Attributes:
+        grant: the current permission, or None. The driver sets it to None before each step of the replica, and calls
+            ``update`` after the step, before it executes any of the step's effects.
+    """
+
+    def __init__(self, guard: ThreadGuard) -> None:
+        self.grant: _Grant | None = None
+        self._thread_id = guard.thread_id
+        self._read_lock = guard.read_lock
+        self._replica: Replica | None = None
+        self._last_grant: _Grant | None = None
+        self._is_paused = self._is_closed = False
+        self._directory: Path | None = None
+        self._publisher: ChangePublisher | None = None
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        """Return the value of the validated *key*, None if there is no such key, or ``DECLINED``.
+
+        The read is linearizable if *min_revision* is None. Otherwise it may use any state at that revision or later.
+
+        Raises:
+            CorruptRecord: the key's record is corrupt.
+        """
+        grant = self.grant
+        if (
+            grant is None
+            or (not grant.is_linearizable if min_revision is None else grant.revision < min_revision)
+            or not self._thread_id[0]  # The id is 0 in a forked child.
+        ):
+            return DECLINED
+        with self._read_lock:
+            if self.grant is not grant:
+                return DECLINED  # The storage may have been closed while this thread waited for the lock.
+            prefix = grant.prefixes.get(bucket)
+            if prefix is None:
+                prefix = _find_prefix(grant, bucket)
+            record = grant.get(prefix + key) if prefix else None
+        if self.grant is not grant:
+            return DECLINED  # The read may have seen half of a write.
+        if record is None:
+            return None
+        if record[0] == _NO_TTL_HEADER_BYTES:
+            return record[_NO_TTL_HEADER_BYTES:]
+        return None if is_expired(record, grant.cluster_time) else record_value(record)
+
+    def update(self, replica: Replica) -> None:
+        """Permit reads of the current state of *replica*, and publish that state if other processes may read it."""
+        self._replica = replica
+        if self._is_paused or self._is_closed:
+            return
+        version = replica.raft.applied, replica.overlay.base_count, replica.may_read_alone
+        grant = self._last_grant
+        if grant is None or grant.version != version:
+            grant = self._last_grant = _Grant(replica, version)
+            if self._directory is not None:
+                if self._publisher is None:
+                    self._publisher = ChangePublisher(self._directory, replica.overlay)
+                self._publisher.publish(
+                    grant.revision, replica.revisions.version, is_linearizable=grant.is_linearizable
+                )
+        self.grant = grant
+
+    def publish_in(self, directory: Path) -> None:
+        """From now on, let other processes read the state too. *directory* is the node's data directory."""
+        if self._directory is None:
+            self._directory = directory
+            self._restart()
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Withdraw the permission while the node refuses requests, or restore it."""
+        if is_paused != self._is_paused:
+            self._is_paused = is_paused
+            self._restart()
+
+    def close(self) -> None:
+        """Withdraw the permission for good, because the node is closing or has failed. Idempotent."""
+        self._is_closed = True
+        self._restart()
+
+    def _restart(self) -> None:
+        """Withdraw the permission from threads and processes, and grant it again if nothing forbids that."""
+        self.grant = self._last_grant = None
+        if self._publisher is not None:
+            self._publisher.close()
+            self._publisher = None
+        if self._replica is not None:
+            self.update(self._replica)
+
+
+def _find_prefix(grant: _Grant, bucket: bytes) -> bytes:
+    """Return the prefix of the keys in *bucket*, or empty bytes if the bucket does not exist."""
+    record = grant.get(bucket_key(bucket))
+    prefix = b"" if record is None else bucket_prefix(record, bucket)
+    if len(grant.prefixes) < CACHED_BUCKETS_MAX:
+        grant.prefixes[bucket] = prefix
+    return prefix

@@ -1,0 +1,245 @@
+"""Read single keys of a node in another process, from its LMDB file and the changes that it publishes."""
+
+from __future__ import annotations
+
+import fcntl
+import mmap
+import os
+import sys
+import weakref
+from collections.abc import Callable
+from pathlib import Path
+from struct import pack
+from threading import Lock  # noqa: TID251  # starts no thread; the callers may be threads
+from typing import Final, Literal, NoReturn
+
+import msgspec
+
+from huton.base.declined import DECLINED, Declined
+from huton.base.fork_safety import process_local_int
+from huton.kv.keyspace import get_value
+from huton.storage.mapped.layout import (
+    CHANGES_FILE,
+    DATA_VERSION_MAX,
+    HEADER_BYTES,
+    RECORD_BYTES_MAX,
+    RECORDS_OFFSET,
+    Header,
+    decode_header,
+    decode_records,
+)
+from huton.storage.mapped.tree import MappedTree, Unreadable
+
+__all__ = ["MappedReader"]
+
+ATTEMPTS: Final = range(3)
+"""A read is repeated if the node publishes another state meanwhile. After these attempts, the node must answer."""
+
+CACHED_KEYS_MAX: Final = 1024
+"""The maximum number of bucket records that are cached for one state."""
+
+Changes = dict[bytes, bytes | Literal[False] | None]
+
+_decode_changes: Final[Callable[[bytes], Changes]] = msgspec.msgpack.Decoder().decode
+
+
+def _pack_lock(kind: int) -> bytes:
+    """Return a ``struct flock`` for the whole file. Linux puts the lock's type first, and the BSDs put it fourth."""
+    return pack("hhqqi4x", kind, 0, 0, 0, 0) if sys.platform == "linux" else pack("qqihh8x", 0, 0, 0, kind, 0)
+
+
+_LOCK_QUERY: Final = _pack_lock(fcntl.F_RDLCK)
+_LOCK_TYPE: Final = slice(0, 2) if sys.platform == "linux" else slice(20, 22)
+_WRITE_LOCKED: Final = _pack_lock(fcntl.F_WRLCK)[_LOCK_TYPE]
+
+
+class MappedReader:
+    """Reads keys of the node that runs in the data directory *directory*, without contacting that node.
+
+    Any thread may use a reader, and so may a forked child. A reader takes no lock that another process needs, and
+    writes nothing that another process sees. A stopped or killed reader therefore cannot affect the node.
+
+    Attributes:
+        revision: the highest revision that this reader has seen. Later reads through the socket must not be older.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.revision = 0
+        self._directory = directory
+        self._is_closed = False
+        self._reset()
+
+    def _reset(self) -> None:
+        """Forget all state. After a fork, another thread of the parent process may have been changing it."""
+        self._lock = Lock()
+        self._state: _PublishedState | None = None
+        self._subscription: _Subscription | None = None
+        self._fork_marker = process_local_int(1)
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        """Return the value of the validated *key*, None if there is no such key, or ``DECLINED`` if in any doubt.
+
+        The read is linearizable if *min_revision* is None. Otherwise it may use any state at that revision or later,
+        but not one that is older than the state of an earlier call.
+        """
+        if not self._fork_marker[0]:
+            self._reset()
+        try:
+            for _ in ATTEMPTS:
+                state = self._state
+                if state is None or not state.is_publisher_alive() or state.mapped_header[:] != state.encoded_header:
+                    state = self._catch_up()
+                if not state.is_linearizable if min_revision is None else state.revision < min_revision:
+                    break
+                value = get_value(state, bucket, key)
+                # With a new header, the node may have withdrawn its permission, or another thread may have applied
+                # some of the new changes.
+                if state.mapped_header[:] == state.encoded_header:
+                    return value
+        except (Unreadable, OSError):
+            pass
+        return DECLINED
+
+    def close(self) -> None:
+        """Decline all further reads. The files are closed once no thread is reading them."""
+        self._is_closed = True
+        self._state = self._subscription = None
+
+    def _catch_up(self) -> _PublishedState:
+        """Return the latest published state, after replacing the file of a dead publisher if necessary.
+
+        Raises:
+            Unreadable, OSError: that state is not available to this call.
+        """
+        # Do not wait for the lock: the caller may be a signal handler that has interrupted the lock's holder.
+        if self._lock.locked():
+            raise Unreadable
+        with self._lock:
+            self._state = None
+            subscription = self._subscription
+            if subscription is None or not subscription.is_publisher_alive():
+                self._subscription = None
+                if self._is_closed:
+                    raise Unreadable
+                subscription = self._subscription = _Subscription(self._directory)
+            state = subscription.latest_state()
+            # A restarted node publishes older states until it has replayed its log.
+            if state.revision < self.revision:
+                raise Unreadable
+            self.revision, self._state = state.revision, state
+            return state
+
+
+class _Subscription:
+    """One publisher's file, and this process's copy of the changes in it.
+
+    Raises:
+        Unreadable, OSError: no running node has published a state in *directory*.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        # Both files must come from the same directory, even if that directory is moved or replaced.
+        self._directory_fd = self._open(directory, None)
+        self._fd = self._open(CHANGES_FILE, self._directory_fd)
+        if not self.is_publisher_alive() or os.fstat(self._fd).st_size < HEADER_BYTES:
+            raise Unreadable
+        self.mapped_header: Final = mmap.mmap(self._fd, HEADER_BYTES, access=mmap.ACCESS_READ)
+        self._tree: tuple[tuple[int, int], MappedTree] | None = None
+        # The run of records that is being read, its changes so far, and the number and offset of its next record. One
+        # assignment updates them all, so an interrupt cannot leave them inconsistent.
+        self._position: tuple[int, Changes, int, int] = (0, {}, 0, RECORDS_OFFSET)
+
+    def _open(self, path: Path | str, directory_fd: int | None) -> int:
+        fd = os.open(path, os.O_RDONLY, dir_fd=directory_fd)
+        weakref.finalize(self, os.close, fd).atexit = False
+        return fd
+
+    def is_publisher_alive(self) -> bool:
+        """Return whether the publisher still holds its lock. If so, no other node can have acknowledged a write."""
+        return fcntl.fcntl(self._fd, fcntl.F_GETLK, _LOCK_QUERY)[_LOCK_TYPE] == _WRITE_LOCKED
+
+    def latest_state(self) -> _PublishedState:
+        """Apply new records to this process's copy, and return the state that the current header describes.
+
+        One call reads at most ``RECORD_BYTES_MAX`` bytes, which takes about as long as a request to the node.
+
+        Raises:
+            Unreadable: more records remain, or the node is changing the file.
+            OSError: the LMDB file cannot be opened.
+        """
+        encoded = self.mapped_header[:]
+        header = decode_header(encoded)
+        if header is None or header.data_version > DATA_VERSION_MAX:
+            raise Unreadable
+        if header.first_sequence != self._position[0]:
+            self._position = header.first_sequence, {}, header.first_sequence, RECORDS_OFFSET
+        _, changes, sequence, offset = self._position
+        if offset < header.end:
+            data = os.pread(self._fd, min(header.end - offset, RECORD_BYTES_MAX), offset)
+            payloads, size = decode_records(data, sequence)
+            for payload in payloads:
+                changes.update(_decode_changes(payload))
+            offset += size
+            self._position = header.first_sequence, changes, sequence + len(payloads), offset
+        if offset != header.end:
+            raise Unreadable
+        return _PublishedState(self, encoded, header, changes, self._tree_for(header))
+
+    def _tree_for(self, header: Header) -> MappedTree:
+        version = header.generation, header.transaction
+        if self._tree is None or self._tree[0] != version:
+            self._tree = None
+            fd = os.open(f"state.{header.generation}/data.mdb", os.O_RDONLY, dir_fd=self._directory_fd)
+            try:
+                self._tree = version, MappedTree(fd, header.transaction, header.checksum_seed)
+            except ValueError:
+                raise Unreadable from None  # The file is empty.
+            finally:
+                os.close(fd)
+        return self._tree[1]
+
+
+class _PublishedState:
+    """A ``StateReader`` for single keys. Its results are valid only while the file still has the header *encoded*."""
+
+    __slots__ = (
+        "_cache",
+        "_changes",
+        "_tree",
+        "cluster_time",
+        "encoded_header",
+        "is_linearizable",
+        "is_publisher_alive",
+        "mapped_header",
+        "revision",
+    )
+
+    def __init__(
+        self, subscription: _Subscription, encoded: bytes, header: Header, changes: Changes, tree: MappedTree
+    ) -> None:
+        self.is_publisher_alive = subscription.is_publisher_alive
+        self.mapped_header, self.encoded_header = subscription.mapped_header, encoded
+        self.is_linearizable, self.revision = header.is_linearizable, header.revision
+        self.cluster_time = header.cluster_time
+        self._changes, self._tree = changes, tree
+        self._cache: dict[bytes, bytes | None] = {}
+
+    def get(self, key: bytes) -> bytes | None:
+        if key not in self._changes:
+            return self._tree.get(key)
+        value = self._changes[key]
+        if value is False:
+            raise Unreadable
+        return value
+
+    def get_cached(self, key: bytes) -> bytes | None:
+        try:
+            return self._cache[key]
+        except KeyError:
+            value = self.get(key)
+        if len(self._cache) < CACHED_KEYS_MAX:
+            self._cache[key] = value
+        return value
+
+    def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> NoReturn:
+        raise Unreadable

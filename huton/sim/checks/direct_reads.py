@@ -1,0 +1,49 @@
+"""Check the condition under which a node answers linearizable reads without a read index."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from huton.raft.state import RaftState
+from huton.raft.types import Index
+from huton.replica import Event
+from huton.sim.checks.base import Check
+from huton.sim.run_state import ObservedRaftState, RunState
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["ReadAloneFreshness"]
+
+
+class ReadAloneFreshness(Check):
+    """While a member may read alone (``Replica.may_read_alone``), no member has committed an entry that it lacks."""
+
+    name = "read-freshness"
+    source = "docs/direct-reads.md"
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        # The members that were permitted to read alone after their latest change of state.
+        self._permitted: dict[str, SimMember] = {}
+
+    def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
+        if member.replica is not None and member.replica.may_read_alone:
+            self._permitted[member.name] = member
+        self._check_permitted()
+
+    def on_commit(self, member: SimMember, state: RaftState, previous_commit: Index) -> None:
+        self._check_permitted()
+
+    def _check_permitted(self) -> None:
+        committed = len(self.run_state.committed_terms)
+        for member in list(self._permitted.values()):
+            replica = member.replica
+            if replica is None or not replica.may_read_alone:
+                del self._permitted[member.name]
+            elif replica.raft.applied < committed:
+                raise self.violation(
+                    f"{member.name} may serve a read alone at index {replica.raft.applied}, but entry {committed} is "
+                    "committed"
+                )

@@ -1,0 +1,154 @@
+"""Publish a node's recent changes in a file that other processes map; ``layout`` describes the file."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import logging
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from huton.errors import StorageError
+from huton.storage.lmdb_state import LmdbStateReader
+from huton.storage.mapped.layout import CHANGES_FILE, RECORDS_OFFSET, Header, encode_header, encode_record
+from huton.storage.overlay import Overlay
+from huton.storage.permissions import inherit_access
+
+__all__ = ["ChangePublisher"]
+
+log = logging.getLogger("huton.disk")
+
+VALUE_BYTES_MAX: Final = 16 << 10
+"""A larger value is omitted, so that the readers do not each copy it. They ask the node until the next checkpoint."""
+
+PAYLOAD_BYTES: Final = 8 << 10
+"""A record ends with the change that reaches this size. With ``VALUE_BYTES_MAX``, this keeps ``RECORD_BYTES_MAX``."""
+
+CHANGE_OVERHEAD_BYTES: Final = 6
+"""The most that MessagePack adds to a key and its value."""
+
+SLACK_BYTES: Final = 1 << 20
+"""The records are rewritten from the overlay once they exceed twice the overlay's size by this much."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class ChangePublisher:
+    """Keeps the file of changes in the data directory *directory* up to date with *overlay*.
+
+    The publisher holds a POSIX record lock on the file, and readers use the file only while it is locked. A forked
+    child does not inherit such a lock. When a process is killed, Linux releases its record locks before its ``flock``
+    locks, so the file is unlocked before another node can open the directory.
+
+    The publisher never waits for a reader, and does not know how many there are. It writes with system calls, because a
+    store to a mapped page on a full disk would end the process. After an error, it unlocks the file, and tries again at
+    the next checkpoint.
+    """
+
+    def __init__(self, directory: Path, overlay: Overlay) -> None:
+        self._path = directory / CHANGES_FILE
+        self._overlay = overlay
+        self._fd: int | None = None
+        # The value of ``Overlay.base_count`` that the records belong to.
+        self._base_count = -1
+        self._checksum_seed = self._generation = self._transaction = 0
+        self._first_sequence = self._next_sequence = self._header_count = 0
+        self._end = RECORDS_OFFSET
+
+    def publish(self, revision: int, data_version: int, *, is_linearizable: bool) -> None:
+        """Make the overlay's current state visible to the readers. Call this before any reply reveals that state."""
+        overlay = self._overlay
+        has_new_base = overlay.base_count != self._base_count
+        if self._fd is None and not has_new_base:
+            return
+        self._base_count = overlay.base_count
+        try:
+            if self._fd is None:
+                self._create_file()
+            if has_new_base or self._end > 2 * overlay.bytes_total + SLACK_BYTES:
+                self._rewrite_records()
+            elif overlay.recorded:
+                self._append(overlay.recorded)
+            overlay.recorded = {}
+            self._header_count += 1
+            header = Header(
+                is_linearizable,
+                data_version,
+                self._checksum_seed,
+                self._generation,
+                self._transaction,
+                self._first_sequence,
+                self._end,
+                revision,
+                overlay.cluster_time,
+                self._header_count,
+            )
+            self._write(encode_header(header), 0)
+        except (OSError, StorageError) as error:
+            log.warning("cannot write %s, so other processes read through the socket for now: %s", self._path, error)
+            self.close()
+
+    def close(self) -> None:
+        """Unlock and remove the file. The node must still hold the lock of its data directory."""
+        self._overlay.recorded = None
+        if self._fd is not None:
+            fd, self._fd = self._fd, None
+            with suppress(OSError):
+                os.close(fd)
+            with suppress(OSError):
+                self._path.unlink()
+
+    def _create_file(self) -> None:
+        # Each publisher has a file of its own, so its lock cannot make the file of a dead publisher look current.
+        self._path.unlink(missing_ok=True)
+        self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+        inherit_access(self._path, shared=True)
+        fcntl.lockf(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    def _rewrite_records(self) -> None:
+        """Replace all records with the contents of the overlay."""
+        base = self._overlay.base
+        if not isinstance(base, LmdbStateReader):
+            raise StorageError("the state is not stored in LMDB")
+        with base.environment.read() as transaction:
+            self._transaction = transaction.id()
+        self._checksum_seed, self._generation = base.checksum_seed, base.generation
+        # Skip a number, so that ``first_sequence`` changes even if there were no records.
+        self._first_sequence = self._next_sequence = self._next_sequence + 1
+        self._end = RECORDS_OFFSET
+        for changes in self._overlay.layers():
+            self._append(changes)
+
+    def _append(self, changes: Mapping[bytes, bytes | None]) -> None:
+        for payload in _encode_payloads(changes):
+            record = encode_record(self._next_sequence, payload)
+            self._write(record, self._end)
+            self._next_sequence += 1
+            self._end += len(record)
+
+    def _write(self, data: bytes, offset: int) -> None:
+        assert self._fd is not None
+        if os.pwrite(self._fd, data, offset) != len(data):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _encode_payloads(changes: Mapping[bytes, bytes | None]) -> Iterator[bytes]:
+    batch: dict[bytes, bytes | bool | None] = {}
+    size = 0
+    for key, value in changes.items():
+        value_bytes = 0 if value is None else len(value)
+        if value_bytes > VALUE_BYTES_MAX:
+            batch[key], value_bytes = False, 0
+        else:
+            batch[key] = value
+        size += len(key) + value_bytes + CHANGE_OVERHEAD_BYTES
+        if size >= PAYLOAD_BYTES:
+            yield _encode(batch)
+            batch, size = {}, 0
+    if batch:
+        yield _encode(batch)

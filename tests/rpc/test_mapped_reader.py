@@ -1,0 +1,259 @@
+"""The publisher of changes and its reader, in one process. ``tests/direct_reads`` runs them in separate processes."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from huton.base.declined import DECLINED, Declined
+from huton.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pack_header
+from huton.raft.types import DATA_VERSION, Index, Snapshot, Term
+from huton.rpc import mapped_reader
+from huton.rpc.mapped_reader import MappedReader
+from huton.storage.lmdb_env import create_environment
+from huton.storage.lmdb_state import LmdbState
+from huton.storage.mapped import layout
+from huton.storage.mapped.publisher import VALUE_BYTES_MAX, ChangePublisher
+from huton.storage.overlay import Overlay
+from tests.storage.harness import CLUSTER_INFO
+
+PREFIX = numbered_prefix(1)
+SNAPSHOT = Snapshot(Index(1), Term(1), 0, CLUSTER_INFO.configuration)
+
+
+class Store:
+    """The storage of a node with one bucket, `b`, and a reader of it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self.file, self.revision = path, path / layout.CHANGES_FILE, 0
+        self.states: list[LmdbState] = []
+        self.overlay = Overlay(self.new_state({}).reader)
+        self.publisher = ChangePublisher(path, self.overlay)
+        self.reader = MappedReader(path)
+        self.publish()
+
+    def new_state(self, values: dict[bytes, bytes]) -> LmdbState:
+        path = self.path / f"state.{len(self.states)}"
+        create_environment(path, 1 << 26, {})
+        self.states.append(state := LmdbState(path, len(self.states), 1 << 26))
+        state.set_salt(5)
+        records = [(PREFIX + key, pack_header(1, 1, 1, DATA_VERSION) + value) for key, value in values.items()]
+        state.write([(bucket_key(b"b"), BUCKET_COUNT.pack(1) + PREFIX), *records], SNAPSHOT)
+        return state
+
+    def publish(self, *, is_linearizable: bool = True, data_version: int = DATA_VERSION) -> None:
+        self.publisher.publish(self.revision, data_version, is_linearizable=is_linearizable)
+
+    def write(self, values: dict[bytes, bytes | None], expiry: int = 0) -> None:
+        transaction = self.overlay.begin()
+        for key, value in values.items():
+            if value is None:
+                transaction.delete(PREFIX + key)
+            else:
+                transaction.put(PREFIX + key, pack_header(1, 1, 1, DATA_VERSION, expiry) + value)
+        transaction.commit()
+        self.revision += 1
+        self.publish()
+
+    def start_checkpoint(self) -> None:
+        self.states[-1].write(self.overlay.seal().items(), SNAPSHOT)
+
+    def checkpoint(self) -> None:
+        self.start_checkpoint()
+        self.overlay.drop_sealed()
+        self.publish()
+
+    def get(self, key: bytes, min_revision: int | None = None) -> bytes | Declined | None:
+        return self.reader.try_get(b"b", key, min_revision)
+
+    def overwrite(self, offset: int, data: bytes) -> None:
+        with self.file.open("r+b") as file:
+            os.pwrite(file.fileno(), data, offset)
+
+
+@pytest.fixture
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
+    # A process does not see its own record locks.
+    monkeypatch.setattr(mapped_reader._Subscription, "is_publisher_alive", lambda self: os.fstat(self._fd).st_nlink)
+    made = Store(tmp_path)
+    yield made
+    made.publisher.close()
+    for state in made.states:
+        state.environment.close()
+
+
+def test_reader_sees_changes_on_top_of_the_checkpoint(store: Store) -> None:
+    store.write({b"kept": b"1", b"changed": b"2", b"deleted": b"3"})
+    store.checkpoint()
+    assert store.get(b"deleted") == b"3"
+    store.write({b"changed": b"", b"deleted": None, b"new": b"4"})
+
+    assert [store.get(key) for key in (b"kept", b"changed", b"deleted", b"new", b"no")] == [b"1", b"", None, b"4", None]
+    assert store.reader.try_get(b"other", b"kept", None) is None
+
+
+def test_reader_declines_until_a_written_checkpoint_is_published(store: Store) -> None:
+    store.write({b"a": b"1"})
+    assert store.get(b"b") is None
+    store.start_checkpoint()
+    store.write({b"c": b"2"})
+    assert store.get(b"b") is DECLINED
+
+    store.overlay.drop_sealed()
+    store.publish()
+    assert [store.get(key) for key in (b"a", b"b", b"c")] == [b"1", None, b"2"]
+
+
+def test_reader_follows_a_restored_snapshot(store: Store) -> None:
+    store.write({b"old": b"1"})
+    assert store.get(b"old") == b"1"
+    store.overlay.restore(store.new_state({b"new": b"2"}).reader)
+    store.publish()
+
+    assert (store.get(b"old"), store.get(b"new")) == (None, b"2")
+
+
+def test_key_expires_by_the_published_time(store: Store) -> None:
+    store.write({b"a": b"1"}, expiry=10)
+    assert store.get(b"a") == b"1"
+    store.overlay.cluster_time = 10
+    store.publish()
+
+    assert store.get(b"a") is None
+
+
+def test_linearizable_read_needs_permission_and_other_reads_need_the_revision(store: Store) -> None:
+    store.write({b"a": b"1"})
+    store.publish(is_linearizable=False)
+
+    assert [store.get(b"a", revision) for revision in (None, 1, 2)] == [DECLINED, b"1", DECLINED]
+
+
+def test_permission_is_checked_again_after_the_read(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mapped_reader, "get_value", lambda *_: store.publish(is_linearizable=False))
+
+    assert store.get(b"a") is DECLINED
+
+
+def test_reader_declines_an_older_state_of_a_new_publisher(store: Store) -> None:
+    store.write({b"a": b"1"})
+    assert store.get(b"a", 0) == b"1"
+    store.publisher.close()
+    store.publisher, store.revision = ChangePublisher(store.path, store.overlay), 0
+    store.publish()
+    assert store.get(b"a", 0) is DECLINED
+
+    store.write({b"a": b"2"})
+    assert store.get(b"a", 0) == b"2"
+
+
+def test_large_value_is_declined_until_the_next_checkpoint(store: Store) -> None:
+    large = b"x" * VALUE_BYTES_MAX
+    store.write({b"a": large, b"b": b"1"})
+    assert (store.get(b"a"), store.get(b"b")) == (DECLINED, b"1")
+
+    store.checkpoint()
+    assert store.get(b"a") == large
+
+
+def test_reader_catches_up_in_bounded_steps_with_the_largest_records(store: Store) -> None:
+    sizes = (7_200, VALUE_BYTES_MAX - 26) * 5
+    store.write({b"%0400d" % number: b"x" * size for number, size in enumerate(sizes)})
+
+    assert [store.get(b"%0400d" % 0) for _ in range(5)] == [DECLINED] * 4 + [b"x" * 7_200]
+
+
+def test_overwriting_one_key_does_not_grow_the_file(store: Store) -> None:
+    for number in range(400):
+        store.write({b"a": b"%10000d" % number})
+        assert store.get(b"a") == b"%10000d" % number
+
+    assert store.file.stat().st_size < 1_100_000
+
+
+def test_partly_visible_header_or_record_is_declined(store: Store) -> None:
+    """Each byte is tried as the one store that has not become visible yet."""
+    store.write({b"a": b"1"})
+    data = store.file.read_bytes()
+    for offset in (*range(layout.HEADER_BYTES), *range(layout.RECORDS_OFFSET, len(data))):
+        reader = MappedReader(store.path)
+        store.overwrite(offset, bytes([data[offset] ^ 1]))
+        assert reader.try_get(b"b", b"a", None) is DECLINED
+        store.overwrite(offset, data[offset : offset + 1])
+        assert reader.try_get(b"b", b"a", None) == b"1"
+
+
+def test_outdated_record_in_the_place_of_a_new_one_is_declined(store: Store) -> None:
+    store.write({b"a": b"1"})
+    outdated = store.file.read_bytes()[layout.RECORDS_OFFSET :]
+    store.checkpoint()
+    store.write({b"a": b"2"})
+    store.overwrite(layout.RECORDS_OFFSET, outdated)
+
+    assert store.get(b"a") is DECLINED
+
+
+def test_corrupt_value_in_the_checkpoint_is_declined(store: Store) -> None:
+    store.write({b"a": b"precious"})
+    store.checkpoint()
+    with (store.path / "state.0" / "data.mdb").open("r+b") as file:
+        os.pwrite(file.fileno(), b"P", file.read().index(b"precious"))
+
+    assert store.get(b"a") is DECLINED
+
+
+def test_newer_data_version_is_declined(store: Store) -> None:
+    """When `DATA_VERSION` is raised, check that the reader understands the new layout before raising its limit."""
+    assert layout.DATA_VERSION_MAX >= DATA_VERSION
+    store.publish(data_version=layout.DATA_VERSION_MAX + 1)
+
+    assert store.get(b"a") is DECLINED
+
+
+def test_publisher_withdraws_after_a_disk_error_until_the_next_checkpoint(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    assert store.get(b"a") is None
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", fail)
+        store.write({b"a": b"1"})
+    store.write({b"b": b"2"})
+    assert store.get(b"a") is DECLINED
+
+    store.checkpoint()
+    assert store.get(b"a") == b"1"
+
+
+@pytest.mark.parametrize(("directory_mode", "file_mode"), [(0o700, 0o600), (0o755, 0o600), (0o770, 0o660)])
+def test_file_is_accessible_to_the_users_who_may_write_to_the_directory(
+    store: Store, directory_mode: int, file_mode: int
+) -> None:
+    store.publisher.close()
+    store.path.chmod(directory_mode)
+    store.checkpoint()
+
+    assert stat.S_IMODE(store.file.stat().st_mode) == file_mode
+
+
+def test_closed_reader_declines(store: Store) -> None:
+    assert store.get(b"a") is None
+    store.reader.close()
+
+    assert store.get(b"a") is DECLINED
+
+
+def test_reader_imports_neither_raft_nor_lmdb() -> None:
+    program = "import sys, huton.rpc.mapped_reader; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+
+    assert not {"huton.raft", "lmdb"} & set(modules)
