@@ -117,7 +117,9 @@ def connect(
 
 
 class Node:
-    """A cluster member that runs in this process. Returned by ``open_node``. Any thread or event loop may use it.
+    """A cluster member, which runs in this process or in another one. Any thread or event loop may use it.
+
+    ``open_node`` and ``connect`` return this class.
 
     In a forked child process, all calls raise ``WrongProcess``.
     """
@@ -456,9 +458,10 @@ class Bucket:
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
     ) -> int:
-        """Set 1 to 10,000 *items* atomically, and return their common revision.
+        """Set up to 10,000 *items* atomically, and return their common revision.
 
         *ttl* and *only_if* are as for ``set``, and apply to every key. If one key fails *only_if*, no key is set.
+        If *items* is empty, nothing is written, and the result is 0.
         """
         return await call(
             self._loop, self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if, holding=holding
@@ -510,7 +513,7 @@ class Bucket:
         )
 
     async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
-        """Delete 1 to 10,000 *keys* atomically, and return how many of them existed."""
+        """Delete up to 10,000 *keys* atomically, and return how many of them existed."""
         return await call(self._loop, self._inner.delete, *keys, holding=holding)
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
@@ -596,7 +599,7 @@ class Bucket:
         return await call(self._loop, self._inner.get_entry, key, min_revision=min_revision)
 
     async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[KeyValue | None]:
-        """Read 1 to 10,000 *keys* atomically, and return their entries in order, with None for missing keys.
+        """Read up to 10,000 *keys* atomically, and return their entries in order, with None for missing keys.
 
         Raises ``InvalidRequest`` if the values exceed 64 MiB in total.
         """
@@ -918,7 +921,7 @@ class View:
 
 
 class BucketView:
-    """A bucket in a view, from ``View.bucket``. Its methods are those of ``Bucket``, without await."""
+    """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await."""
 
     def __init__(self, inner: inner_views.BucketView, loop: TrioLoop) -> None:
         self._inner: inner_views.BucketView = inner
@@ -936,15 +939,15 @@ class BucketView:
     def get(self, key: Key, default: D) -> bytes | D: ...
 
     def get(self, key: Key, default: D | None = None) -> bytes | D | None:
-        """Return the value of *key*, or *default* if the view has no such key."""
+        """Return the value of *key*, or *default* if there is no such key."""
         return self._loop.run_sync(self._inner.get, key, default)
 
     def get_entry(self, key: Key) -> KeyValue | None:
-        """Return the entry for *key*, with its value, revisions and version, or None if the view has no such key."""
+        """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
         return self._loop.run_sync(self._inner.get_entry, key)
 
     def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for 1 to 10,000 *keys* in order, with None for missing keys."""
+        """Return the entries for up to 10,000 *keys* in order, with None for missing keys."""
         return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
 
     def scan(
@@ -956,12 +959,16 @@ class BucketView:
         limit: int | None = None,
         reverse: bool = False,
     ) -> list[KeyValue]:
-        """Return the entries in a key range, like ``Bucket.scan``. All scans of one view see the same state."""
+        """Return the entries in a key range, like ``Bucket.scan``."""
         return self._loop.run_sync(self._inner.scan, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
 
     def count(self) -> int:
         """Return the number of keys in the bucket."""
         return self._loop.run_sync(self._inner.count)
+
+    def ttl(self, key: Key) -> float | None:
+        """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
+        return self._loop.run_sync(self._inner.ttl, key)
 
 
 @closes_on_interrupt
@@ -1020,10 +1027,13 @@ class Transaction:
         return False
 
 
-class TransactionBucket:
+class TransactionBucket(BucketView):
     """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``, without await.
 
     A key that the transaction itself has set has revision 0 until the commit.
+
+    ``scan`` reads a whole range, so the transaction also conflicts if another client inserts a key into that range. If
+    another client changes only a key's TTL, the transaction does not conflict, so a TTL may be outdated at commit.
 
     Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads can also raise
     ``Conflict``.
@@ -1032,49 +1042,6 @@ class TransactionBucket:
     def __init__(self, inner: inner_transactions.TransactionBucket, loop: TrioLoop) -> None:
         self._inner: inner_transactions.TransactionBucket = inner
         self._loop = loop
-
-    @property
-    def name(self) -> bytes:
-        """The bucket's name."""
-        return self._inner.name
-
-    @overload
-    def get(self, key: Key) -> bytes | None: ...
-
-    @overload
-    def get(self, key: Key, default: D) -> bytes | D: ...
-
-    def get(self, key: Key, default: D | None = None) -> bytes | D | None:
-        """Return the value of *key*, or *default* if there is no such key."""
-        return self._loop.run_sync(self._inner.get, key, default)
-
-    def get_entry(self, key: Key) -> KeyValue | None:
-        """Return the entry for *key*, with its revisions and version, or None if there is no such key.
-
-        If another client changes only the key's TTL, the transaction does not conflict. So the entry's ``ttl`` may be
-        outdated at commit.
-        """
-        return self._loop.run_sync(self._inner.get_entry, key)
-
-    def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for *keys* in order, with None for missing keys."""
-        return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[KeyValue]:
-        """Return the entries in a key range, like ``Bucket.scan``.
-
-        The whole range counts as read, so the transaction also conflicts if another client inserts a key into the
-        range.
-        """
-        return self._loop.run_sync(self._inner.scan, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
 
     def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None) -> None:
         """Set *key* when the transaction commits. *ttl* is as for ``Bucket.set``, and starts at the commit."""

@@ -13,7 +13,17 @@ from typing import Final, Literal, SupportsFloat, TypeVar
 
 from huton.base.address import Address
 from huton.errors import InvalidRequest
-from huton.kv.limits import KEYS_MAX, TTL_NS_MAX, ExpireCondition, check_limit, check_range, describe_value, to_builtin
+from huton.kv.limits import (
+    KEYS_MAX,
+    TTL_NS_MAX,
+    ExpireCondition,
+    check_keys,
+    check_limit,
+    check_range,
+    describe_value,
+    to_builtin,
+)
+from huton.kv.queries import ScanQuery
 
 __all__ = [
     "ExpireWhen",
@@ -23,16 +33,17 @@ __all__ = [
     "Ttl",
     "bound_bytes",
     "check_address",
+    "check_batch",
     "check_error",
     "check_flag",
     "check_member_name",
-    "check_scan_args",
     "check_timeout",
     "item_bytes",
     "key_bytes",
     "keys_bytes",
     "parse_expire_when",
     "parse_write_ttl",
+    "scan_query",
     "ttl_ns",
 ]
 
@@ -142,22 +153,27 @@ def bound_bytes(bound: Key | None) -> bytes | None:
     return None if bound is None else key_bytes(bound)
 
 
-def check_scan_args(
-    prefix: Key, start: Key | None, stop: Key | None, limit: int | None, reverse: bool
-) -> tuple[bytes, bytes | None, bytes | None, int | None, bool]:
-    """Validate the arguments of ``Bucket.scan``, and return them in the same order.
+def scan_query(
+    bucket: bytes, prefix: Key, start: Key | None, stop: Key | None, limit: int | None, *, reverse: bool
+) -> ScanQuery:
+    """Validate the arguments of ``Bucket.scan``, and return the query for that scan.
 
     Raises:
         InvalidRequest: an argument has the wrong type or is out of range.
     """
-    checked_prefix, low, high, checked_limit = (
-        key_bytes(prefix),
-        bound_bytes(start),
-        bound_bytes(stop),
-        check_limit(limit),
-    )
-    check_range(checked_prefix, low, high, checked_limit)
-    return checked_prefix, low, high, checked_limit, check_flag("reverse", reverse)
+    bounds = key_bytes(prefix), bound_bytes(start), bound_bytes(stop), check_limit(limit)
+    check_range(*bounds)
+    return ScanQuery(bucket, *bounds, check_flag("reverse", reverse))
+
+
+def check_batch(keys: Sequence[Key]) -> tuple[bytes, ...]:
+    """Validate *keys*, which may be empty, and return them as bytes.
+
+    Raises:
+        InvalidRequest: a key is invalid, or there are more than ``KEYS_MAX`` keys.
+    """
+    converted = keys_bytes(keys)
+    return check_keys(converted) if converted else ()
 
 
 def keys_bytes(keys: Sequence[Key]) -> list[bytes]:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping, Sequence
-from math import inf
-from typing import Protocol, TypeVar, overload
+from typing import TypeVar, overload
 
 from huton.api.arguments import (
     ExpireWhen,
@@ -12,19 +11,19 @@ from huton.api.arguments import (
     Key,
     Seconds,
     Ttl,
+    check_batch,
     check_flag,
-    check_scan_args,
     item_bytes,
     key_bytes,
-    keys_bytes,
     parse_expire_when,
     parse_write_ttl,
+    scan_query,
     ttl_ns,
 )
-from huton.api.backend import WatchBackend, linearizable_state, put, read_entries, remaining_ttl_ns, submit
+from huton.api.backend import put, submit
 from huton.api.fencing import FencingToken
-from huton.api.transaction_reads import TransactionBackend
-from huton.api.watch import Watch
+from huton.api.interface import Backend
+from huton.api.watch import Watch, check_cluster_id
 from huton.errors import CompareFailed
 from huton.kv.commands import (
     ChangeResult,
@@ -38,29 +37,17 @@ from huton.kv.commands import (
     OnlyIf,
     check_amount,
     check_key,
-    check_keys,
     check_only_if,
     check_range,
     check_revision,
 )
-from huton.kv.machine import KeyValue, count_keys, get_entry, get_value, scan
-from huton.statemachine import StateReader
+from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.machine import KeyValue
+from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, TtlQuery, ValueQuery
 
-__all__ = ["Bucket", "LocalBackend"]
+__all__ = ["Bucket"]
 
 D = TypeVar("D")
-
-
-class LocalBackend(TransactionBackend, WatchBackend, Protocol):
-    """The backend of a node that runs in this process."""
-
-    def single_key_reader(self) -> StateReader:
-        """Return the local state for reading one key. Unlike ``state``, this method may be called from any thread."""
-        ...
-
-    async def checkpoint(self) -> None:
-        """Yield to other tasks and check for cancellation, in a call that does not otherwise wait."""
-        ...
 
 
 class Bucket:
@@ -94,7 +81,7 @@ class Bucket:
     loop, and ``WrongProcess`` in a forked child process.
     """
 
-    def __init__(self, backend: LocalBackend, name: bytes) -> None:
+    def __init__(self, backend: Backend, name: bytes) -> None:
         self._backend = backend
         self._name = name
 
@@ -139,11 +126,16 @@ class Bucket:
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
     ) -> int:
-        """Set 1 to 10,000 *items* atomically, and return their common revision.
+        """Set up to 10,000 *items* atomically, and return their common revision.
 
         *ttl* and *only_if* are as for ``set``, and apply to every key. If one key fails *only_if*, no key is set.
+        If *items* is empty, nothing is written, and the result is 0.
         """
-        return await self._put(item_bytes(items), ttl, only_if=check_only_if(only_if), holding=holding)
+        converted, only_if = item_bytes(items), check_only_if(only_if)
+        if not converted:
+            parse_write_ttl(ttl)
+            return await self._skip_empty_batch()
+        return await self._put(converted, ttl, only_if=only_if, holding=holding)
 
     async def compare_and_set(
         self,
@@ -185,10 +177,10 @@ class Bucket:
             raise CompareFailed("the key has a different revision or does not exist")
 
     async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
-        """Delete 1 to 10,000 *keys* atomically, and return how many of them existed."""
-        return (
-            await submit(self._backend, Delete(self._name, check_keys(keys_bytes(keys))), DeleteResult, holding)
-        ).count
+        """Delete up to 10,000 *keys* atomically, and return how many of them existed."""
+        if not (checked := check_batch(keys)):
+            return await self._skip_empty_batch()
+        return (await submit(self._backend, Delete(self._name, checked), DeleteResult, holding)).count
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
         """Delete all keys in the bucket atomically, and return how many there were.
@@ -274,27 +266,26 @@ class Bucket:
 
     async def get(self, key: Key, default: D | None = None, *, min_revision: int | None = None) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        checked = check_key(key_bytes(key))
-        value = get_value(await self._state_for_read(min_revision), self._name, checked)
+        value = await self._backend.query(ValueQuery(self._name, check_key(key_bytes(key))), min_revision)
         return default if value is None else value
 
     async def ttl(self, key: Key) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
-        remaining_ns = await remaining_ttl_ns(self._backend, self._name, check_key(key_bytes(key)))
-        return remaining_ns / 1e9 if remaining_ns else None if remaining_ns is None else inf
+        return await self._backend.query(TtlQuery(self._name, check_key(key_bytes(key))))
 
     async def get_entry(self, key: Key, *, min_revision: int | None = None) -> KeyValue | None:
         """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
-        checked = check_key(key_bytes(key))
-        return get_entry(await self._state_for_read(min_revision), self._name, checked, self._backend.cluster_time)
+        return (await self._backend.query(EntryQuery(self._name, (check_key(key_bytes(key)),)), min_revision))[0]
 
     async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[KeyValue | None]:
-        """Read 1 to 10,000 *keys* atomically, and return their entries in order, with None for missing keys.
+        """Read up to 10,000 *keys* atomically, and return their entries in order, with None for missing keys.
 
         Raises ``InvalidRequest`` if the values exceed 64 MiB in total.
         """
-        checked = check_keys(keys_bytes(keys))
-        return read_entries(await self._state_for_read(min_revision), self._name, checked, self._backend.cluster_time)
+        if not (checked := check_batch(keys)):
+            await self._skip_empty_batch()
+            return []
+        return await self._backend.query(EntriesQuery(self._name, checked), min_revision)
 
     async def scan(
         self,
@@ -318,13 +309,12 @@ class Bucket:
             limit: the maximum number of entries, counted from the end of the range if *reverse* is true.
             reverse: return the entries in descending order.
         """
-        checked_prefix, low, high, limit, reverse = check_scan_args(prefix, start, stop, limit, reverse)
-        state, now = await self._state_for_read(min_revision), self._backend.cluster_time
-        return scan(state, self._name, checked_prefix, start=low, stop=high, limit=limit, reverse=reverse, now=now)
+        query = scan_query(self._name, prefix, start, stop, limit, reverse=reverse)
+        return await self._backend.query(query, min_revision)
 
     async def count(self, *, min_revision: int | None = None) -> int:
         """Return the number of keys in the bucket."""
-        return count_keys(await self._state_for_read(min_revision), self._name)
+        return await self._backend.query(CountQuery(self._name), min_revision)
 
     # ------------------------------------------------------------------ changes
 
@@ -344,7 +334,8 @@ class Bucket:
         checked = key_bytes(prefix)
         check_range(checked, None, None, None)
         since, previous = check_revision(since), check_flag("previous", previous)
-        return Watch(self._backend, self._name, checked, since, previous, cluster_id=cluster_id)
+        cluster_id = check_cluster_id(cluster_id)
+        return Watch(self._backend.new_cursor(self._name, checked, since, previous=previous, cluster_id=cluster_id))
 
     # ------------------------------------------------------------------ local reads
 
@@ -356,18 +347,22 @@ class Bucket:
 
     def get_local(self, key: Key, default: D | None = None) -> bytes | D | None:
         """Like ``get``, but read this node's local copy, which may be stale."""
-        checked = check_key(key if type(key) is bytes else key_bytes(key))
-        value = get_value(self._backend.single_key_reader(), self._name, checked)
+        # Valid bytes skip the validation functions, which would take a tenth of this method's time.
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            key = key_bytes(key)
+            if not 0 < len(key) <= KEY_BYTES_MAX:
+                check_key(key)
+        value = self._backend.get_local(self._name, key)
         return default if value is None else value
 
     def get_entry_local(self, key: Key) -> KeyValue | None:
         """Like ``get_entry``, but read this node's local copy, which may be stale."""
-        checked = check_key(key if type(key) is bytes else key_bytes(key))
-        return get_entry(self._backend.single_key_reader(), self._name, checked, self._backend.cluster_time)
+        return self._backend.query_local(EntryQuery(self._name, (check_key(key_bytes(key)),)))[0]
 
     def get_many_local(self, keys: Sequence[Key]) -> list[KeyValue | None]:
         """Like ``get_many``, but read this node's local copy, which may be stale."""
-        return read_entries(self._backend.state(), self._name, check_keys(keys_bytes(keys)), self._backend.cluster_time)
+        checked = check_batch(keys)
+        return self._backend.query_local(EntriesQuery(self._name, checked)) if checked else []
 
     def scan_local(
         self,
@@ -379,21 +374,18 @@ class Bucket:
         reverse: bool = False,
     ) -> list[KeyValue]:
         """Like ``scan``, but read this node's local copy, which may be stale."""
-        checked_prefix, low, high, limit, reverse = check_scan_args(prefix, start, stop, limit, reverse)
-        state, now = self._backend.state(), self._backend.cluster_time
-        return scan(state, self._name, checked_prefix, start=low, stop=high, limit=limit, reverse=reverse, now=now)
+        return self._backend.query_local(scan_query(self._name, prefix, start, stop, limit, reverse=reverse))
 
     def count_local(self) -> int:
         """Like ``count``, but read this node's local copy, which may be stale."""
-        return count_keys(self._backend.single_key_reader(), self._name)
+        return self._backend.query_local(CountQuery(self._name))
 
     # ------------------------------------------------------------------ internals
 
-    async def _state_for_read(self, min_revision: int | None) -> StateReader:
-        if min_revision is not None and self._backend.revision >= check_revision(min_revision):
-            await self._backend.checkpoint()
-            return self._backend.state()
-        return await linearizable_state(self._backend)
+    async def _skip_empty_batch(self) -> int:
+        """Return 0. Like every other call, a call without keys can be cancelled, and fails on a closed node."""
+        await self._backend.checkpoint()
+        return 0
 
     def _put(
         self,

@@ -9,16 +9,17 @@ the token of an expired lease.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, Protocol
 
-from huton.api.backend import WatchBackend, submit
+from huton.api.backend import WatchBackend, WriteBackend, submit
 from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, Overloaded, StorageFull
 from huton.kv.commands import Acquire, AcquireAttempt, Release, Renew, Withdraw
 from huton.kv.locks import LOCK_NAMESPACE, QUEUE_FULL, acquirable_at, get_lock, is_waiting
 from huton.kv.results import ChangeResult, LockResult
 from huton.replica.watchers import Watcher
 
-__all__ = ["TRANSIENT_ERRORS", "LockLease", "Sleeper", "wait_until_available"]
+__all__ = ["TRANSIENT_ERRORS", "LockLease", "Sleeper", "local_lease", "wait_until_available"]
 
 CLOCK_DRIFT_DIVISOR: Final = 100
 """The holder shortens its lease by 1 %, to tolerate that much drift between its clock and the leader's."""
@@ -52,6 +53,7 @@ class LockLease:
         backend: the node to send commands to.
         sleeper: the clock and timer.
         command: the command that requests the lock.
+        wait_for_lock: given the lock's name and the request's token, waits until the request may be able to succeed.
         on_lost: called once if the lock is lost.
 
     Attributes:
@@ -62,7 +64,12 @@ class LockLease:
     """
 
     def __init__(
-        self, backend: WatchBackend, sleeper: Sleeper, command: Acquire, on_lost: Callable[[], object] = lambda: None
+        self,
+        backend: WriteBackend,
+        sleeper: Sleeper,
+        command: Acquire,
+        wait_for_lock: Callable[[bytes, bytes], Awaitable[object]],
+        on_lost: Callable[[], object],
     ) -> None:
         self.fence = 0
         self.loss_reason = ""
@@ -70,6 +77,7 @@ class LockLease:
         self._backend = backend
         self._sleeper = sleeper
         self._command = command
+        self._wait_for_lock = wait_for_lock
         self._on_lost = on_lost
         self.ended = False
         # The local time at which the last successful acquire or renew command was sent.
@@ -118,7 +126,7 @@ class LockLease:
         """Wait in the lock's queue until the lock is acquired. Keep waiting even while the cluster has no quorum."""
         while not self.fence:
             try:
-                await self._wait_until_available()
+                await self._wait_for_lock(self._command.name, self._command.token)
                 await self._try_acquire()
             except TRANSIENT_ERRORS:
                 await self._sleeper.wake_at(self._sleeper.now() + RETRY_NS)
@@ -137,9 +145,6 @@ class LockLease:
         self.fence, self._renewed_at = result.fence, sent_at
         self.requested = bool(result.fence) or self._command.waits
         return bool(result.fence)
-
-    async def _wait_until_available(self) -> None:
-        await wait_until_available(self._backend, self._sleeper, self._command.name, self._command.token)
 
     # ------------------------------------------------------------------ while the lock is held
 
@@ -198,6 +203,13 @@ class LockLease:
                 await sleeper.wake_at(sleeper.now() + RETRY_NS)
             else:
                 self.requested = False
+
+
+def local_lease(
+    backend: WatchBackend, sleeper: Sleeper, command: Acquire, on_lost: Callable[[], object] = lambda: None
+) -> LockLease:
+    """Return a lease that waits for its lock by watching the local state of *backend*."""
+    return LockLease(backend, sleeper, command, partial(wait_until_available, backend, sleeper), on_lost)
 
 
 async def wait_until_available(backend: WatchBackend, sleeper: Sleeper, name: bytes, token: bytes) -> None:

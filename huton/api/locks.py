@@ -16,8 +16,10 @@ import trio
 
 from huton.api.arguments import check_timeout
 from huton.api.backend import WatchBackend
+from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import current_guard, guard_exit
-from huton.api.lock_lease import TRANSIENT_ERRORS, LockLease
+from huton.api.lock_lease import TRANSIENT_ERRORS, LockLease, local_lease
+from huton.api.lock_tasks import RELEASE_TIMEOUT_S, TaskSleeper
 from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest, LockLost, LockTaken, RequestError
 from huton.eventloop.env import Clock
@@ -25,15 +27,12 @@ from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
 from huton.node.core import NodeCore
 from huton.node.error_log import ErrorLog
-from huton.replica.watchers import Watcher
 
 __all__ = [
     "ClientLockService",
-    "HeldLocks",
     "Lock",
     "LockAcquisition",
     "LockBlock",
-    "TaskSleeper",
     "as_leadership_term",
     "leadership_terms",
 ]
@@ -42,13 +41,8 @@ L = TypeVar("L", bound="_AsyncLock")
 
 TOKEN_BYTES: Final = 16
 
-RELEASE_TIMEOUT_S: Final = 1.0
-"""How long ``release`` waits for the cluster to confirm. After that, the release continues in the background."""
-
 ELECTION_RETRY_S: Final = 0.5
 """How long a caller of ``Node.lead`` waits after a transient error before it requests the lock again."""
-
-NODE_CLOSED_REASON: Final = "the node was closed"
 
 _error_log: Final = ErrorLog(logging.getLogger("huton.node"))
 
@@ -57,46 +51,6 @@ _entered_blocks: Final[ContextVar[tuple[ref[LockBlock], ...]]] = ContextVar("hut
 
 Child tasks inherit this variable, so each block records which thread or task entered it.
 """
-
-
-class HeldLocks:
-    """The locks that are held or awaited through one node. Closing the node releases them."""
-
-    def __init__(self) -> None:
-        self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
-        self._closing = False
-
-    def check_open(self) -> None:
-        """Check that the node is not closing.
-
-        Raises:
-            Closed: the node is closing or closed.
-        """
-        if self._closing:
-            raise Closed("this node is closed")
-
-    def add(self, lease: LockLease, cancel_scope: trio.CancelScope) -> None:
-        """Register *lease*, whose task runs in *cancel_scope*. Raises ``Closed`` if the node is closing."""
-        self.check_open()
-        self._leases[lease] = cancel_scope, trio.Event()
-
-    def remove(self, lease: LockLease) -> None:
-        """Unregister *lease* after it has been released."""
-        if lease in self._leases:
-            self._leases.pop(lease)[1].set()
-
-    async def release_all(self, has_leader: Callable[[], object]) -> None:
-        """Release all locks, even if the calling task is cancelled.
-
-        Stop waiting for the releases after ``RELEASE_TIMEOUT_S``, or if the cluster has no leader.
-        """
-        self._closing = True
-        for lease, (cancel_scope, _) in tuple(self._leases.items()):
-            cancel_scope.cancel()
-            lease.mark_lost(NODE_CLOSED_REASON)
-        with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
-            while self._leases and has_leader():
-                await next(iter(self._leases.values()))[1].wait()
 
 
 class LockAcquisition:
@@ -173,22 +127,8 @@ class Lock:
     it gets ``InvalidRequest`` instead of a deadlock.
     """
 
-    _lease_class: type[LockLease] = LockLease
-
-    def __init__(
-        self,
-        core: NodeCore,
-        backend: WatchBackend,
-        held_locks: HeldLocks,
-        name: bytes,
-        *,
-        ttl_ns: int,
-        label: str,
-        timeout: float | None,
-    ) -> None:
-        self._core = core
+    def __init__(self, backend: NodeBackend, name: bytes, *, ttl_ns: int, label: str, timeout: float | None) -> None:
         self._backend = backend
-        self._held_locks = held_locks
         self._name = name
         self._ttl_ns = ttl_ns
         self._label = label
@@ -252,7 +192,7 @@ class Lock:
             NoLeader, Overloaded, OutcomeUnknown: the cluster does not reply, or 1,000 callers are already waiting.
             NotUpgraded: a member runs an older version.
         """
-        self._core.guard.check_task()
+        self._backend.guard.check_task()
         acquisition = self._new_acquisition(trio.lowlevel.current_task(), timeout)
         try:
             return await self._acquire(acquisition)
@@ -266,12 +206,12 @@ class Lock:
         If the calling thread or task failed in its last ``acquire``, this call does nothing to a lock that another
         thread or task holds through the same object.
         """
-        if not self._core.guard.is_closed:
-            self._core.guard.check_task()
+        if not self._backend.guard.is_closed:
+            self._backend.guard.check_task()
         await self._release_for(trio.lowlevel.current_task())
 
     async def __aenter__(self) -> Lock:
-        self._core.guard.check_task()
+        self._backend.guard.check_task()
         guard, block = current_guard(self), _TrioBlock(self, trio.lowlevel.current_task())
         try:
             guard.cleanup = block.abort
@@ -320,23 +260,21 @@ class Lock:
         If this raises, the caller must call ``_abandon``.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        core, current = self._core, self._acquisition
-        core.guard.check_task()
-        self._held_locks.check_open()
+        backend, current = self._backend, self._acquisition
+        backend.guard.check_task()
+        self._backend.held_locks.check_open()
         if current is acquisition:  # ``leadership_terms`` already acquired the lock for this block.
             await trio.lowlevel.cancel_shielded_checkpoint()
             return True
         if current is not None and not current.is_inherited:
             raise InvalidRequest(f"{self!r} is already in use: call node.lock() once for each holder")
-        token, node = core.env.random.randbytes(TOKEN_BYTES), core.config.name
+        token, node = backend.random.randbytes(TOKEN_BYTES), backend.name
         command = Acquire(self._name, token, self._ttl_ns, node, self._label, acquisition.timeout != 0)
-        lease = self._lease_class(
-            self._backend, TaskSleeper(self._backend, core.env.clock), command, acquisition.on_lease_lost
-        )
-        acquisition.lease, acquisition.guard = lease, core.guard
+        lease = backend.new_lease(command, acquisition.on_lease_lost)
+        acquisition.lease, acquisition.guard = lease, backend.guard
         self._acquisition = acquisition
         # All requests run in the background, where no exception in the caller's task can interrupt them.
-        core.start_soon(self._run_lease, acquisition, lease)
+        backend.start_soon(self._run_lease, acquisition, lease)
         await acquisition.settled.wait()
         if acquisition.error is not None or not lease.fence:
             self._drop(acquisition)
@@ -406,7 +344,7 @@ class Lock:
         finally:
             # The node may have been closed.
             lease.mark_lost("it is no longer being renewed")
-            self._held_locks.remove(lease)
+            self._backend.held_locks.remove(lease)
             acquisition.settled.set()
             acquisition.released.set()
 
@@ -415,11 +353,11 @@ class Lock:
 
         If the lock came from ``Node.lead``, transient errors are retried.
         """
-        clock = self._core.env.clock
+        clock = self._backend.clock
         started = clock.now()
         while not (lease.fence or acquisition.error or acquisition.dropped):
             try:
-                self._held_locks.add(lease, acquisition.scope)
+                self._backend.held_locks.add(lease, acquisition.scope)
                 await _acquire_within(lease, clock, acquisition.timeout)
                 # If the lock was granted too late, retry only once: a TTL shorter than a round trip would loop forever.
                 if lease.discard_late_grant():
@@ -453,7 +391,7 @@ class LockBlock:
 
     def would_deadlock(self, lock: Lock, caller: object) -> bool:
         """Return True if waiting for *lock* would deadlock: *caller* already holds it in this ``with`` block."""
-        same = self.lock._held_locks is lock._held_locks and self.lock.name == lock.name
+        same = self.lock._backend is lock._backend and self.lock.name == lock.name
         return same and self.caller is caller and self.acquisition.is_held
 
     def register(self) -> None:
@@ -541,22 +479,6 @@ async def _acquire_within(lease: LockLease, clock: Clock, wait_s: float) -> None
         await lease.acquire(wait=False)
 
 
-class TaskSleeper:
-    """The ``Sleeper`` for leases that run in trio tasks."""
-
-    def __init__(self, backend: WatchBackend, clock: Clock) -> None:
-        self.now: Final = clock.now
-        self._backend = backend
-        self._clock = clock
-
-    async def wake_at(self, deadline_ns: int, watcher: Watcher | None = None) -> None:
-        if watcher is None:
-            await self._clock.sleep_until(deadline_ns)
-        else:
-            with trio.move_on_after(max(0, deadline_ns - self.now()) / 1e9):
-                await self._backend.wait_for_wakeup(watcher)
-
-
 @attrs.frozen
 class ClientLockService:
     """Acquires locks on behalf of network clients, which renew the locks themselves.
@@ -592,7 +514,7 @@ class ClientLockService:
         # Older members have no attempt ids. A release could then undo another request, so the lock is left to expire.
         if has_attempt_id := self.backend.data_version >= COMMAND_SINCE[AcquireAttempt]:
             command = AcquireAttempt.from_acquire(command, self.core.env.random.randbytes(TOKEN_BYTES))
-        lease = LockLease(self.backend, TaskSleeper(self.backend, self.core.env.clock), command)
+        lease = local_lease(self.backend, TaskSleeper(self.backend, self.core.env.clock), command)
         errors: list[Exception] = []
         disconnected = trio.Event()
 

@@ -1,4 +1,4 @@
-"""``Node``: the public object that ``open_node`` returns."""
+"""``Node``: the public object that ``open_node`` and ``connect`` return."""
 
 from __future__ import annotations
 
@@ -9,75 +9,63 @@ from typing import Any, Literal, TypeVar, TypeVarTuple, overload
 import trio
 
 from huton.api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout, ttl_ns
-from huton.api.backend import linearizable_state
 from huton.api.bucket import Bucket
 from huton.api.codecs import Codec, make_coder
 from huton.api.coded_bucket import CodedBucket
-from huton.api.connection_stats import ConnectionStats
 from huton.api.fencing import FencingToken
-from huton.api.locks import ClientLockService, HeldLocks, Lock, as_leadership_term, leadership_terms
+from huton.api.interface import NodeBackend
+from huton.api.local import LocalBackend
+from huton.api.locks import ClientLockService, Lock, as_leadership_term, leadership_terms
 from huton.api.metrics import Metrics
 from huton.api.metrics_history import MetricsHistory
 from huton.api.remote.handlers import serve_rpc_client, serve_unix_socket
-from huton.api.server_context import ServerContext, log
+from huton.api.server_context import ServerContext
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.status_builder import (
-    add_storage_metrics,
-    build_member_reports,
-    build_status,
     build_status_details,
-    collect_metrics,
 )
-from huton.api.transaction_reads import LocalReads
 from huton.api.transactions import RetryPolicy, Transaction, run_with_retries
 from huton.api.views import View
-from huton.base.log_limiter import RateLimitedLog
-from huton.config import Address, parse_address
-from huton.errors import NoLeader, Overloaded
+from huton.config import Address
 from huton.kv.commands import check_bucket_name
 from huton.kv.limits import check_label, check_lock_name
-from huton.kv.machine import list_buckets
-from huton.node.admin import MembershipAdmin
-from huton.node.backend import ReactorBackend, TaskBackend
-from huton.node.backup import stream_backup
-from huton.node.core import NodeCore
+from huton.kv.queries import BucketsQuery
+from huton.node.backend import ReactorBackend
 from huton.node.transport.handshake_policy import rpc_clients_max
 from huton.rpc.shared_directory import SOCKET_FILE, SharedDirectory
 
-__all__ = ["Node", "make_server_context", "release_locks", "serve_shared_directory", "serve_shared_stream"]
+__all__ = ["Node", "make_server_context", "serve_shared_directory", "serve_shared_stream"]
 
 V = TypeVar("V")
 Ts = TypeVarTuple("Ts")
 
 
 class Node:
-    """A cluster member that runs in this process. Returned by ``open_node``. It belongs to one trio run.
+    """A cluster member, which runs in this process or in another one. It belongs to one trio run.
+
+    ``open_node`` and ``connect`` return this class.
 
     Other threads may use ``name``, ``address``, ``status()``, ``members()`` and some local reads (see ``Bucket``).
     Their other calls raise ``WrongThread`` and do not affect the node. In a forked child process, all calls raise
     ``WrongProcess``.
     """
 
-    def __init__(self, core: NodeCore, backend: TaskBackend) -> None:
-        self._core = core
+    def __init__(self, backend: NodeBackend) -> None:
         self._backend = backend
-        self._held_locks = HeldLocks()
-        # Used by the Redis and HTTP servers, if there are any.
-        self._warning_log = RateLimitedLog(log.warning)
-        self._connection_stats: dict[str, ConnectionStats] = {}
 
     def __repr__(self) -> str:
-        return f"<huton node {self.name!r} at {self.address}>"
+        where = ", in another process" if self._backend.is_remote else ""
+        return f"<huton node {self.name!r} at {self.address}{where}>"
 
     @property
     def name(self) -> str:
         """This member's name."""
-        return self._core.config.name
+        return self._backend.name
 
     @property
     def address(self) -> Address:
         """The address at which peers reach this member."""
-        return parse_address(self._core.me.address)
+        return self._backend.address
 
     @overload
     def bucket(self, name: str | bytes) -> Bucket: ...
@@ -111,7 +99,7 @@ class Node:
             NoLeader, Overloaded: the read can't be served.
             Closed: the node is closed.
         """
-        return list_buckets(await linearizable_state(self._backend))
+        return await self._backend.query(BucketsQuery())
 
     def view(self) -> View:
         """Return a read-only snapshot of this node's local copy, which may be stale. Use it as a context manager.
@@ -124,14 +112,7 @@ class Node:
             Overloaded: 64 views are already open on this node.
             Closed: the node is closed.
         """
-        snapshot = None
-        try:
-            snapshot = self._core.open_read_snapshot()
-            return View(snapshot, self._core.guard)
-        except BaseException:
-            if snapshot is not None:
-                snapshot.close()
-            raise
+        return View(self._backend.new_snapshot())
 
     def backup(self, *, local: bool = False) -> AsyncGenerator[bytes, None]:
         """Yield a consistent backup of all data in blocks of bytes, to be written to a file.
@@ -149,7 +130,7 @@ class Node:
                 unusable.
             Closed: the node is closed.
         """
-        return stream_backup(self._core, local=check_flag("local", local))
+        return self._backend.backup(local=check_flag("local", local))
 
     def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None) -> Lock:
         """Return the lock *name*, for use as a context manager. Only one caller in the cluster holds it at a time.
@@ -166,9 +147,7 @@ class Node:
             InvalidRequest: an argument is invalid.
         """
         return Lock(
-            self._core,
             self._backend,
-            self._held_locks,
             check_lock_name(name),
             ttl_ns=ttl_ns(ttl),
             label=check_label(label),
@@ -192,7 +171,7 @@ class Node:
         Args:
             holding: commit only if this lock is still held; otherwise the end of the block raises ``LockLost``.
         """
-        return Transaction(self._backend, LocalReads(self._backend), holding)
+        return Transaction(self._backend, holding)
 
     @overload
     async def transact(
@@ -227,7 +206,7 @@ class Node:
 
     def tries(self, timeout: float | None = None) -> RetryPolicy:
         """Return the retry policy for ``transact``. It gives up after *timeout* seconds."""
-        return RetryPolicy(self._core.env.clock, self._core.env.random.uniform, timeout)
+        return RetryPolicy(self._backend.clock, self._backend.random.uniform, timeout)
 
     async def wait_ready(self) -> None:
         """Wait until the node belongs to a cluster that has a leader, and has caught up with that leader.
@@ -238,18 +217,7 @@ class Node:
         Raises:
             Closed: the node is closed.
         """
-        self._core.guard.check_task()
-        try:
-            await self._core.bootstrapped.wait()
-            while True:
-                driver = await self._core.wait_for_driver()
-                try:
-                    return await driver.confirm_read()
-                except (NoLeader, Overloaded):
-                    await trio.sleep(self._core.config.heartbeat_interval)
-        except trio.Cancelled as cancelled:
-            cancelled.add_note(f"still waiting for {self._core.report_not_ready()}")
-            raise
+        await self._backend.wait_ready()
 
     def members(self) -> tuple[MemberStatus, ...]:
         """Return all members of the cluster, sorted by name; empty until the cluster is bootstrapped."""
@@ -275,7 +243,7 @@ class Node:
             NoLeader, OutcomeUnknown: the leader does not reply.
             Closed: the node is closed.
         """
-        return build_member_reports(await (await self._membership_admin()).query_progress())
+        return await self._backend.report()
 
     async def add_member(self, address: str | Address, *, learner: bool = False) -> str:
         """Add the node at the peer address *address* to the cluster, and return the new member's name.
@@ -293,7 +261,7 @@ class Node:
             Closed: this node is closed (as for all membership changes).
         """
         address, learner = check_address(address), check_flag("learner", learner)
-        return await (await self._membership_admin()).add(address, learner=learner)
+        return await (await self._backend.membership()).add(address, learner=learner)
 
     async def remove_member(self, name: str) -> None:
         """Remove the member *name*. Its node stops, and its data directory cannot be used again.
@@ -302,7 +270,7 @@ class Node:
             InvalidRequest: there is no such member.
             AdminRequestRefused: the remaining members would have no reachable quorum, or another change is in progress.
         """
-        await (await self._membership_admin()).remove(check_member_name(name))
+        await (await self._backend.membership()).remove(check_member_name(name))
 
     async def replace_member(self, name: str, by: str) -> None:
         """Remove the member *name* and make the member *by* a voter in its place, atomically.
@@ -311,7 +279,7 @@ class Node:
             InvalidRequest: there is no such member.
             AdminRequestRefused: as for ``remove_member``, or *by* has not caught up yet.
         """
-        await (await self._membership_admin()).replace(check_member_name(name), check_member_name(by))
+        await (await self._backend.membership()).replace(check_member_name(name), check_member_name(by))
 
     async def promote_member(self, name: str) -> None:
         """Make the learner *name* a voter as soon as it has caught up.
@@ -320,7 +288,7 @@ class Node:
             InvalidRequest: there is no such member.
             AdminRequestRefused: another change is in progress.
         """
-        await (await self._membership_admin()).promote(check_member_name(name))
+        await (await self._backend.membership()).promote(check_member_name(name))
 
     async def transfer_leadership(self, to: str | None = None) -> None:
         """Transfer leadership to the member *to* (default: the most up-to-date member), and wait until it leads.
@@ -329,20 +297,11 @@ class Node:
             InvalidRequest: there is no such member, or no member is eligible.
             AdminRequestRefused: the target did not take over in time.
         """
-        await (await self._membership_admin()).transfer(None if to is None else check_member_name(to))
-
-    async def _membership_admin(self) -> MembershipAdmin:
-        await self._core.wait_for_driver()
-        return self._core.members
+        await (await self._backend.membership()).transfer(None if to is None else check_member_name(to))
 
     def status(self) -> NodeStatus:
         """Return this node's current status."""
-        self._core.guard.check_process()
-        status = build_status(self._core)
-        # In another thread the state can change while the status is built, so repeat until two results agree.
-        while not self._core.guard.in_loop_thread and status != (again := build_status(self._core)):
-            status = again
-        return status
+        return self._backend.status()
 
     async def metrics(self) -> Metrics:
         """Return this node's counters since it started, and its disk usage.
@@ -352,40 +311,36 @@ class Node:
         Raises:
             Closed: the node is closed.
         """
-        return await add_storage_metrics(self._core, self._collect_metrics())
-
-    def _collect_metrics(self) -> Metrics:
-        return collect_metrics(self._core, self._connection_stats, self._warning_log)
+        return await self._backend.metrics()
 
 
 def make_server_context(node: Node) -> ServerContext:
     """Return the interface to *node* that the Redis and HTTP servers use."""
-    core = node._core
+    backend = _local_backend(node)
+    core = backend.core
     return ServerContext(
         node,
-        node._backend,
+        backend.replica,
         core.reactor,
         ReactorBackend(core),
         partial(build_status_details, core),
-        node._warning_log,
-        node._connection_stats,
-        MetricsHistory(core.env.clock, node._collect_metrics),
-        ClientLockService(core, node._backend).acquire,
+        backend.warning_log,
+        backend.connection_stats,
+        MetricsHistory(backend.clock, backend.collect_metrics),
+        ClientLockService(core, backend.replica).acquire,
     )
 
 
 async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None:
     """Serve *node* to other processes that open its data *directory* with ``shared=True``, until the node stops."""
-    await serve_unix_socket(node._core, node, directory, SOCKET_FILE, rpc_clients_max())
+    await serve_unix_socket(_local_backend(node).core, node, directory, SOCKET_FILE, rpc_clients_max())
 
 
 async def serve_shared_stream(node: Node, stream: trio.abc.Stream) -> None:
     """Serve the RPC client on *stream* until the connection ends; see ``serve_rpc_client``."""
-    await serve_rpc_client(node._core, node, stream)
+    await serve_rpc_client(_local_backend(node).core, node, stream)
 
 
-async def release_locks(node: Node) -> None:
-    """Release all locks that are held through *node*, unless the node has already stopped."""
-    core = node._core
-    if core.guard.is_open:
-        await node._held_locks.release_all(lambda: core.guard.is_open and node.status().leader)
+def _local_backend(node: Node) -> LocalBackend:
+    assert isinstance(node._backend, LocalBackend), "only a node that runs in this process can serve clients"
+    return node._backend

@@ -7,14 +7,15 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from math import inf
-from typing import Final, cast
+from typing import Final
 
 import trio
 
 from huton.api.arguments import TIMEOUT_S_MAX
-from huton.api.node import Node, release_locks
+from huton.api.local import LocalBackend
+from huton.api.node import Node
+from huton.api.remote.backend import RpcBackend
 from huton.api.remote.handlers import install_rpc_handler, serve_inspection_socket
-from huton.api.remote.node import RemoteNode
 from huton.api.remote.open import open_cluster, open_shared
 from huton.api.simulation_hook import simulated_process
 from huton.config import Address, Config, Tls, check_config, check_secret, parse_addresses
@@ -22,9 +23,7 @@ from huton.errors import ConfigError, RequestError, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import check_trio
 from huton.kv.limits import describe_value, to_builtin
-from huton.node.backend import TaskBackend
 from huton.node.core import NodeCore
-from huton.node.lifecycle import run_in_background
 from huton.node.restore import check_restore
 from huton.node.system import system_env
 from huton.node.transport.listener import listen, wrap_tls
@@ -65,9 +64,9 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
     check_config(config)
     process = simulated_process.get()
     if process is not None:
-        core, backend = process.join(config)
-        async with _run_node(Node(core, backend), []) as node:
-            yield node
+        simulated = process.join(config)
+        async with simulated.run([]):
+            yield Node(simulated)
         return
     if config.shared:
         async with open_shared(config) as shared:
@@ -76,7 +75,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
                     f"name: {config.data_dir} belongs to the node {shared.name!r}, not to {config.name!r}"
                 )
             await _warn_on_different_settings(config, shared)
-            yield cast("Node", shared)  # RemoteNode has all methods of Node.
+            yield Node(shared)
         return
     if env is None:
         env = system_env(config)
@@ -92,9 +91,10 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
         try:
             address = config.advertise or Address(config.bind.host, env.network.bound_port(listeners[0]))
             core = NodeCore(config, env, storage, address)
-            node = Node(core, TaskBackend(core))
-            install_rpc_handler(core, node, node._warning_log)
-            async with _run_node(node, wrap_tls(config, listeners)):
+            backend = LocalBackend(core)
+            node = Node(backend)
+            install_rpc_handler(core, node, backend.warning_log)
+            async with backend.run(wrap_tls(config, listeners)):
                 core.start_soon(serve_inspection_socket, core, node)
                 yield node
         finally:
@@ -106,17 +106,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             await env.offload.run_sync(storage.close)
 
 
-@asynccontextmanager
-async def _run_node(node: Node, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> AsyncIterator[Node]:
-    """Run *node* in the background during the block, and release its locks at the end."""
-    async with run_in_background(node._core, listeners):
-        try:
-            yield node
-        finally:
-            await release_locks(node)
-
-
-async def _warn_on_different_settings(config: Config, shared: RemoteNode) -> None:
+async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> None:
     """Log a warning for each setting in *config* that differs from the one that the running node uses.
 
     *shared* is that node, which another process runs for all programs that share the data directory.
@@ -182,8 +172,8 @@ async def connect(
     process = simulated_process.get()
     if process is not None:
         process.refuse("huton.connect")
-    async with open_cluster(make_client_config(addresses, token, tls, request_timeout)) as node:
-        yield cast("Node", node)  # RemoteNode has all methods of Node.
+    async with open_cluster(make_client_config(addresses, token, tls, request_timeout)) as backend:
+        yield Node(backend)
 
 
 def make_client_config(

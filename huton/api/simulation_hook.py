@@ -5,9 +5,8 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn, Protocol
 
+from huton.api.local import InProcessBackend
 from huton.config import Config
-from huton.node.backend import TaskBackend
-from huton.node.core import NodeCore
 
 __all__ = ["SimulationHook", "simulated_process"]
 
@@ -15,8 +14,8 @@ __all__ = ["SimulationHook", "simulated_process"]
 class SimulationHook(Protocol):
     """The interface that ``open_node`` uses when it is called in a simulated process."""
 
-    def join(self, config: Config) -> tuple[NodeCore, TaskBackend]:
-        """Return a simulated node for this process, or raise an error if *config* cannot be simulated."""
+    def join(self, config: Config) -> InProcessBackend:
+        """Return the backend of this process's simulated node, or raise an error if *config* cannot be simulated."""
         ...
 
     def refuse(self, what: str) -> NoReturn:

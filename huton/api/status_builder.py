@@ -16,6 +16,7 @@ from huton.errors import CorruptRecord, NoLeader
 from huton.kv.keyspace import bucket_counts
 from huton.node.core import NodeCore
 from huton.node.histogram import BOUNDS_NS, LatencyHistogram
+from huton.node.interface import Core
 from huton.raft.types import Member, MemberRole, NodeId
 from huton.wire import AdminReply, member_name
 
@@ -44,7 +45,7 @@ MEMBER_ROLE_NAMES: Final = {
 """The public name of each member role."""
 
 
-def build_status(core: NodeCore) -> NodeStatus:
+def build_status(core: Core) -> NodeStatus:
     """Return the current status of the node *core*."""
     name, driver, cluster_id = core.config.name, core.driver, core.cluster_id
     if driver is None:
@@ -64,7 +65,7 @@ def build_status(core: NodeCore) -> NodeStatus:
     )
 
 
-def _member_status(core: NodeCore, member: Member, leader: NodeId | None) -> MemberStatus:
+def _member_status(core: Core, member: Member, leader: NodeId | None) -> MemberStatus:
     name, _, incarnation = member.id.partition("#")
     return MemberStatus(
         name=name,

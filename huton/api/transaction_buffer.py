@@ -10,21 +10,35 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
-from typing import Final
+from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton.api.backend import WriteBackend, submit_transaction, supports_transactions
+from huton.api.backend import submit_transaction, supports_transactions
 from huton.api.fencing import lock_lost_error
+from huton.api.interface import TransactionBackend
 from huton.api.read_set import ReadSet
-from huton.api.transaction_reads import ReadPoint, TransactionReads
 from huton.errors import Conflict, InvalidRequest, NotUpgraded
+from huton.eventloop.thread_guard import Closed
 from huton.kv.commands import KEYS_MAX, Delete, Operation, SetWithOptions, TransactionCommand, check_value
 from huton.kv.conditions import AtRevision, LockHeld, RangeUnchanged
 from huton.kv.keyspace import prefix_end
 from huton.kv.machine import KeyValue
+from huton.kv.queries import (
+    ChangesQuery,
+    CountQuery,
+    EntriesQuery,
+    Query,
+    ReadPoint,
+    ScanQuery,
+    TransactionQuery,
+    TtlQuery,
+    ValueQuery,
+)
 
 __all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
+
+R = TypeVar("R")
 
 CHANGES_MIN: Final = 64
 """The initial limit on how many recent changes a transaction scans to check that its earlier reads are still valid.
@@ -47,19 +61,17 @@ class TransactionBuffer:
     """The reads and writes of one transaction. The caller has validated bucket names and keys.
 
     Args:
-        backend: the node that receives the commit.
+        backend: the node that serves the reads and receives the commit.
         fence_condition: a lock that must still be held at commit, if any.
-        reads: the source of reads.
 
     Attributes:
         revision: the commit revision; None before the commit, or if nothing was written.
         is_open: whether reads and writes are allowed. The caller checks this.
     """
 
-    def __init__(self, backend: WriteBackend, fence_condition: LockHeld | None, reads: TransactionReads) -> None:
+    def __init__(self, backend: TransactionBackend, fence_condition: LockHeld | None) -> None:
         self.revision: int | None = None
         self._backend = backend
-        self._reads = reads
         self._fence_condition = fence_condition
         self.is_open = False
         # A point at which all reads so far were valid.
@@ -79,12 +91,17 @@ class TransactionBuffer:
             raise NotUpgraded(
                 "a cluster member runs an older version that does not support transactions: upgrade it first"
             )
-        self._read_point = await self._reads.begin()
+        self._read_point = (await self._backend.query(TransactionQuery()))[0]
         self.is_open = True
 
     def close(self) -> None:
         """Close the transaction without committing."""
         self.is_open = False
+
+    def check_open(self) -> None:
+        """Raise ``Closed`` unless reads and writes are allowed."""
+        if not self.is_open:
+            raise Closed("this transaction is not open: use it within its block")
 
     async def commit(self) -> None:
         """Apply all writes atomically, provided that nothing the transaction read has changed.
@@ -114,6 +131,31 @@ class TransactionBuffer:
 
     # ------------------------------------------------------------------ reads
 
+    def query_local(self, query: Query[R]) -> R:
+        """Evaluate *query* as part of the transaction. The result includes the transaction's own writes.
+
+        Raises:
+            Conflict: a key or range that was read earlier has changed.
+        """
+        self.check_open()
+        result: Any  # Any: mypy does not infer R from the class of the query
+        match query:
+            case ValueQuery(bucket, key):
+                (entry,) = self.get(bucket, (key,))
+                result = None if entry is None else entry.value
+            case EntriesQuery(bucket, keys):
+                result = self.get(bucket, keys)
+            case ScanQuery(bucket, prefix, start, stop, limit, reverse):
+                result = self.scan(bucket, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
+            case CountQuery(bucket):
+                result = len(self.scan(bucket, b"", start=None, stop=None, limit=None, reverse=False))
+            case TtlQuery(bucket, key):
+                (entry,) = self.get(bucket, (key,))
+                result = None if entry is None else entry.ttl
+            case _:
+                raise InvalidRequest(f"a transaction does not support {type(query).__name__}")
+        return result
+
     def get(self, bucket: bytes, keys: Sequence[bytes]) -> list[KeyValue | None]:
         """Return the entries for *keys* in order, including the transaction's own writes."""
         pending = self._writes.get(bucket, {})
@@ -121,7 +163,7 @@ class TransactionBuffer:
         if not unwritten:
             return [_pending_entry(key, pending[key]) for key in keys]
         earlier_count = len(self._conditions)
-        entries, now = self._reads.get(bucket, unwritten, self._read_point)
+        entries, now = self._read(EntriesQuery(bucket, tuple(unwritten)))
         found = dict(zip(unwritten, entries, strict=True))
         for key, entry in found.items():
             if (bucket, key) not in self._key_conditions:
@@ -152,7 +194,7 @@ class TransactionBuffer:
         writes = {key: pending for key, pending in self._writes.get(bucket, {}).items() if _in_range(key, low, high)}
         # Fetch extra entries, because each buffered write may hide a stored key.
         fetch_limit = KEYS_MAX + 1 if limit is None else min(limit + len(writes), KEYS_MAX + 1)
-        entries, now = self._reads.scan(bucket, low, high, fetch_limit, self._read_point, reverse=reverse)
+        entries, now = self._read(ScanQuery(bucket, b"", low, high, fetch_limit, reverse))
         found = [entry for entry in entries if entry is not None]
         merged: dict[bytes, KeyValue | None] = {entry.key: entry for entry in found}
         merged.update({key: _pending_entry(key, pending) for key, pending in writes.items()})
@@ -167,6 +209,15 @@ class TransactionBuffer:
         )
         self._advance_read_point(now, earlier_count)
         return result
+
+    def _read(self, query: EntriesQuery | ScanQuery) -> tuple[Sequence[KeyValue | None], ReadPoint]:
+        """Return the stored entries that *query* selects, and the point at which they were read."""
+        now, _, entries = self._query_at(TransactionQuery(query=query), self._read_point)
+        return entries, now
+
+    def _query_at(self, query: Query[R], since: ReadPoint) -> R:
+        """Evaluate *query* on a state that is no older than *since*."""
+        return self._backend.query_at(query, since[0])
 
     def _add_condition(self, condition: AtRevision | RangeUnchanged, count: int) -> None:
         """Add a condition that must still hold at commit. It counts as *count* keys towards the limit on reads."""
@@ -188,7 +239,7 @@ class TransactionBuffer:
             Conflict: a key or range that was read earlier has changed.
         """
         if now != self._read_point and earlier_count and self._may_have_changed(now, earlier_count):
-            unmet, now = self._reads.check(self._conditions, now)
+            now, unmet, _ = self._query_at(TransactionQuery(tuple(self._conditions)), now)
             if unmet is not None:
                 raise _conflict_error(self._conditions[unmet])
         self._read_point = now
@@ -200,7 +251,11 @@ class TransactionBuffer:
         after every read would take quadratic time, so this method scans the changes made since the last check instead.
         """
         limit = min(CHANGES_MIN + earlier_count + self._read_count, KEYS_MAX)
-        changed, latest = self._reads.changes(self._read_point, limit)
+        try:
+            revision, cluster_time, changed = self._query_at(ChangesQuery(*self._read_point, limit), self._read_point)
+        except InvalidRequest:  # The member runs an older version, which does not know this query.
+            return True
+        latest = revision, cluster_time
         # After a failover, another member may reply with an earlier revision or cluster time.
         in_order = all(self._read_point[part] <= now[part] <= latest[part] for part in (0, 1))
         if changed is None or not in_order:

@@ -8,18 +8,17 @@ from typing import Any, Final, Generic, Literal, TypeVar, overload
 
 import trio
 
-from huton.api.arguments import Key, Ttl, check_scan_args, check_timeout, key_bytes, keys_bytes, parse_write_ttl
-from huton.api.backend import WriteBackend
+from huton.api.arguments import Key, Ttl, check_batch, check_timeout, key_bytes, parse_write_ttl
 from huton.api.codecs import Codec, Coder, Entry, make_coder
 from huton.api.fencing import FencingToken, fencing_condition
+from huton.api.interface import TransactionBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.transact import call_async
 from huton.api.transaction_buffer import TransactionBuffer
-from huton.api.transaction_reads import TransactionReads
+from huton.api.views import BucketView
 from huton.errors import Conflict
 from huton.eventloop.env import Clock
-from huton.eventloop.thread_guard import Closed
-from huton.kv.commands import check_bucket_name, check_key, check_keys
+from huton.kv.commands import check_bucket_name, check_key
 from huton.kv.machine import KeyValue
 
 __all__ = ["CodedTransactionBucket", "RetryPolicy", "Transaction", "TransactionBucket", "run_with_retries"]
@@ -52,8 +51,8 @@ class Transaction:
     version. Leaving it can raise the errors of a write.
     """
 
-    def __init__(self, backend: WriteBackend, reads: TransactionReads, holding: FencingToken | None = None) -> None:
-        self._buffer = TransactionBuffer(backend, None if holding is None else fencing_condition(holding), reads)
+    def __init__(self, backend: TransactionBackend, holding: FencingToken | None = None) -> None:
+        self._buffer = TransactionBuffer(backend, None if holding is None else fencing_condition(holding))
 
     @property
     def revision(self) -> int | None:
@@ -73,13 +72,8 @@ class Transaction:
         self, name: str | bytes, *, codec: Literal["json"] | Codec[Any] | None = None
     ) -> TransactionBucket | CodedTransactionBucket[Any]:
         """Return the bucket *name* within this transaction; the arguments are those of ``Node.bucket``."""
-        bucket = TransactionBucket(self._checked_buffer, check_bucket_name(name))
+        bucket = TransactionBucket(self._buffer, check_bucket_name(name))
         return bucket if codec is None else CodedTransactionBucket(bucket, make_coder(codec))
-
-    def _checked_buffer(self) -> TransactionBuffer:
-        if not self._buffer.is_open:
-            raise Closed("this transaction is not open: use it within its block")
-        return self._buffer
 
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
@@ -141,63 +135,25 @@ class RetryPolicy:
         self._attempts += 1
 
 
-class TransactionBucket:
+class TransactionBucket(BucketView):
     """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``, without await.
 
     A key that the transaction itself has set has revision 0 until the commit.
+
+    ``scan`` reads a whole range, so the transaction also conflicts if another client inserts a key into that range. If
+    another client changes only a key's TTL, the transaction does not conflict, so a TTL may be outdated at commit.
 
     Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads can also raise
     ``Conflict``.
     """
 
-    def __init__(self, buffer: Callable[[], TransactionBuffer], name: bytes) -> None:
-        self._buffer = buffer
-        self._name = name
+    def __init__(self, buffer: TransactionBuffer, name: bytes) -> None:
+        super().__init__(buffer, name)
+        self._transaction = buffer
 
-    @property
-    def name(self) -> bytes:
-        """The bucket's name."""
-        return self._name
-
-    @overload
-    def get(self, key: Key) -> bytes | None: ...
-
-    @overload
-    def get(self, key: Key, default: D) -> bytes | D: ...
-
-    def get(self, key: Key, default: D | None = None) -> bytes | D | None:
-        """Return the value of *key*, or *default* if there is no such key."""
-        entry = self.get_entry(key)
-        return default if entry is None else entry.value
-
-    def get_entry(self, key: Key) -> KeyValue | None:
-        """Return the entry for *key*, with its revisions and version, or None if there is no such key.
-
-        If another client changes only the key's TTL, the transaction does not conflict. So the entry's ``ttl`` may be
-        outdated at commit.
-        """
-        return self._buffer().get(self._name, (check_key(key_bytes(key)),))[0]
-
-    def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for *keys* in order, with None for missing keys."""
-        return self._buffer().get(self._name, check_keys(keys_bytes(keys)))
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[KeyValue]:
-        """Return the entries in a key range, like ``Bucket.scan``.
-
-        The whole range counts as read, so the transaction also conflicts if another client inserts a key into the
-        range.
-        """
-        checked_prefix, low, high, limit, reverse = check_scan_args(prefix, start, stop, limit, reverse)
-        return self._buffer().scan(self._name, checked_prefix, start=low, stop=high, limit=limit, reverse=reverse)
+    def _buffer(self) -> TransactionBuffer:
+        self._transaction.check_open()
+        return self._transaction
 
     def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None) -> None:
         """Set *key* when the transaction commits. *ttl* is as for ``Bucket.set``, and starts at the commit."""
@@ -206,7 +162,7 @@ class TransactionBucket:
 
     def delete(self, *keys: Key) -> None:
         """Delete *keys* when the transaction commits. Missing keys are ignored."""
-        for key in check_keys(keys_bytes(keys)):
+        for key in check_batch(keys):
             self._buffer().delete(self._name, key)
 
 

@@ -5,21 +5,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from types import TracebackType
 from typing import Literal, TypeVar, overload
 from weakref import finalize
 
-import trio
-
-from huton.api.arguments import Key, check_error, check_scan_args, key_bytes, keys_bytes
+from huton.api.arguments import Key, check_batch, check_error, key_bytes, scan_query
+from huton.api.interface import Reader, Snapshot
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.simulation_hook import simulated_process
-from huton.eventloop.thread_guard import ThreadGuard
-from huton.kv.commands import check_bucket_name, check_key, check_keys
-from huton.kv.machine import KeyValue, count_keys, get_entry, get_value, list_buckets, scan
-from huton.node.read_snapshots import ReadSnapshot
+from huton.kv.commands import check_bucket_name, check_key
+from huton.kv.machine import KeyValue
+from huton.kv.queries import BucketsQuery, CountQuery, EntriesQuery, EntryQuery, TtlQuery, ValueQuery
 from huton.statemachine import StateReader
 
 __all__ = ["BucketView", "View"]
@@ -38,19 +35,18 @@ class View:
     raise ``WrongThread`` outside the node's event loop, and ``WrongProcess`` in a forked child process.
     """
 
-    def __init__(self, snapshot: ReadSnapshot, guard: ThreadGuard) -> None:
+    def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
-        self._close_on_collect(_close_soon, snapshot, guard, trio.lowlevel.current_trio_token())
-
-    def _close_on_collect(self, close: Callable[..., object], *args: object) -> None:
-        """Call *close* if this view is garbage collected while it is still open.
-
-        That can happen if an interrupt arrives just before the view's ``with`` block begins.
-        """
-        self._finalizer = finalize(self, close, *args)
+        # An interrupt can arrive before the view's ``with`` block begins, so garbage collection closes the view too.
+        self._finalizer = finalize(self, snapshot.close_soon)
         self._finalizer.atexit = False
         if simulated_process.get() is not None:  # A simulation must not depend on garbage collection.
             self._finalizer.detach()
+        try:
+            snapshot.open()
+        except BaseException:
+            snapshot.close()
+            raise
 
     @property
     def revision(self) -> int:
@@ -59,11 +55,11 @@ class View:
 
     def bucket(self, name: str | bytes) -> BucketView:
         """Return the bucket *name*, as ``Node.bucket`` does."""
-        return BucketView(self.state, check_bucket_name(name), self._snapshot.cluster_time)
+        return BucketView(_ViewReader(self), check_bucket_name(name))
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order."""
-        return list_buckets(self.state())
+        return self._snapshot.query_local(BucketsQuery())
 
     def state(self) -> StateReader:
         """Return a reader for the state machine's raw records in this view."""
@@ -96,25 +92,20 @@ class View:
         return False
 
 
-def _close_soon(snapshot: ReadSnapshot, guard: ThreadGuard, token: trio.lowlevel.TrioToken) -> None:
-    """Schedule closing *snapshot* in the node's event loop, because the garbage collector may call from any thread."""
+class _ViewReader:
+    """The ``Reader`` of a view's buckets. It refers to the view, so that the view stays open while they are in use."""
 
-    def close() -> None:
-        if guard.is_open:
-            snapshot.close()
-
-    if guard.is_open:
-        with suppress(trio.RunFinishedError):
-            token.run_sync_soon(close)
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self.query_local = view._snapshot.query_local
 
 
 class BucketView:
-    """A bucket in a view, from ``View.bucket``. Its methods are those of ``Bucket``, without await."""
+    """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await."""
 
-    def __init__(self, state: Callable[[], StateReader], name: bytes, cluster_time: int) -> None:
-        self._state = state
+    def __init__(self, reader: Reader, name: bytes) -> None:
+        self._reader = reader
         self._name = name
-        self._cluster_time = cluster_time
 
     @property
     def name(self) -> bytes:
@@ -128,18 +119,18 @@ class BucketView:
     def get(self, key: Key, default: D) -> bytes | D: ...
 
     def get(self, key: Key, default: D | None = None) -> bytes | D | None:
-        """Return the value of *key*, or *default* if the view has no such key."""
-        value = get_value(self._state(), self._name, check_key(key_bytes(key)))
+        """Return the value of *key*, or *default* if there is no such key."""
+        value = self._reader.query_local(ValueQuery(self._name, check_key(key_bytes(key))))
         return default if value is None else value
 
     def get_entry(self, key: Key) -> KeyValue | None:
-        """Return the entry for *key*, with its value, revisions and version, or None if the view has no such key."""
-        return get_entry(self._state(), self._name, check_key(key_bytes(key)), self._cluster_time)
+        """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
+        return self._reader.query_local(EntryQuery(self._name, (check_key(key_bytes(key)),)))[0]
 
     def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for 1 to 10,000 *keys* in order, with None for missing keys."""
-        state = self._state()
-        return [get_entry(state, self._name, key, self._cluster_time) for key in check_keys(keys_bytes(keys))]
+        """Return the entries for up to 10,000 *keys* in order, with None for missing keys."""
+        checked = check_batch(keys)
+        return self._reader.query_local(EntriesQuery(self._name, checked)) if checked else []
 
     def scan(
         self,
@@ -150,11 +141,13 @@ class BucketView:
         limit: int | None = None,
         reverse: bool = False,
     ) -> list[KeyValue]:
-        """Return the entries in a key range, like ``Bucket.scan``. All scans of one view see the same state."""
-        checked_prefix, low, high, limit, reverse = check_scan_args(prefix, start, stop, limit, reverse)
-        state, now = self._state(), self._cluster_time
-        return scan(state, self._name, checked_prefix, start=low, stop=high, limit=limit, reverse=reverse, now=now)
+        """Return the entries in a key range, like ``Bucket.scan``."""
+        return self._reader.query_local(scan_query(self._name, prefix, start, stop, limit, reverse=reverse))
 
     def count(self) -> int:
         """Return the number of keys in the bucket."""
-        return count_keys(self._state(), self._name)
+        return self._reader.query_local(CountQuery(self._name))
+
+    def ttl(self, key: Key) -> float | None:
+        """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
+        return self._reader.query_local(TtlQuery(self._name, check_key(key_bytes(key))))

@@ -10,11 +10,10 @@ from typing import Generic, Literal, TypeVar
 
 import trio
 
-from huton.api.backend import WatchBackend
 from huton.api.changes import Batch
 from huton.api.codecs import Coder
+from huton.api.interface import Cursor
 from huton.api.interrupt_cleanup import closes_on_interrupt
-from huton.api.watch_cursor import WatchCursor
 from huton.errors import InvalidRequest
 from huton.eventloop.thread_guard import Closed
 
@@ -81,20 +80,8 @@ class Watch:
     During an outage, a watch keeps waiting. Use ``in_contact`` to distinguish an outage from an idle bucket.
     """
 
-    def __init__(
-        self,
-        backend: WatchBackend,
-        bucket: bytes,
-        prefix: bytes,
-        since: int,
-        previous: bool,
-        *,
-        cluster_id: str | None = None,
-    ) -> None:
-        self._backend = backend
-        self._cursor = WatchCursor(
-            backend, bucket, prefix, since, previous=previous, cluster_id=check_cluster_id(cluster_id)
-        )
+    def __init__(self, cursor: Cursor) -> None:
+        self._cursor = cursor
         self._pid = os.getpid()
         # Serializes calls for the next batch, including a call from another thread that is still being cancelled.
         self._lock = trio.Lock()
@@ -145,7 +132,7 @@ class Watch:
 
     def _has_ready_batch(self) -> bool:
         """Return whether a batch of changes may be available and no other call is already waiting for a batch."""
-        return self.is_open and self._cursor.watcher.has_more and not self._lock.locked()
+        return self.is_open and self._cursor.has_more and not self._lock.locked()
 
     async def _next_for(self, consumer: ThreadConsumer) -> Batch[bytes]:
         """Return the next batch of changes to *consumer*, which represents a ``next`` call made from another thread.
@@ -173,7 +160,7 @@ class Watch:
             batch = self._cursor.next_batch()
             if batch is not None:
                 return batch
-            await self._backend.wait_for_wakeup(self._cursor.watcher)
+            await self._cursor.wait()
         raise Closed("this watch is closed, or was not opened: use it within its block")
 
     def close(self) -> None:

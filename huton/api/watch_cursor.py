@@ -8,6 +8,7 @@ state.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from math import inf
 from typing import Final
 
@@ -105,6 +106,15 @@ class WatchCursor:
     def in_contact(self) -> bool:
         """Whether the member is in contact with its cluster. Safe to read from any thread."""
         return self._was_opened and self._watchers.in_contact
+
+    @property
+    def has_more(self) -> bool:
+        """Whether the node has recorded changes that this cursor has not read."""
+        return self.watcher.has_more
+
+    def wait(self) -> Awaitable[object]:
+        """Wait until ``next_batch`` may have a batch."""
+        return self._backend.wait_for_wakeup(self.watcher)
 
     async def open(self) -> None:
         """Start or resume the watch, once this node has applied all writes committed before this call.

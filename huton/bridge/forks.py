@@ -12,10 +12,10 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
+from huton.api.bucket import Bucket
 from huton.api.node import Node
-from huton.api.remote.node import RemoteBucket, RemoteNode
-from huton.api.remote.views import RemoteBucketView, RemoteView
-from huton.api.transactions import TransactionBucket
+from huton.api.remote.backend import RpcBackend
+from huton.api.views import BucketView, View
 from huton.bridge.lifecycle import NodeRunner
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.config import Config
@@ -28,10 +28,10 @@ __all__ = ["NodeAttachment", "NodeLoop", "pin_to_process"]
 P = ParamSpec("P")
 T = TypeVar("T")
 
-BLOCKING_CLASSES: Final = (RemoteBucket, RemoteBucketView, RemoteNode, RemoteView, TransactionBucket)
-"""The classes whose synchronous methods block while they wait for a node in another process.
+BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, View)
+"""The classes whose synchronous methods block for a round trip if the node is in another process.
 
-These methods run in the calling thread, so that they do not block the trio event loop.
+These methods then run in the calling thread, so that they do not block the trio event loop.
 """
 
 
@@ -81,14 +81,15 @@ class NodeAttachment:
         try:
             runner.loop.submit(pending)
             opened.wait()
-            child_node = cast("RemoteNode", pending.result())
+            child_node = pending.result()
         except BaseException:
             runner.loop.cancel(pending)
             runner.release()
             raise
-        node = cast("RemoteNode", self._node)
-        node._remote_core.after_fork = child_node._remote_core, child_node._held_locks
-        node.adopt_connections(child_node)
+        backend, child_backend = self._node._backend, child_node._backend
+        assert isinstance(backend, RpcBackend), "a shared node runs in another process"
+        assert isinstance(child_backend, RpcBackend)
+        backend.connection = child_backend.connection
         self.runner = runner
 
     @classmethod

@@ -15,7 +15,7 @@ import msgspec
 from huton.api.status import NodeStatus
 from huton.cli.http_client import KeyValuePair, Unreachable
 from huton.errors import InvalidRequest, StorageError
-from huton.kv.queries import ScanQuery, ValueQuery, decode_entries_result, decode_query_result, encode_query
+from huton.kv.queries import ScanQuery, ValueQuery, encode_query
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.shared_directory import SharedDirectory, inspection_socket_location
 
@@ -40,10 +40,9 @@ class LocalNodeClient:
             return attrs.asdict(msgspec.msgpack.decode(reads.call_node("status"), type=NodeStatus))
 
     def get(self, bucket: str, key: bytes) -> bytes | None:
+        query = ValueQuery(os.fsencode(bucket), key)
         with closing(self._connect()) as reads:
-            value = decode_query_result(reads.query(encode_query(ValueQuery(os.fsencode(bucket), key)), None))
-        assert value is None or isinstance(value, bytes)
-        return value
+            return query.decode_result(reads.query(encode_query(query), None))
 
     def scan(self, bucket: str, prefix: bytes = b"", *, limit: int | None = None) -> Iterator[KeyValuePair]:
         start, remaining, page_size = prefix, limit, PAGE_KEYS
@@ -52,11 +51,7 @@ class LocalNodeClient:
                 count = page_size if remaining is None else min(page_size, remaining)
                 query = ScanQuery(os.fsencode(bucket), prefix, start, None, count, False)
                 try:
-                    page = [
-                        entry
-                        for entry in decode_entries_result(reads.query(encode_query(query), None))
-                        if entry is not None
-                    ]
+                    page = query.decode_result(reads.query(encode_query(query), None))
                 except InvalidRequest:
                     if count == 1:
                         raise

@@ -1,13 +1,17 @@
-"""Encode and evaluate read queries for remote clients, which have no local copy of the data.
+"""The read queries. Each one is declared once, as a subclass of ``Query``.
 
-Each query reads the state at a single point in time and returns everything at once, so its result must fit in one
-message.
+A node in the caller's process evaluates the query object directly. A remote client encodes the query as an array (its
+tag, then its fields in order) and decodes the result, so never reuse a tag or change a query's fields. A query reads
+the state at a single point in time and returns everything at once, so a remote client's result must fit in one message.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Annotated, Final
+from functools import reduce
+from math import inf
+from operator import or_
+from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar, get_args
 
 import msgspec
 
@@ -21,51 +25,146 @@ from huton.statemachine import StateReader
 
 __all__ = [
     "QUERY_BYTES_MAX",
-    "TRANSACTION_QUERY_SINCE",
     "BucketsQuery",
     "ChangedKeys",
     "ChangesQuery",
     "CountQuery",
     "EntriesQuery",
+    "EntryQuery",
     "Query",
+    "ReadContext",
+    "ReadPoint",
     "ScanQuery",
     "TransactionQuery",
     "TtlQuery",
     "ValueQuery",
-    "decode_changes_result",
-    "decode_entries_result",
-    "decode_entry_result",
-    "decode_query_result",
-    "decode_transaction_query_result",
     "encode_query",
     "evaluate_query",
 ]
 
-TRANSACTION_QUERY_SINCE: Final = 2
-"""The first version of the RPC protocol (``huton.wire.rpc``) that supports ``TransactionQuery``."""
+R = TypeVar("R")
 
 QUERY_BYTES_MAX: Final = 16 << 20
-"""The maximum total size of the keys and values in a query result. A result with a single key may exceed it."""
+"""The maximum total size of the keys and values in a remote client's result. A single key may exceed it."""
 
 PAGE_KEYS: Final = 1_000
-"""The number of keys that a scan reads between checks of the result size."""
+"""The number of keys that a remote client's scan reads between checks of the result size."""
+
+ChangedKeys = list[tuple[bytes, bytes]] | None
+"""The changed keys as (bucket, key) pairs, or None if they are unknown."""
+
+ReadPoint = tuple[int, int]
+"""Identifies the state that a read saw, as the pair (revision, time on the cluster's replicated clock)."""
+
+KeyValueFields = tuple[bytes, bytes, int, int, int, float]
+"""The fields of a ``KeyValue``, as a reply contains them."""
+
+_encoder: Final = msgspec.msgpack.Encoder()
+_entries_decoder: Final = msgspec.msgpack.Decoder(list[KeyValueFields | None])
+_scan_decoder: Final = msgspec.msgpack.Decoder(list[KeyValueFields])
+_transaction_decoder: Final = msgspec.msgpack.Decoder(tuple[int, int, int | None, list[KeyValueFields | None]])
 
 
-class ValueQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
-    """Query a key's value. The result is nil if the key is missing."""
+class ReadContext(msgspec.Struct, frozen=True):
+    """The state that a query is evaluated on.
+
+    Attributes:
+        state: the state to read.
+        now: the current time on the cluster's replicated clock, used to compute remaining TTLs.
+        revision: the revision of *state*. Only the queries of transactions use it.
+        changed_keys: evaluates a ``ChangesQuery``, given the query's fields; None if the changes are unknown.
+        values_bytes_max: the maximum total size of the values that an ``EntriesQuery`` returns.
+        is_remote: whether the result goes to a remote client, so that ``QUERY_BYTES_MAX`` applies.
+    """
+
+    state: StateReader
+    now: int
+    revision: int = 0
+    changed_keys: Callable[[int, int, int], ChangedKeys] | None = None
+    values_bytes_max: float = inf
+    is_remote: bool = False
+
+
+class Query(msgspec.Struct, Generic[R], frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A read whose result has the type ``R``. A node accepts every direct subclass from remote clients.
+
+    Attributes:
+        since: the first version of the RPC protocol (``huton.wire.rpc``) that supports the query.
+        single_key: whether the query reads a single key, so that any thread may evaluate it.
+    """
+
+    since: ClassVar[int] = 1
+    single_key: ClassVar[bool] = False
+
+    def evaluate(self, context: ReadContext) -> R:
+        """Read the result from *context*.
+
+        Raises:
+            InvalidRequest: the query or its result is too large.
+        """
+        raise NotImplementedError
+
+    def encode_result(self, result: R) -> bytes:
+        """Encode *result* for a remote client."""
+        return _encoder.encode(result)
+
+    def decode_result(self, data: bytes) -> R:
+        """Decode the output of ``encode_result``."""
+        result: R = _result_decoders[type(self)].decode(data)
+        return result
+
+
+class ValueQuery(Query[bytes | None], frozen=True, tag=1):
+    """Query a key's value. The result is None if the key is missing."""
+
+    single_key: ClassVar[bool] = True
 
     bucket: BucketName
     key: Key
 
+    def evaluate(self, context: ReadContext) -> bytes | None:
+        return get_value(context.state, self.bucket, self.key)
 
-class EntriesQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=2):
-    """Query keys with their values and metadata. The result has nil for each missing key."""
+
+class EntriesQuery(Query[list[KeyValue | None]], frozen=True, tag=2):
+    """Query keys with their values and metadata. The result has None for each missing key."""
 
     bucket: BucketName
     keys: Keys
 
+    def evaluate(self, context: ReadContext) -> list[KeyValue | None]:
+        entries: list[KeyValue | None] = []
+        size = 0
+        for key in self.keys:
+            entry = get_entry(context.state, self.bucket, key, context.now)
+            entries.append(entry)
+            if entry is None:
+                continue
+            size = _add_reply_size(size, [entry]) if context.is_remote else size + len(entry.value)
+            if size > context.values_bytes_max:
+                raise InvalidRequest(
+                    f"the values of these {len(self.keys)} keys exceed {context.values_bytes_max} bytes in total: "
+                    "read fewer keys"
+                )
+        return entries
 
-class ScanQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=3):
+    def encode_result(self, result: list[KeyValue | None]) -> bytes:
+        return _encoder.encode(_to_fields(result))
+
+    def decode_result(self, data: bytes) -> list[KeyValue | None]:
+        return _from_fields(_entries_decoder.decode(data))
+
+
+class EntryQuery(EntriesQuery, frozen=True, tag=2):
+    """An ``EntriesQuery`` for exactly one key. It has the same encoding."""
+
+    single_key: ClassVar[bool] = True
+
+    def evaluate(self, context: ReadContext) -> list[KeyValue | None]:
+        return [get_entry(context.state, self.bucket, self.keys[0], context.now)]
+
+
+class ScanQuery(Query[list[KeyValue]], frozen=True, tag=3):
     """Query a range of keys with their values and metadata. See ``huton.kv.keyspace.scan``."""
 
     bucket: BucketName
@@ -75,63 +174,137 @@ class ScanQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     limit: Annotated[int, msgspec.Meta(ge=0)] | None
     reverse: bool
 
+    def evaluate(self, context: ReadContext) -> list[KeyValue]:
+        if not context.is_remote:
+            return self._read(context, self.start, self.stop, self.limit)
+        entries: list[KeyValue] = []
+        start, stop, size = self.start, self.stop, 0
+        while self.limit is None or len(entries) < self.limit:
+            page_limit = PAGE_KEYS if self.limit is None else min(PAGE_KEYS, self.limit - len(entries))
+            page = self._read(context, start, stop, page_limit)
+            size = _add_reply_size(size, page)
+            entries += page
+            if len(page) < page_limit:
+                break
+            if self.reverse:
+                stop = page[-1].key
+            else:
+                start = page[-1].key + b"\0"
+        return entries
 
-class CountQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
+    def _read(self, context: ReadContext, start: bytes | None, stop: bytes | None, limit: int | None) -> list[KeyValue]:
+        state, now = context.state, context.now
+        return scan(state, self.bucket, self.prefix, start=start, stop=stop, limit=limit, reverse=self.reverse, now=now)
+
+    def encode_result(self, result: list[KeyValue]) -> bytes:
+        return _encoder.encode(_to_fields(result))
+
+    def decode_result(self, data: bytes) -> list[KeyValue]:
+        return [KeyValue(*fields) for fields in _scan_decoder.decode(data)]
+
+
+class CountQuery(Query[int], frozen=True, tag=4):
     """Query the number of keys in a bucket."""
+
+    single_key: ClassVar[bool] = True
 
     bucket: BucketName
 
+    def evaluate(self, context: ReadContext) -> int:
+        return count_keys(context.state, self.bucket)
 
-class TtlQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=5):
-    """Query a key's remaining TTL in nanoseconds. The result is 0 if it never expires, or nil if it is missing."""
+
+class TtlQuery(Query[float | None], frozen=True, tag=5):
+    """Query a key's remaining TTL in seconds. The result is infinity if it never expires, or None if it is missing.
+
+    A reply has the TTL in nanoseconds, and 0 for a key that never expires.
+    """
 
     bucket: BucketName
     key: Key
 
+    def evaluate(self, context: ReadContext) -> float | None:
+        expiry = get_expiry(context.state, self.bucket, self.key)
+        return None if expiry is None else remaining_ns(expiry, context.now) / 1e9 or inf
 
-class BucketsQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=6):
+    def encode_result(self, result: float | None) -> bytes:
+        remaining = None if result is None else 0 if result == inf else round(result * 1e9)
+        # A very long TTL overflows MessagePack's 64-bit integers, so send it as a float.
+        return _encoder.encode(remaining if remaining is None or remaining <= TTL_NS_MAX else float(remaining))
+
+    def decode_result(self, data: bytes) -> float | None:
+        remaining = super().decode_result(data)
+        return None if remaining is None else remaining / 1e9 or inf
+
+
+class BucketsQuery(Query[list[bytes]], frozen=True, tag=6):
     """Query the names of all buckets."""
 
+    def evaluate(self, context: ReadContext) -> list[bytes]:
+        return list_buckets(context.state)
 
-class TransactionQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=7):
+
+_TransactionRead = tuple[ReadPoint, int | None, Sequence[KeyValue | None]]
+
+
+class TransactionQuery(Query[_TransactionRead], frozen=True, tag=7):
     """Check *conditions* and evaluate *query* on the same state. Transactions use this query to read.
 
-    See ``decode_transaction_query_result`` for the result.
+    The result has three items: the state's ``ReadPoint``; the index of the first condition that did not hold, or None
+    if all held; and the entries that *query* read.
     """
+
+    since: ClassVar[int] = 2
 
     conditions: Annotated[tuple[Condition, ...], AtMostKeysMax] = ()
     query: EntriesQuery | ScanQuery | None = None
 
+    def evaluate(self, context: ReadContext) -> _TransactionRead:
+        if self.conditions and is_too_large(TransactionCommand(self.conditions, ())):
+            raise InvalidRequest(f"the conditions cover more than the limit of {KEYS_MAX:,} keys")
+        entries: Sequence[KeyValue | None] = () if self.query is None else self.query.evaluate(context)
+        return (context.revision, context.state.cluster_time), first_unmet(self.conditions, context.state), entries
 
-class ChangesQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=8):
-    """A query for the keys that have changed since an earlier read. See ``huton.replica.changed_keys``.
+    def encode_result(self, result: _TransactionRead) -> bytes:
+        read_point, unmet, entries = result
+        return _encoder.encode((*read_point, unmet, _to_fields(entries)))
+
+    def decode_result(self, data: bytes) -> _TransactionRead:
+        revision, cluster_time, unmet, entries = _transaction_decoder.decode(data)
+        return (revision, cluster_time), unmet, _from_fields(entries)
+
+
+class ChangesQuery(Query[tuple[int, int, ChangedKeys]], frozen=True, tag=8):
+    """Query the keys that have changed since an earlier read. See ``huton.replica.changed_keys``.
 
     *revision* is the revision of that read, and *cluster_time* is its time on the cluster's replicated clock. The
-    result contains the current revision, the current time and the list of changed keys. The list is nil if the member
+    result contains the current revision, the current time and the list of changed keys. The list is None if the member
     does not know which keys changed. Members too old to support this query reply with ``InvalidRequest``.
     """
+
+    since: ClassVar[int] = 2
 
     revision: Revision
     cluster_time: Revision
     limit: Annotated[int, msgspec.Meta(ge=0, le=KEYS_MAX)]
 
-
-Query = ValueQuery | EntriesQuery | ScanQuery | CountQuery | TtlQuery | BucketsQuery | TransactionQuery | ChangesQuery
-
-ChangedKeys = list[tuple[bytes, bytes]] | None
-"""The changed keys as (bucket, key) pairs, or None if they are unknown."""
-
-KeyValueFields = tuple[bytes, bytes, int, int, int, float]
-"""The fields of a ``KeyValue``."""
-
-_encoder: Final = msgspec.msgpack.Encoder()
-_query_decoder: Final[msgspec.msgpack.Decoder[Query]] = msgspec.msgpack.Decoder(Query)
-_entries_decoder: Final = msgspec.msgpack.Decoder(list[KeyValueFields | None])
-_transaction_decoder: Final = msgspec.msgpack.Decoder(tuple[int, int, int | None, list[KeyValueFields | None]])
-_changes_decoder: Final = msgspec.msgpack.Decoder(tuple[int, int, ChangedKeys])
+    def evaluate(self, context: ReadContext) -> tuple[int, int, ChangedKeys]:
+        changed_keys = context.changed_keys
+        keys = None if changed_keys is None else changed_keys(self.revision, self.cluster_time, self.limit)
+        return context.revision, context.state.cluster_time, keys
 
 
-def encode_query(query: Query) -> bytes:
+# ---------------------------------------------------------------------- remote clients
+
+_QUERY_CLASSES: Final[list[Any]] = Query.__subclasses__()
+_query_decoder: Final[msgspec.msgpack.Decoder[Query[Any]]] = msgspec.msgpack.Decoder(reduce(or_, _QUERY_CLASSES))
+_result_decoders: Final[dict[type, msgspec.msgpack.Decoder[Any]]] = {
+    query_class: msgspec.msgpack.Decoder(get_args(query_class.__orig_bases__[0])[0]) for query_class in _QUERY_CLASSES
+}
+"""A decoder for the declared result type of each query class."""
+
+
+def encode_query(query: Query[Any]) -> bytes:
     """Encode *query* for a ``QueryRequest``."""
     return _encoder.encode(query)
 
@@ -143,12 +316,9 @@ def evaluate_query(
     revision: int,
     changed_keys: Callable[[int, int, int], ChangedKeys] | None = None,
 ) -> bytes:
-    """Evaluate the encoded query *data* on *state*, and return the encoded result.
+    """Evaluate a remote client's encoded query *data*, and return the encoded result.
 
-    Args:
-        now: the current time on the cluster's replicated clock, used to compute remaining TTLs.
-        revision: the revision of *state*.
-        changed_keys: a function that evaluates a ``ChangesQuery``, given the query's fields.
+    ``ReadContext`` describes the other arguments.
 
     Raises:
         InvalidRequest: the query is invalid, or the query or its result is too large.
@@ -157,64 +327,14 @@ def evaluate_query(
         query = _query_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise InvalidRequest(f"invalid query, or one that this version of huton does not support: {error}") from None
-    if isinstance(query, ValueQuery):
-        return _encoder.encode(get_value(state, query.bucket, query.key))
-    if isinstance(query, EntriesQuery | ScanQuery):
-        return _encoder.encode(_read_entries(query, state, now))
-    if isinstance(query, TransactionQuery):
-        if is_too_large(TransactionCommand(query.conditions, ())):
-            raise InvalidRequest(f"the conditions cover more than the limit of {KEYS_MAX:,} keys")
-        entries = [] if query.query is None else _read_entries(query.query, state, now)
-        return _encoder.encode((revision, state.cluster_time, first_unmet(query.conditions, state), entries))
-    if isinstance(query, ChangesQuery):
-        keys = None if changed_keys is None else changed_keys(query.revision, query.cluster_time, query.limit)
-        return _encoder.encode((revision, state.cluster_time, keys))
-    if isinstance(query, TtlQuery):
-        expiry = get_expiry(state, query.bucket, query.key)
-        remaining = None if expiry is None else remaining_ns(expiry, now)
-        # A very long TTL overflows MessagePack's 64-bit integers, so send it as a float.
-        return _encoder.encode(remaining if remaining is None or remaining <= TTL_NS_MAX else float(remaining))
-    return _encoder.encode(count_keys(state, query.bucket) if isinstance(query, CountQuery) else list_buckets(state))
+    return query.encode_result(query.evaluate(ReadContext(state, now, revision, changed_keys, is_remote=True)))
 
 
-def _read_entries(query: EntriesQuery | ScanQuery, state: StateReader, now: int) -> Sequence[KeyValueFields | None]:
-    return _get_many(query, state, now) if isinstance(query, EntriesQuery) else _scan(query, state, now)
-
-
-def _get_many(query: EntriesQuery, state: StateReader, now: int) -> list[KeyValueFields | None]:
-    entries: list[KeyValueFields | None] = []
-    size = 0
-    for key in query.keys:
-        entry = get_entry(state, query.bucket, key, now)
-        size = _add_size(size, [] if entry is None else [entry])
-        entries.append(None if entry is None else _fields(entry))
-    return entries
-
-
-def _scan(query: ScanQuery, state: StateReader, now: int) -> list[KeyValueFields]:
-    entries: list[KeyValueFields] = []
-    start, stop, size = query.start, query.stop, 0
-    while query.limit is None or len(entries) < query.limit:
-        page_limit = PAGE_KEYS if query.limit is None else min(PAGE_KEYS, query.limit - len(entries))
-        page = scan(
-            state, query.bucket, query.prefix, start=start, stop=stop, limit=page_limit, reverse=query.reverse, now=now
-        )
-        size = _add_size(size, page)
-        entries.extend([_fields(entry) for entry in page])
-        if len(page) < page_limit:
-            break
-        if query.reverse:
-            stop = page[-1].key
-        else:
-            start = page[-1].key + b"\0"
-    return entries
-
-
-def _add_size(size: int, entries: list[KeyValue]) -> int:
+def _add_reply_size(size: int, entries: list[KeyValue]) -> int:
     """Return *size* plus the size of the keys and values in *entries*.
 
     Raises:
-        InvalidRequest: the total is too large for one query result.
+        InvalidRequest: the total is too large for one reply.
     """
     total = size + sum([len(entry.key) + len(entry.value) for entry in entries])
     if total > QUERY_BYTES_MAX and (size or len(entries) > 1):
@@ -225,51 +345,14 @@ def _add_size(size: int, entries: list[KeyValue]) -> int:
     return total
 
 
-def _fields(entry: KeyValue) -> KeyValueFields:
-    return entry.key, entry.value, entry.create_revision, entry.mod_revision, entry.version, entry.ttl
+def _to_fields(entries: Sequence[KeyValue | None]) -> list[KeyValueFields | None]:
+    return [
+        None
+        if entry is None
+        else (entry.key, entry.value, entry.create_revision, entry.mod_revision, entry.version, entry.ttl)
+        for entry in entries
+    ]
 
 
-def decode_query_result(result: bytes) -> object:
-    """Decode a query result that contains no ``KeyValue`` entries."""
-    return msgspec.msgpack.decode(result)
-
-
-def decode_entries_result(result: bytes) -> list[KeyValue | None]:
-    """Decode the result of an ``EntriesQuery`` or a ``ScanQuery``."""
-    return _key_values(_entries_decoder.decode(result))
-
-
-def decode_transaction_query_result(result: bytes) -> tuple[tuple[int, int], int | None, list[KeyValue | None]]:
-    """Decode the result of a ``TransactionQuery``.
-
-    Returns:
-        A tuple of three items:
-
-        - a pair of the store's revision and the time on its replicated clock when the query ran;
-        - the index of the first condition that did not hold, or None if all held;
-        - the keys that were read.
-    """
-    revision, cluster_time, unmet, entries = _transaction_decoder.decode(result)
-    return (revision, cluster_time), unmet, _key_values(entries)
-
-
-def decode_changes_result(result: bytes) -> tuple[ChangedKeys, tuple[int, int]]:
-    """Decode the result of a ``ChangesQuery``.
-
-    Returns:
-        A tuple of two items:
-
-        - the keys that have changed, or None if the member does not know which did;
-        - a pair of the store's revision and the time on its replicated clock when the query ran.
-    """
-    revision, cluster_time, keys = _changes_decoder.decode(result)
-    return keys, (revision, cluster_time)
-
-
-def _key_values(entries: Sequence[KeyValueFields | None]) -> list[KeyValue | None]:
+def _from_fields(entries: Sequence[KeyValueFields | None]) -> list[KeyValue | None]:
     return [None if fields is None else KeyValue(*fields) for fields in entries]
-
-
-def decode_entry_result(result: bytes) -> KeyValue | None:
-    """Decode the result of an ``EntriesQuery`` for a single key."""
-    return decode_entries_result(result)[0]

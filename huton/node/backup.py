@@ -9,7 +9,7 @@ import trio
 
 from huton.errors import ViewExpired
 from huton.kv.backup import backup_blocks
-from huton.node.core import NodeCore
+from huton.node.interface import Core
 
 __all__ = ["stream_backup"]
 
@@ -20,7 +20,7 @@ PAUSE_NS_MAX: Final = 100_000_000
 """The maximum pause between two blocks of a backup, however long the previous block took to produce."""
 
 
-async def stream_backup(core: NodeCore, *, local: bool) -> AsyncGenerator[bytes, None]:
+async def stream_backup(core: Core, *, local: bool) -> AsyncGenerator[bytes, None]:
     """Yield the blocks of a backup that includes every write committed before this call.
 
     Blocks are produced on demand, so only one block is in memory at a time. While the backup runs, the disk has to

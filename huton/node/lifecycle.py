@@ -7,13 +7,13 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from huton.node.core import NodeCore
+from huton.node.interface import Core
 
 __all__ = ["run_in_background"]
 
 
 @asynccontextmanager
-async def run_in_background(core: NodeCore, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> AsyncIterator[None]:
+async def run_in_background(core: Core, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> AsyncIterator[None]:
     """Run the node *core* in the background for the duration of the ``async with`` block.
 
     An error from the node or from the block is raised directly, not wrapped in an exception group. Cancelling the block

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from huton.api.transaction_reads import TransactionReads
+from huton.api.interface import TransactionBackend
 from huton.replica import Receive
 from huton.sim.base_world import TIEBREAK_MASK, BaseWorld
 from huton.sim.checks import CHECKS, Check, CheckEngine, RunState, Violation
@@ -110,7 +110,7 @@ class World(BaseWorld):
             ),
             *(() if tcp is None else tcp.clients()),
         ]
-        connect: Callable[[int, SimMember], tuple[SimWriteBackend, TransactionReads]] = (
+        connect: Callable[[int, SimMember], tuple[SimWriteBackend, TransactionBackend]] = (
             partial(local_backend, self) if tcp is None else tcp.transaction_backend
         )
         self.bank_clients: Final = [

@@ -6,11 +6,12 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from inspect import iscoroutine, iscoroutinefunction
-from typing import Any, Final, Literal, cast
+from typing import Any, Final, Literal
 
 from huton import aio, sync
 from huton.api.bucket import Bucket
 from huton.api.open import open_node
+from huton.api.replica_backend import ReplicaBackend
 from huton.config import Config
 from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
@@ -18,7 +19,7 @@ from huton.sim.model.member import SimMember
 from huton.testing.cooperative_thread import DriverThread
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.loops import LOOP_ADAPTERS, LoopKind
-from huton.testing.simulated_node import LeaderBackend
+from huton.testing.simulated_node import LeaderReplica
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
 from huton.testing.stdlib_patches import patch_stdlib
 
@@ -196,7 +197,7 @@ class BaseCluster:
 class Cluster(BaseCluster):
     """A simulated cluster for async tests, provided by ``simulate``."""
 
-    def bucket(self, name: str | bytes) -> Bucket:
+    def bucket(self, name: str | bytes) -> Bucket | aio.Bucket:
         """Return a bucket for the test's own use, for example to set up data or to check the results.
 
         The bucket sends its requests to the current leader, and retries them until it gets a reply. In an asyncio test,
@@ -206,7 +207,7 @@ class Cluster(BaseCluster):
         if self._loop_kind == "trio":
             return _make_test_bucket(process, process.main, checked)
         loop = process.loop()
-        return cast("Bucket", aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop))
+        return aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop)
 
     async def sleep(self, seconds: float) -> None:
         """Sleep for *seconds* of virtual time."""
@@ -249,7 +250,7 @@ class SyncCluster(BaseCluster):
 def _make_test_bucket(process: UserProcess, thread: Any, name: bytes) -> Bucket:
     simulation = process.simulation
     members = tuple(simulation.world.members.values())
-    return Bucket(LeaderBackend(members, thread, simulation.requests), name)
+    return Bucket(ReplicaBackend(LeaderReplica(members, thread, simulation.requests)), name)
 
 
 def _with_node(

@@ -9,6 +9,7 @@ from typing import Any, Final, NoReturn
 import attrs
 import trio
 
+from huton.api.local import InProcessBackend
 from huton.config import Config
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, SessionExpired, StorageFull
 from huton.eventloop.thread_guard import Closed, ThreadGuard
@@ -27,10 +28,12 @@ from huton.testing.cooperative_thread import CooperativeThread, NotSimulated
 from huton.testing.requests import SimulatedRequests
 from huton.testing.stdlib_patches import START_UNIX_TIME_S
 
-__all__ = ["LeaderBackend", "SimulatedBackend", "SimulatedNodeCore"]
+__all__ = ["LeaderReplica", "SimulatedBackend", "SimulatedNodeCore"]
 
 RETRY_DELAY_S: Final = 0.1
 """Virtual seconds before retrying a request that the test function made itself, outside any simulated program."""
+
+UNSUPPORTED_MESSAGE: Final = "a simulated node has no metrics, reports or membership changes: use a real node for them"
 
 
 @attrs.frozen
@@ -60,7 +63,7 @@ class SimulatedEnv:
 
 
 class SimulatedNodeCore:
-    """Replaces ``NodeCore`` in a simulated process. Must be created in the node's event loop.
+    """The ``Core`` of a node in a simulated process. Must be created in the node's event loop.
 
     Args:
         config: the program's configuration; its name is replaced with the member's.
@@ -88,11 +91,6 @@ class SimulatedNodeCore:
         self.peers: Final = _SimulatedPeers(member)
         self._read_snapshots = ReadSnapshots(self.env.clock, round(config.view_age_max * 1e9), self.guard)
         self._nursery: trio.Nursery | None = None
-
-    def __getattr__(self, name: str) -> NoReturn:
-        if name.startswith("__"):
-            raise AttributeError(name)
-        raise NotSimulated(f"a simulated node has no {name}: use a real node for metrics and membership changes")
 
     async def run(self, listeners: object, *, task_status: trio.TaskStatus[None]) -> None:
         """Run the node's background tasks until cancelled."""
@@ -170,8 +168,24 @@ class _SimulatedPeers:
         return other.replica is not None and world.network.is_connected(self.member.name, other.name)
 
 
-class SimulatedBackend:
-    """The backend (see ``huton.api.backend``) of a simulated node."""
+class SimulatedBackend(InProcessBackend):
+    """The backend (see ``huton.api.interface``) of a simulated node."""
+
+    def __init__(self, core: SimulatedNodeCore) -> None:
+        super().__init__(core, _MemberReplica(core))
+
+    async def metrics(self) -> NoReturn:
+        raise NotSimulated(UNSUPPORTED_MESSAGE)
+
+    async def report(self) -> NoReturn:
+        raise NotSimulated(UNSUPPORTED_MESSAGE)
+
+    async def membership(self) -> NoReturn:
+        raise NotSimulated(UNSUPPORTED_MESSAGE)
+
+
+class _MemberReplica:
+    """The ``LocalReplica`` of a simulated node."""
 
     def __init__(self, core: SimulatedNodeCore) -> None:
         self.value_bytes_max: Final = core.config.max_value_bytes
@@ -220,8 +234,8 @@ class SimulatedBackend:
         self._core._check_open()
 
 
-class LeaderBackend:
-    """The backend of the test's own buckets. It sends requests to the current leader and retries them.
+class LeaderReplica:
+    """The ``LocalReplica`` of the test's own buckets. It sends requests to the current leader and retries them.
 
     Args:
         members: all members of the cluster.
@@ -331,4 +345,4 @@ class LeaderBackend:
         raise NotSimulated("the test itself cannot watch: use cluster.start to watch from a program")
 
     async def wait_for_wakeup(self, watcher: Watcher) -> None:
-        """Do nothing: this backend does not support watches."""
+        """Do nothing: the test's own buckets do not support watches."""

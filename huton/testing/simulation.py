@@ -10,15 +10,13 @@ import random
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
-from typing import Final, NoReturn, cast
+from typing import Final, NoReturn
 
 import attrs
 
 from huton.api.simulation_hook import simulated_process
 from huton.config import Config
 from huton.errors import ConfigError, NoLeader, OutcomeUnknown, Overloaded, StorageFull
-from huton.node.backend import TaskBackend
-from huton.node.core import NodeCore
 from huton.raft.types import RecoveredState
 from huton.sim.checks import Check
 from huton.sim.faults.kinds import Fault
@@ -131,7 +129,7 @@ class UserProcess:
 
     # ------------------------------------------------------------------ for open_node
 
-    def join(self, config: Config) -> tuple[NodeCore, TaskBackend]:
+    def join(self, config: Config) -> SimulatedBackend:
         if self.member is None:
             raise NotSimulated("the test itself cannot open a node: open it in a program started with cluster.start")
         if self._has_node:
@@ -139,7 +137,7 @@ class UserProcess:
         self._has_node = True
         thread = self.main if self._loop is None else self._loop.thread
         core = SimulatedNodeCore(config, self.member, thread, self.simulation.requests, self.random)
-        return cast("NodeCore", core), cast("TaskBackend", SimulatedBackend(core))
+        return SimulatedBackend(core)
 
     def refuse(self, what: str) -> NoReturn:
         raise NotSimulated(

@@ -9,6 +9,7 @@ import pytest
 
 import huton
 from huton.api.bucket import Bucket
+from huton.api.replica_backend import ReplicaBackend
 from huton.kv.commands import decode_command
 from huton.rpc.errors import error_reply
 from tests.api.fake_backend import FakeBackend, run_now
@@ -35,9 +36,9 @@ def test_preferred_names_equal_older_names_and_leave_the_wire_format_unchanged(t
         ("has-ttl-shorter", "limited-later"),
     ):
         for spelling in (when, stored):
-            run_now(Bucket(backend, b"b").expire("k", 5, when=spelling))
+            run_now(Bucket(ReplicaBackend(backend), b"b").expire("k", 5, when=spelling))
             assert decode_command(backend.submitted[-1]).when == stored
-    bucket = Bucket(backend, b"b")
+    bucket = Bucket(ReplicaBackend(backend), b"b")
     run_now(bucket.set("k", b"", ttl=50))
     assert [run_now(bucket.expire("k", 70, when=when)) for when in ("shorter", "longer")] == [False, True]
 

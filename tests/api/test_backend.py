@@ -8,6 +8,7 @@ import pytest
 
 from huton.api.backend import linearizable_state, put, remaining_ttl_ns, submit, submit_transaction
 from huton.api.bucket import Bucket
+from huton.api.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, InvalidRequest, NoLeader, NotUpgraded, RemoteError
 from huton.kv.commands import (
     VALUE_BYTES_MAX,
@@ -130,7 +131,7 @@ def test_overtaken_transaction_is_resubmitted() -> None:
 def test_min_revision_read_is_local_if_the_state_is_recent_enough() -> None:
     """A read with an already applied min_revision needs no quorum."""
     backend = FakeBackend()
-    bucket = Bucket(backend, b"b")
+    bucket = Bucket(ReplicaBackend(backend), b"b")
     revision = run_now(bucket.set("k", b"v"))
     requested = []
 

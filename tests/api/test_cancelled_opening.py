@@ -36,7 +36,7 @@ def connections(monkeypatch: pytest.MonkeyPatch) -> list[handlers.RpcConnectionS
 
 def count_open(node: huton.Node, connections: list[handlers.RpcConnectionState]) -> int:
     named = sum(len(state._watches) + len(state._snapshots) + len(state._backups) for state in connections)
-    return named + len(node._backend.watchers) + len(node._core._read_snapshots._deadlines)
+    return named + len(node._backend.replica.watchers) + len(node._backend.core._read_snapshots._deadlines)
 
 
 async def watch(node: huton.Node) -> None:
@@ -97,7 +97,7 @@ async def test_a_watch_that_is_closed_while_it_opens_stays_closed(tmp_path: Path
         trio.lowlevel.current_trio_token().run_sync_soon(opening.close)
         with pytest.raises(trio.ClosedResourceError):
             await opening.__aenter__()
-        assert not len(node._backend.watchers)
+        assert not len(node._backend.replica.watchers)
 
 
 @pytest.mark.parametrize("after_reply", [False, True])

@@ -10,8 +10,8 @@ import trio
 from trio.testing import MockClock
 
 import huton
-from huton.api.lock_lease import LockLease
-from huton.api.locks import RELEASE_TIMEOUT_S, HeldLocks
+from huton.api.lock_lease import local_lease
+from huton.api.lock_tasks import RELEASE_TIMEOUT_S, HeldLocks
 from huton.kv.locks import get_lock
 from tests.node.cluster import single_node_config, until
 
@@ -31,7 +31,7 @@ async def test_closing_a_node_releases_its_locks(tmp_path: Path) -> None:
                     await node.lock("job", ttl=600).acquire()
 
             def waiting() -> bool:
-                found = get_lock(node._backend.state(), b"job")
+                found = get_lock(node._backend.replica.state(), b"job")
                 return found is not None and len(found.queue) == 1
 
             nursery.start_soon(wait)
@@ -49,7 +49,7 @@ def test_releasing_locks_delays_closing_only_briefly() -> None:
 
     async def close(leader: bool) -> float:
         held_locks, started = HeldLocks(), trio.current_time()
-        held_locks.add(LockLease(placeholder, placeholder, placeholder), trio.CancelScope())
+        held_locks.add(local_lease(placeholder, placeholder, placeholder), trio.CancelScope())
         await held_locks.release_all(lambda: leader)
         return trio.current_time() - started
 

@@ -11,6 +11,7 @@ import trio
 
 from huton.api.bucket import Bucket
 from huton.api.open import open_node
+from huton.api.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, InvalidRequest, NotUpgraded
 from tests.api.fake_backend import FakeBackend
 from tests.node.cluster import local_cluster, single_node_config, until, wait_caught_up
@@ -115,7 +116,7 @@ async def test_invalid_ttl_is_rejected(tmp_path: Path, ttl: object) -> None:
 async def test_ttl_commands_are_refused_while_an_older_member_remains() -> None:
     """The error tells the user to upgrade."""
     backend = FakeBackend(data_version=1)
-    bucket = Bucket(backend, b"b")
+    bucket = Bucket(ReplicaBackend(backend), b"b")
     for write in (bucket.set("k", b"", ttl=5), bucket.expire("k", 5), bucket.clear(), bucket.increment("k", ttl=5)):
         with pytest.raises(NotUpgraded, match="upgrade it first"):
             await write

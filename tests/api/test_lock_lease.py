@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from huton.api.lock_lease import RETRY_NS, LockLease
+from huton.api.lock_lease import RETRY_NS, LockLease, local_lease
 from huton.errors import NoLeader
 from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import Acquire
@@ -58,7 +58,7 @@ def acquire_lease() -> tuple[PartitionableBackend, FakeSleeper, LockLease]:
     """Acquire a lock with a TTL of 10 s, and start renewing it."""
     backend = PartitionableBackend(5)
     sleeper = FakeSleeper(backend)
-    lease = LockLease(backend, sleeper, Acquire(b"job", b"me", 10 * S, "n", ""))  # type: ignore[arg-type]  # no watchers needed
+    lease = local_lease(backend, sleeper, Acquire(b"job", b"me", 10 * S, "n", ""))  # type: ignore[arg-type]  # no watchers needed
     assert run_now(lease.acquire())
     Coroutine(lease.keep_alive(), lambda _: None).resume()
     Coroutine(lease.wait_for_expiry(), lambda _: None).resume()

@@ -32,15 +32,15 @@ async def open_ready_node(tmp_path: Path) -> AsyncIterator[Node]:
 
 def waiter_labels(node: Node, name: bytes) -> list[str]:
     """Return the labels of the waiters for the lock *name*."""
-    lock = get_lock(node._backend.state(), name)
+    lock = get_lock(node._backend.replica.state(), name)
     return [] if lock is None else [party.label for party in lock.queue]
 
 
 async def force_release(node: Node, name: bytes) -> None:
     """Release the lock *name* without its holder's knowledge, as an operator would."""
-    lock = get_lock(node._backend.state(), name)
+    lock = get_lock(node._backend.replica.state(), name)
     assert lock is not None
-    await submit(node._backend, Release(name, lock.holder.token), ChangeResult)
+    await submit(node._backend.replica, Release(name, lock.holder.token), ChangeResult)
 
 
 async def test_lock_is_exclusive_and_granted_in_arrival_order(tmp_path: Path) -> None:
@@ -76,22 +76,22 @@ async def test_uncontended_lock_costs_two_writes(tmp_path: Path) -> None:
     """One write acquires the lock, and one releases it."""
     async with open_ready_node(tmp_path) as node:
         for _ in range(3):
-            before = node._backend.revision
+            before = node._backend.replica.revision
             async with node.lock("quiet"):
                 pass
-            assert node._backend.revision == before + 2
+            assert node._backend.replica.revision == before + 2
 
 
 async def test_lock_is_renewed_while_the_block_runs(tmp_path: Path) -> None:
     """A waiter gets the lock after the block, not when the first TTL ends."""
     async with open_ready_node(tmp_path) as node:
         async with node.lock("long", ttl=0.4) as lock:
-            since = node._backend.cluster_time
+            since = node._backend.replica.cluster_time
             with pytest.raises(LockTaken):
                 async with node.lock("long", ttl=0.4, timeout=1):
                     pass
             lock.check()
-            assert node._backend.cluster_time - since > 2 * 0.4e9
+            assert node._backend.replica.cluster_time - since > 2 * 0.4e9
         async with node.lock("long", timeout=0) as other:
             assert other.fence > lock.fence
         with pytest.raises(LockLost, match="released"):

@@ -11,10 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import huton
-from huton.api import transaction_reads
 from huton.api.bucket import Bucket
 from huton.api.read_set import ReadSet
-from huton.api.transaction_reads import LocalReads
+from huton.api.replica_backend import ReplicaBackend
 from huton.api.transactions import Transaction
 from huton.kv import queries
 from huton.kv.conditions import AtRevision, RangeUnchanged
@@ -31,26 +30,25 @@ READS = {
 def checked(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Record how many conditions each check of a transaction's reads examines."""
     counts: list[int] = []
-    first_unmet = transaction_reads.first_unmet
+    first_unmet = queries.first_unmet
 
     def counting(conditions: Any, state: Any) -> int | None:
         counts.append(len(conditions))
         return first_unmet(conditions, state)
 
-    monkeypatch.setattr(transaction_reads, "first_unmet", counting)
     monkeypatch.setattr(queries, "first_unmet", counting)
     return counts
 
 
 def begin(backend: FakeBackend) -> Transaction:
-    return run_now(Transaction(backend, LocalReads(backend)).__aenter__())
+    return run_now(Transaction(ReplicaBackend(backend)).__aenter__())
 
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
 def test_unrelated_changes_do_not_check_earlier_reads_again(read: Callable[..., object], checked: list[int]) -> None:
     """Other keys of the same bucket are written and expire between the reads."""
     backend = FakeBackend(5)
-    others, inside = Bucket(backend, b"b"), begin(backend).bucket("b")
+    others, inside = Bucket(ReplicaBackend(backend), b"b"), begin(backend).bucket("b")
     for number in range(200):
         run_now(others.set(f"new {number}", b""))
         run_now(others.set(f"brief {number}", b"", ttl=1e-9))
@@ -82,19 +80,17 @@ def test_older_member_falls_back_to_checking_all_reads() -> None:
     """Older members answer a ChangesQuery with InvalidRequest."""
     backend = FakeBackend(5)
 
-    def look(query: bytes, since: int = 0) -> bytes:
-        if query[:2] == queries.encode_query(queries.ChangesQuery(0, 0, 0))[:2]:
-            raise huton.InvalidRequest("unknown query")
-        return queries.evaluate_query(query, backend.state(), backend.cluster_time, backend.revision)
+    class OlderMember(ReplicaBackend):
+        def query_at(self, query: queries.Query[Any], revision: int) -> Any:
+            if isinstance(query, queries.ChangesQuery):
+                raise huton.InvalidRequest("unknown query")
+            return super().query_at(query, revision)
 
-    async def ask(query: bytes) -> bytes:
-        return look(query)
-
-    inside = run_now(Transaction(backend, transaction_reads.RemoteReads(ask, look)).__aenter__()).bucket("b")
+    inside = run_now(Transaction(OlderMember(backend)).__aenter__()).bucket("b")
     inside.get("first")
-    run_now(Bucket(backend, b"b").set("other", b""))
+    run_now(Bucket(ReplicaBackend(backend), b"b").set("other", b""))
     inside.get("second")
-    run_now(Bucket(backend, b"b").set("first", b""))
+    run_now(Bucket(ReplicaBackend(backend), b"b").set("first", b""))
     with pytest.raises(huton.Conflict):
         inside.get("third")
 
@@ -103,7 +99,7 @@ def test_older_member_falls_back_to_checking_all_reads() -> None:
 def test_a_change_to_an_earlier_read_is_a_conflict_at_the_next_read(how: str) -> None:
     """The conflict is detected even if the change history is too long or was lost."""
     backend = FakeBackend(5)
-    others = Bucket(backend, b"b")
+    others = Bucket(ReplicaBackend(backend), b"b")
     run_now(others.set("k", b"", ttl=1))
     inside = begin(backend).bucket("b")
     inside.get("k")

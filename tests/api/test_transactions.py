@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton.api.bucket import Bucket
-from huton.api.transaction_reads import LocalReads
+from huton.api.replica_backend import ReplicaBackend
 from huton.api.transactions import ATTEMPTS_MAX, Transaction
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown
 from huton.eventloop.thread_guard import Closed
@@ -83,10 +83,10 @@ def test_reads_are_consistent_and_still_valid_at_commit(
 ) -> None:
     """This holds under concurrent writes and expiry. Without them, there is no conflict."""
     backend = FakeBackend(5)
-    buckets = {name: Bucket(backend, name.encode()) for name in ("one", "two")}
+    buckets = {name: Bucket(ReplicaBackend(backend), name.encode()) for name in ("one", "two")}
     for (name, key), ttl in before.items():
         run_now(buckets[name].set(key, b"0", ttl=None if ttl is None else ttl / 1e9))
-    transaction = Transaction(backend, LocalReads(backend))
+    transaction = Transaction(ReplicaBackend(backend))
     run_now(transaction.__aenter__())
     pending_writes: dict[str, dict[bytes, bytes | None]] = {"one": {}, "two": {}}
     # The result of each read, and a function that repeats the read on another state.
@@ -143,16 +143,16 @@ def test_a_transaction_that_only_reads_sends_nothing() -> None:
     backend = FakeBackend(5)
 
     async def read() -> None:
-        async with Transaction(backend, LocalReads(backend)) as transaction:
+        async with Transaction(ReplicaBackend(backend)) as transaction:
             assert transaction.bucket("b").get("k") is None
         assert transaction.revision is None
-        async with Transaction(backend, LocalReads(backend)) as transaction:
+        async with Transaction(ReplicaBackend(backend)) as transaction:
             transaction.bucket("b").set("k", b"v")
             transaction.close()
         with pytest.raises(Closed):
             transaction.bucket("b").get("k")
         with suppress(ZeroDivisionError):
-            async with Transaction(backend, LocalReads(backend)) as transaction:
+            async with Transaction(ReplicaBackend(backend)) as transaction:
                 transaction.bucket("b").set("k", b"v")
                 raise ZeroDivisionError
 
@@ -163,13 +163,13 @@ def test_a_transaction_that_only_reads_sends_nothing() -> None:
 def test_transaction_fails_on_entry_with_older_members() -> None:
     """NotUpgraded is raised before the block does any work."""
     with pytest.raises(NotUpgraded):
-        run_now(Transaction(FakeBackend(4), LocalReads(FakeBackend(4))).__aenter__())
+        run_now(Transaction(ReplicaBackend(FakeBackend(4))).__aenter__())
 
 
 def test_invalid_arguments_raise_at_the_call() -> None:
     """The errors are not deferred until the commit."""
     backend = FakeBackend(5)
-    transaction = Transaction(backend, LocalReads(backend))
+    transaction = Transaction(ReplicaBackend(backend))
     run_now(transaction.__aenter__())
     bucket = transaction.bucket("b")
     calls: list[Callable[[], object]] = [
@@ -177,7 +177,7 @@ def test_invalid_arguments_raise_at_the_call() -> None:
         lambda: bucket.set("k", "text"),  # type: ignore[arg-type]
         lambda: bucket.set("k", bytes(backend.value_bytes_max + 1)),
         lambda: bucket.set("k", b"", ttl=-1),
-        lambda: bucket.delete(),
+        lambda: bucket.delete(""),
         lambda: bucket.scan(limit=-1),
         lambda: transaction.bucket("b", codec="json").set("k", object()),
         lambda: transaction.bucket(""),

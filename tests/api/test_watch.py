@@ -84,7 +84,7 @@ async def test_closing_a_watch_ends_iteration_but_closing_its_node_raises(tmp_pa
                 changes = users.watch()
                 await changes.__aenter__()
                 assert (await changes.next()).reset
-                assert len(node._backend.watchers) == 1
+                assert len(node._backend.replica.watchers) == 1
             with pytest.raises(huton.Closed, match="this node is closed"):
                 await changes.next()
             await changes.__aexit__(None, None, None)

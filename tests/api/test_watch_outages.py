@@ -140,7 +140,7 @@ async def test_wakeups_without_a_batch_do_not_delay_the_keep_alive(
 
         async def keep_waking() -> None:
             while True:
-                for watcher in servers.node._backend.watchers._all:
+                for watcher in servers.node._backend.replica.watchers._all:
                     watcher.wake()
                 await trio.sleep(0.01)
 

@@ -128,7 +128,7 @@ def test_error_outside_asyncio_names_the_right_function(tmp_path: Path) -> None:
 
 def fail(node: Node) -> Callable[[], None]:
     """Return a function that makes *node* fail with a fatal error."""
-    core = node._inner._core
+    core = node._inner._backend.core
 
     def end() -> None:
         core._fail(huton.NameTaken("another node has this name"))

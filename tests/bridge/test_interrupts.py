@@ -66,7 +66,7 @@ class Trial:
 
     def __init__(self, node: Any, server: Any, kind: str) -> None:
         self.node, self.kind = node, kind
-        self.core: NodeCore = inner(server or node)._core
+        self.core: NodeCore = inner(server or node)._backend.core
         self.manager: Any = node.lead("job", ttl=600) if kind == "term" else None
         self.error: BaseException | None = None
         self.acquired = False
@@ -95,7 +95,7 @@ class Trial:
         found = {
             "watcher": self.core.driver.replica.watchers._all,
             "view": self.core._read_snapshots._deadlines,
-            "lease": inner(self.node)._held_locks._leases,
+            "lease": inner(self.node)._backend.held_locks._leases,
             "block": self.kind == "lock" and self.manager is not None and inner(self.manager)._blocks,
             "transaction": self.kind == "transaction" and self.manager and inner(self.manager)._buffer.is_open,
         }

@@ -77,7 +77,7 @@ async def steal(lock: huton.Lock) -> None:
     """Release *lock* without its holder's knowledge. Runs in the node's event loop."""
     assert lock._acquisition is not None
     assert lock._acquisition.lease is not None
-    await submit(lock._backend, Release(lock.name, lock._acquisition.lease._command.token), ChangeResult)
+    await submit(lock._backend.replica, Release(lock.name, lock._acquisition.lease._command.token), ChangeResult)
 
 
 def test_cancelled_acquire_does_not_keep_the_lock(tmp_path: Path) -> None:

@@ -61,9 +61,9 @@ def test_a_backup_comes_block_by_block(node: Node) -> None:
     assert BackupReader(BytesIO(b"".join(node.backup()))).check() == 500
     blocks = node.backup(local=True)
     assert next(blocks)
-    assert node._inner._core._read_snapshots._deadlines
+    assert node._inner._backend.core._read_snapshots._deadlines
     blocks.close()
-    assert not node._inner._core._read_snapshots._deadlines
+    assert not node._inner._backend.core._read_snapshots._deadlines
 
 
 def test_errors_are_the_same_as_on_trio(node: Node) -> None:

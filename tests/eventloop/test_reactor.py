@@ -482,7 +482,7 @@ async def test_concurrent_reads_share_one_request(tmp_path: Path) -> None:
         await cluster.ready()
         await cluster.stop("n2", "n3")
         node = cluster.node("n1")
-        driver = node._core.driver
+        driver = node._backend.core.driver
         await until(lambda: node.status().leader is None, "quorum loss")
         driver._reads_max = 20
         errors: list[RequestError] = []

@@ -84,7 +84,7 @@ async def test_idle_backup_expires(tmp_path: Path) -> None:
             async for _ in slow:
                 await trio.sleep(0.1)
             assert trio.current_time() - begun > 0.6
-            assert not node._core._read_snapshots._deadlines
+            assert not node._backend.core._read_snapshots._deadlines
             with pytest.raises(ViewExpired, match=r"not read for 0\.3 seconds"):
                 await anext(idle)
 

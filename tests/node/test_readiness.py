@@ -68,9 +68,9 @@ async def test_peer_lost_before_bootstrap_is_reported_by_name(tmp_path: Path, mo
     other = attrs.evolve(config, name="n2", data_dir=tmp_path / "b", bind=second)
     async with open_node(config) as node:
         async with open_node(other):
-            await until(lambda: "n2" in node._core._bootstrap.seen_nodes, "a visitor")
+            await until(lambda: "n2" in node._backend.core._bootstrap.seen_nodes, "a visitor")
 
-        await until(lambda: f"n2 at {second}" in node._core.report_not_ready(), "its name")
+        await until(lambda: f"n2 at {second}" in node._backend.core.report_not_ready(), "its name")
 
 
 async def time_out_on_trio(config: Config) -> None:

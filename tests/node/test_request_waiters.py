@@ -42,10 +42,10 @@ async def test_queued_reads_do_not_wait_forever_for_an_unanswered_request(tmp_pa
         await cluster.ready()
         await cluster.stop("n2", "n3")
         node = cluster.node("n1")
-        reads, state = node._core.driver.replica.reads, node._core.driver.replica.raft.state
+        reads, state = node._backend.core.driver.replica.reads, node._backend.core.driver.replica.raft.state
         await until(lambda: node.status().leader is None, "quorum loss")
         # Nothing else wakes the driver.
-        node._core._peer_callbacks._driver = None
+        node._backend.core._peer_callbacks._driver = None
         state.election_deadline = reads._retry_checked_at = state.election_deadline + 600 * 10**9
         async with trio.open_nursery() as nursery:
             for questions in (1, 2):

@@ -383,7 +383,9 @@ async def test_resumed_transfer_must_match_digest_and_offset(
 
         for wrong in (attrs.evolve(header, begin=49), attrs.evolve(header, begin=50, digest=bytes(32)), None):
             async with sender_to(node) as sender:
-                await until(lambda: not node._core._snapshot_transfers._receiving, "the previous transfer to end")
+                await until(
+                    lambda: not node._backend.core._snapshot_transfers._receiving, "the previous transfer to end"
+                )
                 await sender.send_message(SnapshotOffer(TERM, SNAPSHOT_FORMAT))
                 frame = await sender.receive_message()
                 assert frame is not None

@@ -54,7 +54,7 @@ def test_last_step_of_a_turn_routes_the_held_requests() -> None:
 async def test_node_passes_more_for_all_steps_of_a_turn_but_the_last(tmp_path: Path, monkeypatch) -> None:
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
-        driver = cluster.node("n1")._core.driver
+        driver = cluster.node("n1")._backend.core.driver
         step, messages = driver.replica.step, []
 
         def note(now, event, *, more=False):

@@ -56,7 +56,7 @@ SIMULATED: Final = sorted(
             "api/changes.py",
             "api/watch_cursor.py",
             "api/backend.py",
-            "api/transaction_reads.py",
+            "api/replica_backend.py",
             "api/status.py",
             "api/connection_stats.py",
             "api/lock_lease.py",

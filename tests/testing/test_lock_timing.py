@@ -67,7 +67,7 @@ async def measure_waiter_writes(node: huton.Node, written: list[int]) -> None:
     """Queue 100 waiters on a held lock, and record the number of writes in the next 10 seconds."""
 
     def waiting() -> int:
-        lock = get_lock(node._backend.state(), b"job")
+        lock = get_lock(node._backend.replica.state(), b"job")
         return 0 if lock is None else len(lock.queue)
 
     async with node.lock("job", ttl=TTL), trio.open_nursery() as nursery:
@@ -75,9 +75,9 @@ async def measure_waiter_writes(node: huton.Node, written: list[int]) -> None:
             nursery.start_soon(node.lock("job", ttl=TTL).acquire)
         while waiting() < 100:
             await trio.sleep(0.1)
-        before = node._backend.revision
+        before = node._backend.replica.revision
         await trio.sleep(10)
-        written.append(node._backend.revision - before)
+        written.append(node._backend.replica.revision - before)
         nursery.cancel_scope.cancel()
 
 

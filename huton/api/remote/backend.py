@@ -1,128 +1,212 @@
-"""The backend through which buckets and transactions use a node in another process; see ``huton.api.backend``."""
+"""The backend of a node that runs in another process; see ``huton.api.interface``."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-from typing import Final, Protocol, cast
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeVar
 
+import attrs
 import msgspec
+import trio
 
-from huton.api.remote.handlers import WAIT_NS_MAX
-from huton.api.transaction_reads import RemoteReads
-from huton.errors import NotShared
-from huton.eventloop.thread_guard import Closed
+from huton.api.lock_lease import LockLease
+from huton.api.lock_tasks import HeldLocks, TaskSleeper
+from huton.api.metrics import Metrics
+from huton.api.remote.connection import HANDLES_MIN_VERSION, RpcConnection
+from huton.api.remote.views import RpcSnapshot
+from huton.api.remote.watch import RpcCursor
+from huton.api.status import MemberReport, NodeStatus
+from huton.config import Address, parse_address
+from huton.errors import NoLeader, NotShared, Overloaded
+from huton.eventloop.thread_guard import Closed, ThreadGuard
+from huton.kv.commands import Acquire
 from huton.kv.limits import check_revision
-from huton.kv.queries import TRANSACTION_QUERY_SINCE, Query, encode_query
-from huton.node.system import system_random
+from huton.kv.queries import Query, ValueQuery, encode_query
+from huton.node.system import system_clock, system_random
 from huton.replica import CommandSource
-from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient
 
-__all__ = ["HANDLES_MIN_VERSION", "RemoteBackend"]
+__all__ = ["RpcBackend"]
 
-HANDLES_MIN_VERSION: Final = 2
-"""The first RPC version (``huton.wire.rpc``) in which clients can open watches, views and backups on a node."""
+R = TypeVar("R")
 
-
-class RemoteWatcher(Protocol):
-    """A watcher that receives its changes from a node in another process."""
-
-    def wait_for_wakeup(self) -> Awaitable[object]:
-        """Wait until a batch of changes may be available; see ``WatchBackend.wait_for_wakeup``."""
-        ...
+READY_RETRY_S: Final = 0.1
 
 
-class RemoteBackend:
-    """A ``WriteBackend`` that sends commands and queries to a node in another process.
+class RpcBackend:
+    """A ``NodeBackend`` that sends commands and queries to a node in another process.
+
+    Its methods that take no await block the calling thread for a round trip.
 
     Attributes:
-        client: this process's connection; replaced after a fork.
-        blocking_client: the connection for calls that block the calling thread.
+        connection: this process's connection. A forked child replaces it with its own.
     """
 
-    def __init__(self, client: RpcClient, blocking_client: BlockingClient, *, is_same_host: bool) -> None:
-        self.client = client
-        self.blocking_client = blocking_client
-        self._is_same_host = is_same_host
-        self._data_version = 0
+    is_remote: Final = True
+
+    def __init__(self, connection: RpcConnection) -> None:
+        self.connection = connection
+        self.data_version = 0
+        self.clock: Final = system_clock()
+        self.random: Final = system_random()
+
+    @property
+    def name(self) -> str:
+        return self.connection.client.welcome.name
+
+    @property
+    def address(self) -> Address:
+        return parse_address(self.connection.client.welcome.address)
+
+    @property
+    def guard(self) -> ThreadGuard:
+        return self.connection.client.guard
+
+    def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:
+        if self.guard.is_open:
+            self.connection.nursery.start_soon(work, *args)
+
+    async def checkpoint(self) -> None:
+        self.guard.check_task()
+        await trio.lowlevel.checkpoint()
+
+    # ------------------------------------------------------------------ commands and queries
 
     @property
     def value_bytes_max(self) -> int:
-        return self.client.welcome.value_bytes_max
-
-    @property
-    def data_version(self) -> int:
-        return self._data_version
+        return self.connection.client.welcome.value_bytes_max
 
     async def wait_for_cluster(self) -> None:
-        self._data_version = int(await self.client.query(b""))
+        self.data_version = int(await self.connection.client.query(b""))
 
     def submit(self, command: CommandSource, min_version: int = 1) -> Awaitable[bytes]:
-        return self.client.write(command if isinstance(command, bytes) else command(), min_version)
+        return self.connection.client.write(command if isinstance(command, bytes) else command(), min_version)
 
-    async def query(self, query: Query, min_revision: int | None = None) -> bytes:
-        """Run *query* on the node, and return its result.
-
-        The read is linearizable, unless *min_revision* is given. Then any state at that revision or later may be read.
-        """
+    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         since = None if min_revision is None else check_revision(min_revision)
-        return await self.client.query(encode_query(query), since=since)
+        return query.decode_result(await self.connection.client.query(encode_query(query), query.since, since=since))
 
-    def query_local(self, query: Query) -> bytes:
-        """Evaluate *query* on the node's local state, and block the calling thread until the reply arrives.
+    def query_at(self, query: Query[R], revision: int | None) -> R:
+        return query.decode_result(self.connection.query_blocking(encode_query(query), revision, query.since))
 
-        The state includes every write that this client has already seen.
-        """
-        if not self._is_same_host:
+    def query_local(self, query: Query[R]) -> R:
+        """Evaluate *query* on the node's local state, which includes every write that this client has already seen."""
+        if not self.connection.is_same_host:
             raise NotShared(
                 "a remote client has no local copy of the data: use get instead of get_local, and likewise "
                 "for other reads"
             )
-        calls = self.client.calls
+        calls = self.connection.client.calls
         since, lag_count = calls.min_read_revision(), calls.lag_count
-        result = self._checked_blocking_client().query(encode_query(query), since)
+        result = self.query_at(query, since)
         if since is None:
             calls.resolved_lag_count = lag_count
         return result
 
-    def transaction_reads(self) -> RemoteReads:
-        """Return the object through which transactions read from the node. Each read blocks for a round trip."""
-        return RemoteReads(
-            lambda query: self.client.query(query, TRANSACTION_QUERY_SINCE),
-            lambda query, since: self._checked_blocking_client().query(query, since, TRANSACTION_QUERY_SINCE),
-        )
+    def get_local(self, bucket: bytes, key: bytes) -> bytes | None:
+        return self.query_local(ValueQuery(bucket, key))
 
-    def _checked_blocking_client(self) -> BlockingClient:
-        """Return the blocking client, or raise ``Closed`` if this backend is closed.
+    # ------------------------------------------------------------------ watches, views and backups
 
-        Without this check, the blocking client would reconnect, and could restart the process of a shared node.
-        """
-        if self.client.guard.is_closed:
-            raise Closed("this node is closed")
-        return self.blocking_client
+    def new_cursor(
+        self, bucket: bytes, prefix: bytes, since: int, *, previous: bool, cluster_id: str | None
+    ) -> RpcCursor:
+        return RpcCursor(self.connection, (bucket, prefix, previous), since, cluster_id)
 
-    # ------------------------------------------------------------------ handles and long polls
+    def new_snapshot(self) -> RpcSnapshot:
+        return RpcSnapshot(self.connection)
+
+    async def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
+        connection = self.connection
+        handle, number = connection.new_handle(), 0
+        try:
+            while block := await connection.call("backup", handle, number, local):
+                yield block
+                number += 1
+        finally:
+            with suppress(Closed):
+                connection.close_handle(handle)
+
+    # ------------------------------------------------------------------ locks
 
     @property
-    def long_poll_ns(self) -> int:
-        """The longest time that the node may delay its reply to a long poll; shorter than the client's timeout."""
-        return min(round(self.client.timeout_s * 1e9) // 2, WAIT_NS_MAX)
+    def held_locks(self) -> HeldLocks:
+        return self.connection.held_locks
 
-    def new_handle(self) -> bytes:
-        """Return a random id for a new watch, view or backup; see ``huton.api.remote.handlers``."""
-        return system_random().randbytes(16)
+    def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
+        return LockLease(_LockWrites(self), TaskSleeper(None, self.clock), command, self._wait_for_lock, on_lost)
 
-    async def call(self, method: str, *arguments: object) -> bytes:
-        """Call the handler *method* on the node (see ``RpcConnectionState``), and return its reply."""
-        return await self.client.call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
+    async def _wait_for_lock(self, name: bytes, token: bytes) -> None:
+        """Wait until the waiter with *token* may be able to acquire the lock *name*, or the long poll times out."""
+        await self.connection.call("turn", name, token, self.connection.long_poll_ns)
 
-    def call_blocking(self, method: str, *arguments: object) -> bytes:
-        """Like ``call``, but block the calling thread."""
-        return self._checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
+    # ------------------------------------------------------------------ the node itself
 
-    def close_handle(self, handle: bytes) -> None:
-        """Ask the node to close the watch, view or backup *handle*, without waiting for a reply."""
-        self.client.notify_node("leave", msgspec.msgpack.encode((handle,)), HANDLES_MIN_VERSION)
+    async def wait_ready(self) -> None:
+        while True:
+            try:
+                return await self.wait_for_cluster()
+            except (NoLeader, Overloaded):
+                await trio.sleep(READY_RETRY_S)
 
-    def wait_for_wakeup(self, watcher: object) -> Awaitable[object]:
-        return cast("RemoteWatcher", watcher).wait_for_wakeup()
+    def status(self) -> NodeStatus:
+        return msgspec.msgpack.decode(self.connection.blocking_client.call_node("status"), type=NodeStatus)
+
+    async def settings(self) -> dict[str, str]:
+        """Return the node's settings, as formatted by ``describe_settings``."""
+        return msgspec.msgpack.decode(await self.connection.call("settings"), type=dict[str, str])
+
+    async def metrics(self) -> Metrics:
+        return msgspec.msgpack.decode(await _call_admin(self.connection.client, "metrics"), type=Metrics)
+
+    async def report(self) -> dict[str, MemberReport]:
+        return msgspec.msgpack.decode(await _call_admin(self.connection.client, "report"), type=dict[str, MemberReport])
+
+    async def membership(self) -> _RpcMembership:
+        return _RpcMembership(self.connection.client)
+
+
+@attrs.frozen
+class _LockWrites:
+    """The ``WriteBackend`` for lock commands, which need a newer RPC version than other commands."""
+
+    backend: RpcBackend
+    value_bytes_max: int = 0
+
+    @property
+    def data_version(self) -> int:
+        return self.backend.data_version
+
+    def wait_for_cluster(self) -> Awaitable[object]:
+        return self.backend.wait_for_cluster()
+
+    def submit(self, command: CommandSource) -> Awaitable[bytes]:
+        return self.backend.submit(command, HANDLES_MIN_VERSION)
+
+
+@attrs.frozen
+class _RpcMembership:
+    """The ``Membership`` of a node in another process."""
+
+    client: RpcClient
+
+    async def add(self, address: str, *, learner: bool) -> str:
+        return msgspec.msgpack.decode(await _call_admin(self.client, "add_member", address, learner), type=str)
+
+    async def remove(self, name: str) -> None:
+        await _call_admin(self.client, "remove_member", name)
+
+    async def replace(self, name: str, by: str) -> None:
+        await _call_admin(self.client, "replace_member", name, by)
+
+    async def promote(self, name: str) -> None:
+        await _call_admin(self.client, "promote_member", name)
+
+    async def transfer(self, to: str | None) -> None:
+        await _call_admin(self.client, "transfer_leadership", to)
+
+
+def _call_admin(client: RpcClient, method: str, *arguments: str | bool | None) -> Awaitable[bytes]:
+    """Call the ``Node`` method *method* in the node's process. Every RPC version supports these calls."""
+    return client.call_node(method, msgspec.msgpack.encode(arguments))

@@ -20,7 +20,7 @@ import trio
 from huton.api.backend import linearizable_state
 from huton.api.changes import Batch
 from huton.api.lock_lease import wait_until_available
-from huton.api.locks import TaskSleeper
+from huton.api.lock_tasks import TaskSleeper
 from huton.api.server_context import NodeAdmin
 from huton.api.watch_cursor import KEEP_ALIVE_NS, WatchCursor
 from huton.base.fork_safety import close_in_children

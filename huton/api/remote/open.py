@@ -9,15 +9,14 @@ from typing import Final
 
 import trio
 
-from huton.api.remote.backend import RemoteBackend
-from huton.api.remote.locks import RemoteCore
-from huton.api.remote.node import RemoteNode
+from huton.api.remote.backend import RpcBackend
+from huton.api.remote.connection import RpcConnection
 from huton.config import Config
 from huton.errors import NoLeader
 from huton.eventloop.thread_guard import check_trio
 from huton.node.system import stream_from_socket, system_clock, system_network
 from huton.rpc.blocking_client import BlockingClient
-from huton.rpc.client import SharedNodeClient
+from huton.rpc.client import RpcClient, SharedNodeClient
 from huton.rpc.endpoints import ClientConfig, make_clients
 from huton.rpc.shared_directory import AGENT_FILE, SharedDirectory
 
@@ -28,7 +27,7 @@ CONNECT_RETRY_S: Final = 0.005
 
 
 @asynccontextmanager
-async def open_shared(config: Config) -> AsyncIterator[RemoteNode]:
+async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
     """Connect to the node that owns the data directory of *config*, and start its process if necessary.
 
     Raises:
@@ -57,12 +56,12 @@ async def open_shared(config: Config) -> AsyncIterator[RemoteNode]:
 
     client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
-    async with _run_remote_node(RemoteBackend(client, blocking_client, is_same_host=True)) as node:
-        yield node
+    async with _run_backend(client, blocking_client, is_same_host=True) as backend:
+        yield backend
 
 
 @asynccontextmanager
-async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RemoteNode]:
+async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
     """Connect to a member of *cluster*.
 
     Raises:
@@ -70,29 +69,31 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RemoteNode]:
     """
     check_trio("huton.connect")
     client, blocking_client = make_clients(cluster, system_network(), system_clock())
-    async with _run_remote_node(RemoteBackend(client, blocking_client, is_same_host=False)) as node:
-        yield node
+    async with _run_backend(client, blocking_client, is_same_host=False) as backend:
+        yield backend
 
 
 @asynccontextmanager
-async def _run_remote_node(backend: RemoteBackend) -> AsyncIterator[RemoteNode]:
-    """Keep the connections of *backend* open during the block."""
+async def _run_backend(
+    client: RpcClient, blocking_client: BlockingClient, *, is_same_host: bool
+) -> AsyncIterator[RpcBackend]:
+    """Keep the two clients connected during the block, and release this process's locks at the end."""
     errors: list[BaseException] = []
     try:
         async with trio.open_nursery() as nursery:
             try:
-                await nursery.start(backend.client.run)
-                node = RemoteNode(backend, RemoteCore(backend, nursery))
+                await nursery.start(client.run)
+                connection = RpcConnection(client, blocking_client, nursery, is_same_host)
                 try:
-                    yield node
+                    yield RpcBackend(connection)
                 finally:
-                    await node.release_locks()
+                    await connection.held_locks.release_all(lambda: client.is_connected)
             except BaseException as error:
                 errors.append(error)
                 raise
             finally:
                 nursery.cancel_scope.cancel()
-                backend.blocking_client.close()
+                blocking_client.close()
     except BaseExceptionGroup as group:
         # Unwrap the error of the block or of the startup from the nursery's exception group.
         if group.split(trio.Cancelled)[1] is None or not errors:

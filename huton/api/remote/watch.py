@@ -1,64 +1,39 @@
-"""Watches on a node in another process."""
+"""The cursor of a watch on a node in another process."""
 
 from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final
 
 import msgspec
 import trio
 
 from huton.api.changes import Batch
 from huton.api.lock_lease import TRANSIENT_ERRORS
+from huton.api.remote.connection import RpcConnection
 from huton.api.remote.handlers import WatchPosition, position_after
 from huton.api.status import NodeStatus
-from huton.api.watch import Watch
 from huton.api.watch_cursor import KEEP_ALIVE_NS
 from huton.eventloop.thread_guard import Closed
+from huton.wire.rpc import ClientWelcome
 
-if TYPE_CHECKING:
-    from huton.api.backend import WatchBackend
-    from huton.api.remote.backend import RemoteBackend
-    from huton.api.watch_cursor import WatchCursor
-    from huton.wire.rpc import ClientWelcome
-
-__all__ = ["RemoteWatch"]
+__all__ = ["RpcCursor"]
 
 RETRY_S: Final = 0.1
 
 _batches_decoder: Final = msgspec.msgpack.Decoder(list[Batch[bytes]])
 
 
-class RemoteWatch(Watch):
-    """A watch that long-polls a node. After a failover, it resumes on another member where it left off."""
+class RpcCursor:
+    """A ``Cursor`` that long-polls a node. After a failover, it resumes on another member where it left off."""
 
     def __init__(
-        self,
-        backend: RemoteBackend,
-        bucket: bytes,
-        prefix: bytes,
-        since: int,
-        previous: bool,
-        *,
-        cluster_id: str | None = None,
-    ) -> None:
-        # The remote backend and cursor provide the methods that ``Watch`` uses.
-        super().__init__(cast("WatchBackend", backend), bucket, prefix, since, previous, cluster_id=cluster_id)
-        self._cursor = cast(
-            "WatchCursor", _RemoteWatchCursor(backend, (bucket, prefix, previous), since, self.cluster_id)
-        )
-
-
-class _RemoteWatchCursor:
-    """The equivalent of ``WatchCursor`` for a node in another process. It also implements ``RemoteWatcher``."""
-
-    def __init__(
-        self, backend: RemoteBackend, watch_args: tuple[bytes, bytes, bool], since: int, cluster_id: str | None
+        self, connection: RpcConnection, watch_args: tuple[bytes, bytes, bool], since: int, cluster_id: str | None
     ) -> None:
         self.cluster_id = cluster_id
-        self._backend = backend
-        self._guard = backend.client.guard
+        self._connection = connection
+        self._guard = connection.client.guard
         self._watch_args = watch_args
         self._position: WatchPosition = (since, 0)
         # The cluster that the position belongs to, and the connection on which that was last checked.
@@ -71,19 +46,15 @@ class _RemoteWatchCursor:
         self._is_retrying = False
 
     @property
-    def watcher(self) -> _RemoteWatchCursor:
-        return self
-
-    @property
     def has_more(self) -> bool:
         return bool(self._batches)
 
     @property
     def in_contact(self) -> bool:
-        return self._backend.client.in_contact and not self._is_retrying
+        return self._connection.client.in_contact and not self._is_retrying
 
     async def open(self) -> None:
-        self._handle = self._backend.new_handle()
+        self._handle = self._connection.new_handle()
         await self._fetch(0)
         self._is_open = True
 
@@ -93,7 +64,7 @@ class _RemoteWatchCursor:
         self.cluster_id = self._position_cluster_id
         return self._batches.popleft()
 
-    async def wait_for_wakeup(self) -> None:
+    async def wait(self) -> None:
         """Wait until a batch of changes may be available. The client fails over to another member if necessary."""
         with trio.CancelScope() as self._poll_scope:
             try:
@@ -105,7 +76,7 @@ class _RemoteWatchCursor:
     async def _poll(self) -> None:
         try:
             # After an error, poll without waiting, so that ``in_contact`` shows the recovery immediately.
-            await self._fetch(0 if self._is_retrying else min(self._backend.long_poll_ns, KEEP_ALIVE_NS))
+            await self._fetch(0 if self._is_retrying else min(self._connection.long_poll_ns, KEEP_ALIVE_NS))
             self._is_retrying = False
         except TRANSIENT_ERRORS:
             self._is_retrying = True
@@ -113,11 +84,11 @@ class _RemoteWatchCursor:
 
     async def _fetch(self, wait_ns: int) -> None:
         """Fetch the batches of changes that arrive within *wait_ns*. If this call is cancelled, no batch is lost."""
-        reply = await self._backend.call("changes", self._handle, *self._watch_args, self._position, wait_ns)
+        reply = await self._connection.call("changes", self._handle, *self._watch_args, self._position, wait_ns)
         if await self._is_other_cluster():
             # The revision belongs to the previous cluster and means something else in this one. Restart with a reset.
-            self._backend.close_handle(self._handle)
-            self._handle, self._position = self._backend.new_handle(), (0, 0)
+            self._connection.close_handle(self._handle)
+            self._handle, self._position = self._connection.new_handle(), (0, 0)
             self._batches.clear()
             return
         for batch in _batches_decoder.decode(reply):
@@ -129,13 +100,13 @@ class _RemoteWatchCursor:
 
         Also record the id of the connected cluster.
         """
-        welcome = self._backend.client.welcome
+        welcome = self._connection.client.welcome
         if welcome is self._checked_welcome:
             return False
         current = welcome.cluster_id
         if not current:
             # The node is an older version, or had no cluster when the client connected.
-            current = msgspec.msgpack.decode(await self._backend.call("status"), type=NodeStatus).cluster_id
+            current = msgspec.msgpack.decode(await self._connection.call("status"), type=NodeStatus).cluster_id
         before, self._position_cluster_id, self._checked_welcome = self._position_cluster_id, current, welcome
         self.cluster_id = self.cluster_id or current
         return before is not None and current != before
@@ -146,5 +117,5 @@ class _RemoteWatchCursor:
         self._poll_scope.cancel()
         if self._handle:
             with suppress(Closed):  # A closed client has no open handles.
-                self._backend.close_handle(self._handle)
+                self._connection.close_handle(self._handle)
             self._handle = b""

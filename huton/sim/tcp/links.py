@@ -23,7 +23,7 @@ from huton.sim.tcp.streams import SimTcp
 from huton.sim.workloads.bank import local_backend
 
 if TYPE_CHECKING:
-    from huton.api.transaction_reads import TransactionReads
+    from huton.api.interface import TransactionBackend
     from huton.sim.base_world import BaseWorld
     from huton.sim.faults.kinds import Fault
     from huton.sim.model.member import SimMember
@@ -112,8 +112,8 @@ class TcpLinks(Links):
         guarantees = [RedisGuaranteesClient(world, streams)] if world.options.redis_guarantees else []
         return [*redis, *guarantees, *self._rpc_clients]
 
-    def transaction_backend(self, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionReads]:
-        """Return the (write backend, reader) pair that the simulated transaction client *number* uses.
+    def transaction_backend(self, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:
+        """Return the recorder of the commands of the simulated transaction client *number*, and the client's backend.
 
         If there is an RPC client with the same number, the transactions go through that RPC client. Otherwise they call
         the replica of *member* directly.
@@ -121,7 +121,7 @@ class TcpLinks(Links):
         if number > len(self._rpc_clients):
             return local_backend(self._world, number, member)
         backend = RpcTransactionBackend(self._world, self._rpc_clients[number - 1])
-        return backend, backend.reads()
+        return backend, backend
 
     def change_address(self, member: SimMember) -> bool:
         self._moves[member.name] = self._moves.get(member.name, 0) + 1

@@ -12,10 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
+import msgspec
 
 from huton.errors import OutcomeUnknown, RequestError
 from huton.kv.commands import Set, encode_command
-from huton.kv.queries import ValueQuery, decode_query_result, encode_query
+from huton.kv.queries import ValueQuery, encode_query
 from huton.replica import Answer, LocalReadReady, Replica, WriteSource
 from huton.rpc.client_protocol import PendingCalls
 from huton.rpc.server_protocol import RpcRequestHandler
@@ -249,7 +250,7 @@ class SimRpcClient:
 
         def on_done(result: Result) -> None:
             if isinstance(result, bytes):
-                output = decode_query_result(result)
+                output = msgspec.msgpack.decode(result)
                 assert output is None or isinstance(output, bytes)
                 self.history.append(
                     HistoryEntry(attrs.evolve(operation, returned=self._world.now, output=output), None)
@@ -313,9 +314,9 @@ class SimRpcClient:
         since, lag_count = calls.min_read_revision(), calls.lag_count
 
         def on_done(result: Result) -> None:
-            if isinstance(result, bytes) and decode_query_result(result) != expected:
+            if isinstance(result, bytes) and msgspec.msgpack.decode(result) != expected:
                 raise Violation(
-                    "program-reads", f"{self.name} wrote {expected!r}, but reads {decode_query_result(result)!r}"
+                    "program-reads", f"{self.name} wrote {expected!r}, but reads {msgspec.msgpack.decode(result)!r}"
                 )
             if isinstance(result, bytes) and since is None:
                 calls.resolved_lag_count = lag_count

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
-from huton.api.transaction_reads import RemoteReads
 from huton.eventloop.coroutines import CallbackFuture
 from huton.kv.commands import VALUE_BYTES_MAX
+from huton.kv.queries import Query, encode_query
 from huton.rpc.errors import decode_error
 from huton.rpc.server_protocol import RpcRequestHandler
 from huton.sim.tcp.rpc import RpcServerProcess
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from huton.sim.tcp.rpc import SimRpcClient
 
 __all__ = ["RpcTransactionBackend"]
+
+R = TypeVar("R")
 
 
 class RpcTransactionBackend:
@@ -42,9 +44,11 @@ class RpcTransactionBackend:
         self._calls = client.calls
         self._local_query_count = 0
 
-    def reads(self) -> RemoteReads:
-        """Return the object through which the transaction reads."""
-        return RemoteReads(self._query, self._query_local)
+    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+        return query.decode_result(await self._query(encode_query(query)))
+
+    def query_at(self, query: Query[R], revision: int) -> R:
+        return query.decode_result(self._query_local(encode_query(query), revision))
 
     async def wait_for_cluster(self) -> None:
         self.data_version = int(await self._query(b""))

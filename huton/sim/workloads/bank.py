@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from huton.api.interface import TransactionBackend
+from huton.api.replica_backend import ReplicaBackend
 from huton.api.transaction_buffer import TransactionBuffer
-from huton.api.transaction_reads import LocalReads, TransactionReads
 from huton.errors import Conflict, NotUpgraded, OutcomeUnknown, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.machine import KeyValue
@@ -53,7 +54,7 @@ class BankClient:
         self,
         world: BaseWorld,
         number: int,
-        connect: Callable[[int, SimMember], tuple[SimWriteBackend, TransactionReads]],
+        connect: Callable[[int, SimMember], tuple[SimWriteBackend, TransactionBackend]],
     ) -> None:
         self._world = world
         self._connect = connect
@@ -92,16 +93,18 @@ class BankClient:
     def _start_transaction(self, member: SimMember, numbers: Sequence[int]) -> None:
         self._world.script.record_call(self.name, "trade", self._count, member)
         self.open += 1
-        backend, reads = self._connect(self._number, member)
-        start_coroutine(self._run_transaction(backend, reads, numbers[1:]), lambda _: self._on_done())
+        process, backend = self._connect(self._number, member)
+        start_coroutine(self._run_transaction(process, backend, numbers[1:]), lambda _: self._on_done())
 
     def _on_done(self) -> None:
         self.open -= 1
         self._schedule_next()
 
-    async def _run_transaction(self, backend: SimWriteBackend, reads: TransactionReads, numbers: Sequence[int]) -> None:
+    async def _run_transaction(
+        self, process: SimWriteBackend, backend: TransactionBackend, numbers: Sequence[int]
+    ) -> None:
         """Run one transaction, and record its outcome."""
-        world, call, buffer = self._world, self._world.now, TransactionBuffer(backend, None, reads)
+        world, call, buffer = self._world, self._world.now, TransactionBuffer(backend, None)
         unique = b"%s.%d" % (self.name.encode(), self._count)
         pause_ns = PAUSE_NS * numbers[9] // UINT32_RANGE
         transaction = _BankTransaction(
@@ -125,16 +128,16 @@ class BankClient:
         except (ProcessDied, OutcomeUnknown) as error:
             if committing:
                 self._record(transaction, call, None)
-            if isinstance(error, OutcomeUnknown) and isinstance(backend, ProcessBackend):
+            if isinstance(error, OutcomeUnknown) and isinstance(process, ProcessBackend):
                 world.report_unserved(self.name, call, type(error).__name__, is_write=True)
         except RequestError as error:
             # Do not report the errors of remote clients, which may stay connected to a faulty member until a call times
             # out.
-            if isinstance(backend, ProcessBackend):
+            if isinstance(process, ProcessBackend):
                 world.report_unserved(self.name, call, type(error).__name__, is_write=committing)
         else:
             if buffer.revision is not None:
-                self.reported_revisions.append((backend.command, buffer.revision))
+                self.reported_revisions.append((process.command, buffer.revision))
             self._record(transaction, call, world.now)
 
     def _record(
@@ -228,7 +231,7 @@ def _balance(value: bytes) -> int:
     return int(value.partition(b" ")[0])
 
 
-def local_backend(world: BaseWorld, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionReads]:
-    """Return the write backend and the reader for a client that runs its transactions in the process of *member*."""
-    backend = ProcessBackend(world, member, f"t{number}")
-    return backend, LocalReads(backend)
+def local_backend(world: BaseWorld, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:
+    """Return the process and the backend of a client that runs its transactions in the process of *member*."""
+    process = ProcessBackend(world, member, f"t{number}")
+    return process, ReplicaBackend(process)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from huton.api.backend import submit, submit_transaction
-from huton.api.lock_lease import LockLease
+from huton.api.lock_lease import LockLease, local_lease
 from huton.errors import NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
@@ -136,7 +136,7 @@ class LockClient:
         ]
         token = b"%s.%d" % (self.name.encode(), self._count)
         command = Acquire(LOCK_NAMES[name % 3], token, TTLS_NS[ttl % 3], member.name, self.name, waits % 4 > 0)
-        lease = LockLease(backend, sleeper, command)
+        lease = local_lease(backend, sleeper, command)
         if earlier_attempt % 3 == 0 and backend.data_version >= COMMAND_SINCE[AcquireAttempt]:
             self._spawn(
                 self._attempt_on_other_member(command, LATE_WRITE_DELAY_MAX_NS * late_by // UINT32_RANGE, member_draw)
@@ -191,7 +191,7 @@ class LockClient:
         member = self._choose_member(member_draw)
         if member is not None:
             attempt = AcquireAttempt.from_acquire(command, b"before " + command.token)
-            lease = LockLease(
+            lease = local_lease(
                 ProcessBackend(self._world, member, self.name), ProcessSleeper(self._world, member), attempt
             )
             with suppress(RequestError):

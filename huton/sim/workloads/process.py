@@ -81,6 +81,11 @@ class ProcessBackend:
     def state(self) -> StateReader:
         return self._check_alive().state
 
+    single_key_reader = state
+
+    async def checkpoint(self) -> None:
+        """Return immediately, since a simulated client is never cancelled."""
+
     @property
     def change_history(self) -> ChangeHistory:
         return self._check_alive().history

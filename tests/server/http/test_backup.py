@@ -33,7 +33,7 @@ async def test_backup_is_streamed(tmp_path: Path) -> None:
             head = await read_until(stream, b"\r\n\r\n")
             assert b"200 OK" in head
             assert b"application/octet-stream" in head
-            assert not servers.node._core._read_snapshots._deadlines
+            assert not servers.node._backend.core._read_snapshots._deadlines
             await stream.send_all(REQUEST % (b"GET", b"?bucket=b"))
             assert b"400 Bad Request" in await read_until(stream, b"}\n")
 
@@ -60,7 +60,7 @@ async def test_stalled_client_gets_truncated_backup(
             await servers.node.bucket("b").set(b"%d" % number, bytes(1 << 20))
         async with await servers.connect_http() as stream:
             await stream.send_all(REQUEST % (b"GET", b""))
-            pins = servers.node._core._read_snapshots._deadlines
+            pins = servers.node._backend.core._read_snapshots._deadlines
             await until(lambda: pins, "the snapshot to open")
             await until(lambda: not pins, "the snapshot to be released")
             received = await read_until(stream)

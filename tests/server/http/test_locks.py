@@ -101,7 +101,7 @@ async def test_disconnected_waiter_leaves_the_queue(tmp_path: Path) -> None:
     async with open_servers(tmp_path) as servers, servers.node.lock("nightly"):
 
         def waiting() -> int:
-            lock = get_lock(servers.node._backend.state(), b"nightly")
+            lock = get_lock(servers.node._backend.replica.state(), b"nightly")
             assert lock is not None
             return len(lock.queue)
 
@@ -118,7 +118,7 @@ async def test_lock_acquired_for_disconnected_client_is_released(tmp_path: Path)
         acquire = make_server_context(servers.node).acquire_lock
 
         def holder() -> LockRecord | None:
-            return get_lock(servers.node._backend.state(), b"nightly")
+            return get_lock(servers.node._backend.replica.state(), b"nightly")
 
         async def taken(disconnected: Callable[[], Awaitable[object]]) -> int:
             return await acquire(Acquire(b"nightly", b"t", 600 * 10**9, "n1", "", True), 60, disconnected)
@@ -150,7 +150,7 @@ async def test_retry_on_another_node_keeps_lock_and_queue_position(tmp_path: Pat
 
         def tokens() -> list[bytes]:
             """Return the tokens of the holder and the waiters."""
-            lock = get_lock(servers.node._backend.state(), b"nightly")
+            lock = get_lock(servers.node._backend.replica.state(), b"nightly")
             return [] if lock is None else [party.token for party in (lock.holder, *lock.queue)]
 
         async def ask_first(gone: trio.Event) -> None:
@@ -178,7 +178,7 @@ async def test_retry_on_another_node_keeps_lock_and_queue_position(tmp_path: Pat
         await until(lambda: tokens() == [b"t"], "the client has the lock")
 
         gone = trio.Event()
-        await submit(servers.node._backend, Release(b"nightly", b"t"), ChangeResult)
+        await submit(servers.node._backend.replica, Release(b"nightly", b"t"), ChangeResult)
         nursery.start_soon(ask_first, gone)
         await until(lambda: tokens() == [b"t"], "the client has it again")
         await second(command, 60, trio.sleep_forever)

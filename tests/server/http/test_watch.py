@@ -68,7 +68,7 @@ async def test_last_event_id_resumes_the_watch(tmp_path: Path) -> None:
             assert (id, batch["reset"]) == (b"id: %d" % second, False)
             assert batch["changes"][0]["value_base64"] == "/w=="
             assert 99 <= batch["changes"][0]["ttl"] <= 100
-        await until(lambda: not len(servers.node._backend.watchers), "the watch ends with its connection")
+        await until(lambda: not len(servers.node._backend.replica.watchers), "the watch ends with its connection")
         await users.delete("ada")
         async with await servers.connect_http() as stream:
             await stream.send_all(REQUEST % (b"?since=1&previous=true", b"Last-Event-ID: %d\r\n" % second))
@@ -87,7 +87,7 @@ async def test_invalid_watch_request_gets_400(tmp_path: Path) -> None:
         async with await servers.connect_http() as stream:
             await stream.send_all((REQUEST % (b"", b"")).replace(b"GET", b"HEAD"))
             assert b"200 OK" in await read_until(stream, b"\r\n\r\n")
-        await until(lambda: not len(servers.node._backend.watchers), "nothing is open")
+        await until(lambda: not len(servers.node._backend.replica.watchers), "nothing is open")
 
 
 async def test_http_client_yields_batches(tmp_path: Path) -> None:
@@ -143,7 +143,7 @@ async def test_watcher_that_does_not_read_is_disconnected(tmp_path: Path, monkey
         users = servers.node.bucket("users")
         async with await servers.connect_http() as stream:
             await stream.send_all(REQUEST % (b"", b""))
-            await until(lambda: len(servers.node._backend.watchers), "the watch has begun")
+            await until(lambda: len(servers.node._backend.replica.watchers), "the watch has begun")
             for _ in range(16):
                 await users.set("long", bytes(1 << 20))
-            await until(lambda: not len(servers.node._backend.watchers), "the client is disconnected")
+            await until(lambda: not len(servers.node._backend.replica.watchers), "the client is disconnected")

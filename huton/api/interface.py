@@ -1,0 +1,214 @@
+"""``Backend``: the interface below ``Node``, ``Bucket``, ``View``, ``Watch``, ``Lock`` and ``Transaction``.
+
+Those classes validate their arguments, build a command (``huton.kv.commands``) or a query (``huton.kv.queries``), and
+pass it to a backend. They do not know where the data is.
+
+    protocol            implementation                              runs against
+    NodeBackend         huton.api.local.LocalBackend                a node in this process
+                        huton.api.remote.backend.RpcBackend         a node in another process
+                        huton.testing.simulated_node                a simulated member
+    Backend             huton.api.replica_backend.ReplicaBackend    any replica in this process
+    Reader              each ``Snapshot``                           a view
+                        huton.api.transaction_buffer                a transaction, with its uncommitted writes
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from random import Random  # noqa: TID251  # used only as a type
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from huton.api.backend import WriteBackend
+from huton.kv.queries import Query
+
+if TYPE_CHECKING:
+    from huton.api.changes import Batch
+    from huton.api.lock_lease import LockLease
+    from huton.api.lock_tasks import HeldLocks
+    from huton.api.metrics import Metrics
+    from huton.api.status import MemberReport, NodeStatus
+    from huton.base.address import Address
+    from huton.eventloop.env import Clock
+    from huton.eventloop.thread_guard import ThreadGuard
+    from huton.kv.commands import Acquire
+    from huton.statemachine import StateReader
+
+__all__ = ["Backend", "Cursor", "Membership", "NodeBackend", "Reader", "Snapshot", "TransactionBackend"]
+
+R = TypeVar("R")
+
+
+class Reader(Protocol):
+    """Evaluates queries without await."""
+
+    def query_local(self, query: Query[R]) -> R:
+        """Evaluate *query* without contacting the leader, and return its result, which may be stale."""
+        ...
+
+
+class TransactionBackend(WriteBackend, Protocol):
+    """The part of a ``Backend`` that a transaction needs. ``huton.api.backend.submit`` executes a command on it."""
+
+    def query(self, query: Query[R], min_revision: int | None = None) -> Awaitable[R]:
+        """Evaluate *query* linearizably, and return its result.
+
+        If *min_revision* is given, the query may instead read any state at that revision or later.
+
+        Raises:
+            InvalidRequest: *min_revision* is invalid, or the result is too large.
+            NoLeader, Overloaded: the read can't be served.
+        """
+        ...
+
+    def query_at(self, query: Query[R], revision: int) -> R:
+        """Evaluate *query* without await, on a state at *revision* or later. An earlier query has seen *revision*."""
+        ...
+
+
+class Backend(TransactionBackend, Reader, Protocol):
+    """Executes the commands, queries and watches of buckets."""
+
+    def get_local(self, bucket: bytes, key: bytes) -> bytes | None:
+        """Like ``query_local`` with a ``ValueQuery``, but faster. Any thread may call this method."""
+        ...
+
+    def checkpoint(self) -> Awaitable[object]:
+        """Yield to other tasks and check for cancellation, in a call that does not otherwise wait."""
+        ...
+
+    def new_cursor(self, bucket: bytes, prefix: bytes, since: int, *, previous: bool, cluster_id: str | None) -> Cursor:
+        """Return the unopened cursor of a watch. The arguments are those of ``Bucket.watch``, already validated."""
+        ...
+
+
+class NodeBackend(Backend, Protocol):
+    """The backend of a whole node. ``Node`` documents the members that have the same name there."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def address(self) -> Address: ...
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the node runs in another process."""
+        ...
+
+    @property
+    def guard(self) -> ThreadGuard:
+        """Rejects calls from outside the backend's event loop, and calls after the backend is closed."""
+        ...
+
+    @property
+    def clock(self) -> Clock: ...
+
+    @property
+    def random(self) -> Random: ...
+
+    @property
+    def held_locks(self) -> HeldLocks:
+        """The locks that this process holds or waits for through this backend."""
+        ...
+
+    def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:
+        """Run *work* in a background task that ends when the backend is closed. *work* must not raise."""
+        ...
+
+    def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
+        """Return a lease that requests a lock with *command*, and calls *on_lost* if it loses the lock."""
+        ...
+
+    def new_snapshot(self) -> Snapshot:
+        """Return the unopened snapshot of a view."""
+        ...
+
+    def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]: ...
+
+    async def wait_ready(self) -> None: ...
+
+    def status(self) -> NodeStatus: ...
+
+    async def metrics(self) -> Metrics: ...
+
+    async def report(self) -> dict[str, MemberReport]: ...
+
+    async def membership(self) -> Membership:
+        """Return the object that changes the cluster's members and leader."""
+        ...
+
+
+class Membership(Protocol):
+    """Changes the members and the leader of a cluster; see ``Node.add_member`` and the methods that follow it."""
+
+    async def add(self, address: str, *, learner: bool) -> str: ...
+
+    async def remove(self, name: str) -> None: ...
+
+    async def replace(self, name: str, by: str) -> None: ...
+
+    async def promote(self, name: str) -> None: ...
+
+    async def transfer(self, to: str | None) -> None: ...
+
+
+class Snapshot(Reader, Protocol):
+    """The state that a ``View`` reads.
+
+    Attributes:
+        revision: the revision of the last write in the snapshot. Set by ``open``.
+    """
+
+    revision: int
+
+    def open(self) -> None:
+        """Take the snapshot. Raises the errors of ``Node.view``."""
+        ...
+
+    def state(self) -> StateReader:
+        """Return a reader for the snapshot's raw records."""
+        ...
+
+    def close(self, error: Exception | None = None) -> None:
+        """Release the snapshot; later reads raise *error*, by default ``Closed``. Idempotent."""
+        ...
+
+    def close_soon(self) -> None:
+        """Release the snapshot in the background. The garbage collector may call this method in any thread."""
+        ...
+
+
+class Cursor(Protocol):
+    """The position of a ``Watch`` in the stream of a bucket's changes.
+
+    Attributes:
+        cluster_id: the cluster that the revision of the last batch belongs to.
+    """
+
+    cluster_id: str | None
+
+    @property
+    def in_contact(self) -> bool:
+        """Whether changes can arrive; see ``Watch.in_contact``. Safe to read from any thread."""
+        ...
+
+    @property
+    def has_more(self) -> bool:
+        """Whether ``next_batch`` probably has a batch."""
+        ...
+
+    async def open(self) -> None:
+        """Start or resume the watch. Raises the errors of a linearizable read."""
+        ...
+
+    def next_batch(self) -> Batch[bytes] | None:
+        """Return the next batch of changes, or None if there is none yet."""
+        ...
+
+    def wait(self) -> Awaitable[object]:
+        """Wait until ``next_batch`` may have a batch, or until the cursor is closed."""
+        ...
+
+    def close(self) -> None:
+        """Stop the watch. Idempotent."""
+        ...

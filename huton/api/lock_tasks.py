@@ -1,0 +1,78 @@
+"""Support for the trio tasks that run lock leases: their timer, and their release when the node closes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from huton.api.backend import WatchBackend
+from huton.api.lock_lease import LockLease
+from huton.eventloop.env import Clock
+from huton.eventloop.thread_guard import Closed
+from huton.replica.watchers import Watcher
+
+__all__ = ["RELEASE_TIMEOUT_S", "HeldLocks", "TaskSleeper"]
+
+RELEASE_TIMEOUT_S: Final = 1.0
+"""How long ``Lock.release`` waits for the cluster to confirm. After that, the release continues in the background."""
+
+NODE_CLOSED_REASON: Final = "the node was closed"
+
+
+class HeldLocks:
+    """The locks that are held or awaited through one node. Closing the node releases them."""
+
+    def __init__(self) -> None:
+        self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
+        self._closing = False
+
+    def check_open(self) -> None:
+        """Check that the node is not closing.
+
+        Raises:
+            Closed: the node is closing or closed.
+        """
+        if self._closing:
+            raise Closed("this node is closed")
+
+    def add(self, lease: LockLease, cancel_scope: trio.CancelScope) -> None:
+        """Register *lease*, whose task runs in *cancel_scope*. Raises ``Closed`` if the node is closing."""
+        self.check_open()
+        self._leases[lease] = cancel_scope, trio.Event()
+
+    def remove(self, lease: LockLease) -> None:
+        """Unregister *lease* after it has been released."""
+        if lease in self._leases:
+            self._leases.pop(lease)[1].set()
+
+    async def release_all(self, has_leader: Callable[[], object]) -> None:
+        """Release all locks, even if the calling task is cancelled.
+
+        Stop waiting for the releases after ``RELEASE_TIMEOUT_S``, or if the cluster has no leader.
+        """
+        self._closing = True
+        for lease, (cancel_scope, _) in tuple(self._leases.items()):
+            cancel_scope.cancel()
+            lease.mark_lost(NODE_CLOSED_REASON)
+        with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
+            while self._leases and has_leader():
+                await next(iter(self._leases.values()))[1].wait()
+
+
+class TaskSleeper:
+    """The ``Sleeper`` for leases that run in trio tasks. *backend* is None if the node is in another process."""
+
+    def __init__(self, backend: WatchBackend | None, clock: Clock) -> None:
+        self.now: Final = clock.now
+        self._backend = backend
+        self._clock = clock
+
+    async def wake_at(self, deadline_ns: int, watcher: Watcher | None = None) -> None:
+        if watcher is None:
+            await self._clock.sleep_until(deadline_ns)
+        else:
+            assert self._backend is not None, "only a node in this process has watchers"
+            with trio.move_on_after(max(0, deadline_ns - self.now()) / 1e9):
+                await self._backend.wait_for_wakeup(watcher)

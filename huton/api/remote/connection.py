@@ -1,0 +1,74 @@
+"""One process's connection to a node in another process."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+import msgspec
+import trio
+
+from huton.api.lock_tasks import HeldLocks
+from huton.api.remote.handlers import WAIT_NS_MAX
+from huton.eventloop.thread_guard import Closed
+from huton.node.system import system_random
+from huton.rpc.blocking_client import BlockingClient
+from huton.rpc.client import RpcClient
+
+__all__ = ["HANDLES_MIN_VERSION", "RpcConnection"]
+
+HANDLES_MIN_VERSION: Final = 2
+"""The first RPC version (``huton.wire.rpc``) in which clients can open watches, views and backups on a node."""
+
+
+@attrs.frozen(eq=False)
+class RpcConnection:
+    """The state of an ``RpcBackend`` that belongs to one process.
+
+    Attributes:
+        client: the connection for calls from trio tasks.
+        blocking_client: the connection for calls that block the calling thread.
+        nursery: runs background tasks until the connection is closed.
+        is_same_host: whether the node's data directory is shared with this process, which allows local reads.
+        held_locks: the locks that this process holds or waits for.
+    """
+
+    client: RpcClient
+    blocking_client: BlockingClient
+    nursery: trio.Nursery
+    is_same_host: bool
+    held_locks: HeldLocks = attrs.field(factory=HeldLocks)
+
+    @property
+    def long_poll_ns(self) -> int:
+        """The longest time that the node may delay its reply to a long poll; shorter than the client's timeout."""
+        return min(round(self.client.timeout_s * 1e9) // 2, WAIT_NS_MAX)
+
+    def new_handle(self) -> bytes:
+        """Return a random id for a new watch, view or backup; see ``huton.api.remote.handlers``."""
+        return system_random().randbytes(16)
+
+    def close_handle(self, handle: bytes) -> None:
+        """Ask the node to close the watch, view or backup *handle*, without waiting for a reply."""
+        self.client.notify_node("leave", msgspec.msgpack.encode((handle,)), HANDLES_MIN_VERSION)
+
+    async def call(self, method: str, *arguments: object) -> bytes:
+        """Call the handler *method* on the node (see ``RpcConnectionState``), and return its reply."""
+        return await self.client.call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
+
+    def call_blocking(self, method: str, *arguments: object) -> bytes:
+        """Like ``call``, but block the calling thread."""
+        return self._checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
+
+    def query_blocking(self, query: bytes, since: int | None, min_version: int) -> bytes:
+        """Run the encoded *query* on the node, and block the calling thread; see ``BlockingClient.query``."""
+        return self._checked_blocking_client().query(query, since, min_version)
+
+    def _checked_blocking_client(self) -> BlockingClient:
+        """Return the blocking client, or raise ``Closed`` if this connection is closed.
+
+        Without this check, the blocking client would reconnect, and could restart the process of a shared node.
+        """
+        if self.client.guard.is_closed:
+            raise Closed("this node is closed")
+        return self.blocking_client
