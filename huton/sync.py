@@ -1100,26 +1100,74 @@ class Transaction:
 class TransactionBucket(BucketView):
     """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``.
 
-    A key that the transaction itself has set has revision 0 until the commit.
+    Writes take effect when the transaction commits, so they return no revision, and a TTL starts at the commit. Until
+    then, a key that the transaction itself has set has revision 0.
 
-    ``scan`` reads a whole range, so the transaction also conflicts if another client inserts a key into that range. If
-    another client changes only a key's TTL, the transaction does not conflict, so a TTL may be outdated at commit.
+    ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
+    client inserts a key there. A transaction can read at most 10,000 keys. If another client changes only a key's TTL,
+    the transaction does not conflict, so a TTL that it has read may be outdated at commit.
 
-    Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads can also raise
-    ``Conflict``.
+    Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
+    that depend on a key's current state, can also raise ``Conflict``.
     """
 
     def __init__(self, inner: inner_transactions.TransactionBucket, loop: TrioLoop) -> None:
         self._inner: inner_transactions.TransactionBucket = inner
         self._loop = loop
 
-    def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None) -> None:
-        """Set *key* when the transaction commits. *ttl* is as for ``Bucket.set``, and starts at the commit."""
-        return self._loop.run_sync(self._inner.set, key, value, ttl=ttl)
+    def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+        """Set *key* to *value*. *ttl* and *only_if* are as for ``Bucket.set``.
+
+        Raises:
+            CompareFailed: the *only_if* condition is not met.
+        """
+        return self._loop.run_sync(self._inner.set, key, value, ttl=ttl, only_if=only_if)
+
+    def set_many(self, items: Items[bytes], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+        """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
+        return self._loop.run_sync(self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if)
+
+    def compare_and_set(self, key: Key, value: bytes, *, expected_revision: int, ttl: Ttl | None = None) -> None:
+        """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
+
+        Raises:
+            CompareFailed: the key has a different revision, or this transaction has already set it.
+        """
+        return self._loop.run_sync(
+            self._inner.compare_and_set, key, value, expected_revision=expected_revision, ttl=ttl
+        )
+
+    def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
+        """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
+
+        Raises:
+            CompareFailed: the key has a different revision or does not exist, or this transaction has already set it.
+        """
+        return self._loop.run_sync(self._inner.compare_and_delete, key, expected_revision=expected_revision)
 
     def delete(self, *keys: Key) -> None:
-        """Delete *keys* when the transaction commits. Missing keys are ignored."""
+        """Delete *keys*, without reading them. Missing keys are ignored."""
         return self._loop.run_sync(self._inner.delete, *keys)
+
+    def clear(self) -> None:
+        """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
+        return self._loop.run_sync(self._inner.clear)
+
+    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None) -> int:
+        """Read *key*, add *amount* to its decimal integer, and return the result; see ``Bucket.increment``.
+
+        Raises:
+            NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
+        """
+        return self._loop.run_sync(self._inner.increment, key, amount, ttl=ttl)
+
+    def expire(self, key: Key, ttl: Seconds) -> bool:
+        """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
+        return self._loop.run_sync(self._inner.expire, key, ttl)
+
+    def persist(self, key: Key) -> bool:
+        """Remove the time to live of *key*, and return whether it had one."""
+        return self._loop.run_sync(self._inner.persist, key)
 
 
 class CodedTransactionBucket(Generic[V]):

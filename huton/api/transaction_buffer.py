@@ -20,7 +20,16 @@ from huton.api.interface import TransactionBackend
 from huton.api.read_set import ReadSet
 from huton.errors import Conflict, InvalidRequest, NotUpgraded
 from huton.eventloop.thread_guard import Closed
-from huton.kv.commands import KEYS_MAX, Delete, Operation, SetWithOptions, TransactionCommand, check_value
+from huton.kv.commands import (
+    KEYS_MAX,
+    Clear,
+    Delete,
+    Expire,
+    Operation,
+    SetWithOptions,
+    TransactionCommand,
+    check_value,
+)
 from huton.kv.conditions import AtRevision, LockHeld, RangeUnchanged
 from huton.kv.keyspace import prefix_end
 from huton.kv.machine import KeyValue
@@ -83,7 +92,18 @@ class TransactionBuffer:
         # An index of the keys and ranges read. It is updated only when earlier reads must be revalidated.
         self._read_set = ReadSet()
         self._writes: dict[bytes, dict[bytes, PendingPut | None]] = {}
+        # The buckets to clear before the writes are applied. Their stored keys are hidden from later reads.
+        self._cleared: dict[bytes, None] = {}
+        # The new TTLs of keys that are not in ``_writes``, in nanoseconds; None removes a key's TTL.
+        self._new_ttls: dict[tuple[bytes, bytes], int | None] = {}
+        # The TTLs that the stored keys had when they were read, in seconds.
+        self._stored_ttls: dict[tuple[bytes, bytes], float] = {}
         self._write_count = 0
+
+    @property
+    def value_bytes_max(self) -> int:
+        """The maximum size of a value."""
+        return self._backend.value_bytes_max
 
     async def begin(self) -> None:
         """Open the transaction at the latest committed state."""
@@ -111,7 +131,7 @@ class TransactionBuffer:
             LockLost: the fencing lock is no longer held.
             RequestError: as for every write.
         """
-        if not self._writes or not self.is_open:
+        if not self._write_count or not self.is_open:
             return
         self.is_open = False
         conditions, fence_condition = (
@@ -119,7 +139,7 @@ class TransactionBuffer:
             () if self._fence_condition is None else (self._fence_condition,),
         )
         result = await submit_transaction(
-            self._backend, TransactionCommand((*conditions, *fence_condition), tuple(build_operations(self._writes)))
+            self._backend, TransactionCommand((*conditions, *fence_condition), self._operations())
         )
         if result.unmet is not None:
             raise (
@@ -128,6 +148,14 @@ class TransactionBuffer:
                 else _conflict_error(conditions[result.unmet])
             )
         self.revision = result.revision
+
+    def _operations(self) -> tuple[Operation, ...]:
+        """Return the operations that commit the buffered writes."""
+        return (
+            *[Clear(bucket) for bucket in self._cleared],
+            *build_operations(self._writes),
+            *[Expire(bucket, key, ttl) for (bucket, key), ttl in self._new_ttls.items()],
+        )
 
     # ------------------------------------------------------------------ reads
 
@@ -150,8 +178,7 @@ class TransactionBuffer:
             case CountQuery(bucket):
                 result = len(self.scan(bucket, b"", start=None, stop=None, limit=None, reverse=False))
             case TtlQuery(bucket, key):
-                (entry,) = self.get(bucket, (key,))
-                result = None if entry is None else entry.ttl
+                result = self._ttl(bucket, key)
             case _:
                 raise InvalidRequest(f"a transaction does not support {type(query).__name__}")
         return result
@@ -159,21 +186,58 @@ class TransactionBuffer:
     def get(self, bucket: bytes, keys: Sequence[bytes]) -> list[KeyValue | None]:
         """Return the entries for *keys* in order, including the transaction's own writes."""
         pending = self._writes.get(bucket, {})
-        unwritten = [key for key in dict.fromkeys(keys) if key not in pending]
-        if not unwritten:
-            return [_pending_entry(key, pending[key]) for key in keys]
+        stored = self._get_stored(bucket, [key for key in dict.fromkeys(keys) if key not in pending])
+        return [self._with_own_writes(bucket, key, stored.get(key)) for key in keys]
+
+    def _get_stored(self, bucket: bytes, keys: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
+        """Read the stored entries for the distinct *keys*, and require at commit that they are unchanged."""
+        if not keys or bucket in self._cleared:
+            return {}
         earlier_count = len(self._conditions)
-        entries, now = self._read(EntriesQuery(bucket, tuple(unwritten)))
-        found = dict(zip(unwritten, entries, strict=True))
+        entries, now = self._read(EntriesQuery(bucket, tuple(keys)))
+        found = dict(zip(keys, entries, strict=True))
         for key, entry in found.items():
-            if (bucket, key) not in self._key_conditions:
-                condition = AtRevision(bucket, key, (0 if entry is None else entry.mod_revision,))
-                self._key_conditions[bucket, key] = condition
+            revisions = (0 if entry is None else entry.mod_revision,)
+            earlier = self._key_conditions.get((bucket, key))
+            if earlier is None:
+                condition = self._key_conditions[bucket, key] = AtRevision(bucket, key, revisions)
                 self._add_condition(condition, 1)
+            elif earlier.revisions != revisions:
+                # Revalidation can miss this change: a key that was absent at first may be deleted again by then.
+                raise _conflict_error(earlier)
+            self._stored_ttls[bucket, key] = inf if entry is None else entry.ttl
         # A key that has not been modified since the read point needs no revalidation.
         if [key for key, entry in found.items() if entry is None or entry.mod_revision > self._read_point[0]]:
             self._advance_read_point(now, earlier_count)
-        return [_pending_entry(key, pending[key]) if key in pending else found[key] for key in keys]
+        return found
+
+    def _ttl(self, bucket: bytes, key: bytes) -> float | None:
+        pending = self._writes.get(bucket, {}).get(key)
+        if pending is not None and pending.keep_ttl:
+            self._get_stored(bucket, (key,))
+        (entry,) = self.get(bucket, (key,))
+        return None if entry is None else entry.ttl
+
+    def _with_own_writes(self, bucket: bytes, key: bytes, stored: KeyValue | None) -> KeyValue | None:
+        """Return the entry of *key* after applying the transaction's writes to its *stored* entry."""
+        writes = self._writes.get(bucket, {})
+        if key not in writes:
+            if stored is None or (bucket, key) not in self._new_ttls:
+                return stored
+            return attrs.evolve(stored, ttl=_ttl_seconds(self._new_ttls[bucket, key]))
+        pending = writes[key]
+        if pending is None:
+            return None
+        ttl = self._stored_ttls.get((bucket, key), inf) if pending.keep_ttl else _ttl_seconds(pending.ttl)
+        return KeyValue(key, pending.value, 0, 0, 0, ttl)
+
+    def _merge(
+        self, bucket: bytes, stored: Iterable[KeyValue], written: Iterable[bytes], *, reverse: bool
+    ) -> list[KeyValue]:
+        """Return the *stored* entries and the *written* keys in order, after applying the transaction's writes."""
+        by_key: dict[bytes, KeyValue | None] = {**dict.fromkeys(written), **{entry.key: entry for entry in stored}}
+        entries = [self._with_own_writes(bucket, key, by_key[key]) for key in sorted(by_key, reverse=reverse)]
+        return [entry for entry in entries if entry is not None]
 
     def scan(
         self,
@@ -194,11 +258,11 @@ class TransactionBuffer:
         writes = {key: pending for key, pending in self._writes.get(bucket, {}).items() if _in_range(key, low, high)}
         # Fetch extra entries, because each buffered write may hide a stored key.
         fetch_limit = KEYS_MAX + 1 if limit is None else min(limit + len(writes), KEYS_MAX + 1)
+        if bucket in self._cleared:
+            return self._merge(bucket, (), writes, reverse=reverse)[:limit]
         entries, now = self._read(ScanQuery(bucket, b"", low, high, fetch_limit, reverse))
         found = [entry for entry in entries if entry is not None]
-        merged: dict[bytes, KeyValue | None] = {entry.key: entry for entry in found}
-        merged.update({key: _pending_entry(key, pending) for key, pending in writes.items()})
-        result = [entry for _, entry in sorted(merged.items(), reverse=reverse) if entry is not None][:limit]
+        result = self._merge(bucket, found, writes, reverse=reverse)[:limit]
         if len(result) == limit:
             # Keys beyond the last result were not read.
             low, high = (result[-1].key, high) if reverse else (low, result[-1].key + b"\0")
@@ -270,16 +334,49 @@ class TransactionBuffer:
 
         The arguments are those of ``SetWithOptions``, already validated.
         """
-        self._write(bucket, key, PendingPut(check_value(value, self._backend.value_bytes_max), ttl, keep_ttl))
+        value = check_value(value, self._backend.value_bytes_max)
+        if keep_ttl:
+            # If the transaction has already changed the key's TTL, keep that one instead of the stored one.
+            writes = self._writes.get(bucket, {})
+            if key in writes:
+                earlier = writes[key]
+                ttl, keep_ttl = (None, False) if earlier is None else (earlier.ttl, earlier.keep_ttl)
+            elif (bucket, key) in self._new_ttls or bucket in self._cleared:
+                ttl, keep_ttl = self._new_ttls.get((bucket, key)), False
+        self._write(bucket, key, PendingPut(value, ttl, keep_ttl))
 
     def delete(self, bucket: bytes, key: bytes) -> None:
         """Buffer a deletion of *key*."""
         self._write(bucket, key, None)
 
+    def expire(self, bucket: bytes, key: bytes, ttl: int | None) -> None:
+        """Buffer a change of the TTL of the existing *key* to *ttl* nanoseconds. None removes the TTL."""
+        pending = self._writes.get(bucket, {}).get(key)
+        if ttl == 0:
+            self.delete(bucket, key)
+        elif pending is not None:
+            self._write(bucket, key, PendingPut(pending.value, ttl, keep_ttl=False))
+        else:
+            is_new = (bucket, key) not in self._new_ttls
+            self._new_ttls[bucket, key] = ttl
+            self._count_writes(is_new)
+
+    def clear(self, bucket: bytes) -> None:
+        """Buffer a deletion of all keys in *bucket*. It replaces the earlier writes to that bucket."""
+        new_ttls = {bucket_key: ttl for bucket_key, ttl in self._new_ttls.items() if bucket_key[0] != bucket}
+        replaced = len(self._writes.pop(bucket, ())) + len(self._new_ttls) - len(new_ttls) + (bucket in self._cleared)
+        self._new_ttls, self._cleared[bucket] = new_ttls, None
+        self._count_writes(1 - replaced)
+
     def _write(self, bucket: bytes, key: bytes, pending: PendingPut | None) -> None:
         writes = self._writes.setdefault(bucket, {})
-        self._write_count += key not in writes
+        is_new = key not in writes and (bucket, key) not in self._new_ttls
+        self._new_ttls.pop((bucket, key), None)
         writes[key] = pending
+        self._count_writes(is_new)
+
+    def _count_writes(self, count: int) -> None:
+        self._write_count += count
         if self._write_count > KEYS_MAX:
             raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys")
 
@@ -288,10 +385,8 @@ def _in_range(key: bytes, low: bytes, high: bytes | None) -> bool:
     return low <= key and (high is None or key < high)
 
 
-def _pending_entry(key: bytes, pending: PendingPut | None) -> KeyValue | None:
-    if pending is None:
-        return None
-    return KeyValue(key, pending.value, 0, 0, 0, inf if pending.ttl is None else pending.ttl / 1e9)
+def _ttl_seconds(ttl: int | None) -> float:
+    return inf if ttl is None else ttl / 1e9
 
 
 def build_operations(writes: Mapping[bytes, Mapping[bytes, PendingPut | None]]) -> Iterable[Operation]:
