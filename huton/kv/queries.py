@@ -19,7 +19,18 @@ from huton.errors import InvalidRequest
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, TransactionCommand
 from huton.kv.conditions import Condition
 from huton.kv.field_types import AtMostKeysMax, BucketName, Key, Keys, RangeBound, Revision
-from huton.kv.keyspace import KeyValue, count_keys, get_entry, get_expiry, get_value, list_buckets, remaining_ns, scan
+from huton.kv.keyspace import (
+    KeyValue,
+    count_keys,
+    get_entry,
+    get_expiry,
+    get_value,
+    list_buckets,
+    record_value,
+    remaining_ns,
+    scan,
+    scan_range,
+)
 from huton.kv.transactions import first_unmet, is_too_large
 from huton.statemachine import StateReader
 
@@ -31,6 +42,8 @@ __all__ = [
     "CountQuery",
     "EntriesQuery",
     "EntryQuery",
+    "Page",
+    "PageQuery",
     "Query",
     "ReadContext",
     "ReadPoint",
@@ -48,7 +61,17 @@ QUERY_BYTES_MAX: Final = 16 << 20
 """The maximum total size of the keys and values in a remote client's result. A single key may exceed it."""
 
 PAGE_KEYS: Final = 1_000
-"""The number of keys that a remote client's scan reads between checks of the result size."""
+"""The most keys in a ``Page``. A remote client's scan also reads this many keys between checks of the result size."""
+
+PAGE_BYTES: Final = 1 << 20
+KEYS_ONLY_PAGE_BYTES: Final = 16 << 20
+"""A ``Page`` ends before the records that it reads exceed this size, but it holds at least one key.
+
+A page without values has a limit too, because the node still reads the whole records, and blocks while it does.
+"""
+
+Page = tuple[list[tuple[bytes, bytes]], bool]
+"""Consecutive keys with their values, and whether the range has more keys."""
 
 ChangedKeys = list[tuple[bytes, bytes]] | None
 """The changed keys as (bucket, key) pairs, or None if they are unknown."""
@@ -292,6 +315,31 @@ class ChangesQuery(Query[tuple[int, int, ChangedKeys]], frozen=True, tag=8):
         changed_keys = context.changed_keys
         keys = None if changed_keys is None else changed_keys(self.revision, self.cluster_time, self.limit)
         return context.revision, context.state.cluster_time, keys
+
+
+class PageQuery(Query[Page], frozen=True, tag=9):
+    """Query the first ``Page`` of a range of keys. With *keys_only*, the values in the result are empty.
+
+    Members too old to support this query reply with ``InvalidRequest``.
+    """
+
+    bucket: BucketName
+    prefix: RangeBound
+    start: RangeBound | None
+    stop: RangeBound | None
+    reverse: bool
+    keys_only: bool
+
+    def evaluate(self, context: ReadContext) -> Page:
+        items: list[tuple[bytes, bytes]] = []
+        remaining = KEYS_ONLY_PAGE_BYTES if self.keys_only else PAGE_BYTES
+        records = scan_range(context.state, self.bucket, self.prefix, self.start, self.stop, reverse=self.reverse)
+        for key, record in records:
+            remaining -= len(key) + len(record)
+            if items and (remaining < 0 or len(items) >= PAGE_KEYS):
+                return items, True
+            items.append((key, b"" if self.keys_only else record_value(record)))
+        return items, False
 
 
 # ---------------------------------------------------------------------- remote clients
