@@ -6,7 +6,7 @@ types, never subclasses, so compiled modules and the node's event loop never see
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta  # noqa: TID251  # a duration type, not a clock
 from itertools import islice
 from typing import Final, Literal, SupportsFloat, TypeVar
@@ -176,31 +176,31 @@ def check_batch(keys: Sequence[Key]) -> tuple[bytes, ...]:
     return check_keys(converted) if converted else ()
 
 
-def keys_bytes(keys: Sequence[Key]) -> list[bytes]:
-    """Convert each of *keys* with ``key_bytes``.
+def keys_bytes(keys: Sequence[Key], convert: Callable[[Key], bytes] = key_bytes) -> list[bytes]:
+    """Convert each of *keys* with *convert*.
 
     Raises:
         InvalidRequest: a key is invalid, or *keys* is a single key or an iterator that yields too many keys.
     """
     if type(keys) is list or type(keys) is tuple:
-        return [key_bytes(key) for key in keys]
+        return [convert(key) for key in keys]
     if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
         raise InvalidRequest(f"expected a list of keys, got {describe_value(to_builtin(keys))}")
-    checked = [key_bytes(key) for key in islice(keys, KEYS_MAX + 1)]  # An iterator may be infinite.
+    checked = [convert(key) for key in islice(keys, KEYS_MAX + 1)]  # An iterator may be infinite.
     if len(checked) > KEYS_MAX:
         raise InvalidRequest(f"expected 1 to {KEYS_MAX} keys, got more")
     return checked
 
 
-def item_bytes(items: Items[V]) -> dict[bytes, V]:
-    """Return *items* with each key converted by ``key_bytes``.
+def item_bytes(items: Items[V], convert: Callable[[Key], bytes] = key_bytes) -> dict[bytes, V]:
+    """Return *items* with each key converted by *convert*.
 
     Raises:
         InvalidRequest: *items* is not a mapping, or a key is invalid or occurs both as str and as bytes.
     """
     if not isinstance(items, (dict, Mapping)):
         raise InvalidRequest(f"expected a dict of keys and values, got {type(items).__name__}")
-    checked = {key if type(key) is bytes else key_bytes(key): value for key, value in items.items()}
+    checked = {key if type(key) is bytes else convert(key): value for key, value in items.items()}
     if len(checked) != len(items):
         raise InvalidRequest("the same key is given twice, as str and as bytes")
     return checked

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 from collections.abc import MutableMapping
 from math import inf
-from typing import Generic, Literal, TypeVar, cast
+from typing import Generic, Literal, cast
 
 import attrs
+from typing_extensions import TypeVar
 
 from huton.errors import InvalidRequest
 
-__all__ = ["Batch", "Change", "ChangeKind"]
+__all__ = ["Batch", "Change", "ChangeKind", "K"]
 
 V = TypeVar("V")
+K = TypeVar("K", bound=str | bytes, default=bytes)
+"""The type in which a bucket returns its keys."""
 
 ChangeKind = Literal["set", "ttl", "deleted", "expired", "cleared"]
 
 
 @attrs.frozen
-class Change(Generic[V]):
+class Change(Generic[V, K]):
     """One change to one key.
 
     Attributes:
@@ -33,7 +36,7 @@ class Change(Generic[V]):
     """
 
     kind: ChangeKind
-    key: bytes
+    key: K
     value: V | None = None
     mod_revision: int = 0
     ttl: float = attrs.field(default=inf, eq=False)
@@ -41,7 +44,7 @@ class Change(Generic[V]):
 
 
 @attrs.frozen
-class Batch(Generic[V]):
+class Batch(Generic[V, K]):
     """A group of changes that a watch delivers together.
 
     Normally a batch holds the changes of one command. A watch can also send the bucket's current contents, which
@@ -57,11 +60,11 @@ class Batch(Generic[V]):
     """
 
     revision: int
-    changes: tuple[Change[V], ...] = ()
+    changes: tuple[Change[V, K], ...] = ()
     reset: bool = False
     complete: bool = True
 
-    def update(self, known: MutableMapping[bytes, V]) -> None:
+    def update(self, known: MutableMapping[K, V]) -> None:
         """Apply this batch to *known*, a mapping of keys to values that mirrors the bucket.
 
         Raises:

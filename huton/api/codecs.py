@@ -3,30 +3,40 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import lru_cache
 from math import inf
-from typing import Any, Final, Generic, Literal, TypeVar
+from typing import Any, Final, Generic, Literal, TypeVar, cast
 
 import attrs
+import msgspec
 
-from huton.api.changes import Batch, Change
+from huton.api.arguments import Items, Key, item_bytes, key_bytes
+from huton.api.changes import Batch, Change, K
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value, to_builtin
 from huton.kv.machine import KeyValue
 
-__all__ = ["Codec", "Coder", "Entry", "make_coder"]
+__all__ = ["Codec", "CodecName", "Coder", "Entry", "make_coder"]
 
 V = TypeVar("V")
 
 Codec = tuple[Callable[[V], bytes], Callable[[bytes], V]]
 """A pair of functions ``(encode, decode)`` that convert a value to bytes and back."""
 
+CodecName = Literal["text", "json", "msgpack", "pickle"]
+
+TYPED_CODECS_MAX: Final = 256
+"""How many codecs for the *type* argument of ``Node.bucket`` are cached. The least recently used one is dropped."""
+
 
 @attrs.frozen
-class Entry(Generic[V]):
+class Entry(Generic[V, K]):
     """Like ``KeyValue``, but with the value decoded by the bucket's codec."""
 
-    key: bytes
+    key: K
     value: V
     create_revision: int
     mod_revision: int
@@ -35,10 +45,34 @@ class Entry(Generic[V]):
 
 
 @attrs.frozen
-class Coder(Generic[V]):
-    """Wraps a codec, and converts its exceptions to ``InvalidRequest`` errors that say what failed."""
+class Coder(Generic[V, K]):
+    """Converts a bucket's keys and values. Exceptions of the codec become ``InvalidRequest`` errors.
+
+    Attributes:
+        codec: converts the values.
+        text_keys: whether keys are returned as str. Bytes that are not UTF-8 become surrogate escapes, as in
+            ``os.fsdecode``, so every stored key can be listed and passed back.
+        is_builtin: whether the codec is one of huton's. Tracebacks then omit its frames.
+    """
 
     codec: Codec[V]
+    text_keys: bool = False
+    is_builtin: bool = False
+
+    def encode_key(self, key: Key) -> bytes:
+        """Return *key* as bytes; see ``key_bytes``."""
+        if self.text_keys and type(key) is str:
+            with suppress(UnicodeEncodeError):
+                return key.encode(errors="surrogateescape")
+        return key if type(key) is bytes else key_bytes(key)
+
+    def encode_bound(self, bound: Key | None) -> bytes | None:
+        """Return the start or stop key of a range as bytes; None stays None."""
+        return None if bound is None else self.encode_key(bound)
+
+    def decode_key(self, key: bytes) -> K:
+        """Return the stored *key* in the bucket's key type."""
+        return cast("K", key.decode(errors="surrogateescape") if self.text_keys else key)
 
     def encode(self, value: V) -> bytes:
         """Encode *value* as bytes.
@@ -49,10 +83,14 @@ class Coder(Generic[V]):
         try:
             data: object = self.codec[0](value)
         except Exception as error:
-            raise InvalidRequest(f"the codec cannot encode the value: {error}") from error
+            raise InvalidRequest(f"the codec cannot encode the value: {error}") from self._cause(error)
         if not isinstance(data, bytes):
             raise InvalidRequest(f"expected the codec to return bytes, got {type(data).__name__}")
         return data
+
+    def encode_items(self, items: Items[V]) -> dict[bytes, bytes]:
+        """Encode the keys and values of *items*; see ``item_bytes``."""
+        return {key: self.encode(value) for key, value in item_bytes(items, self.encode_key).items()}
 
     def decode(self, key: bytes, data: bytes) -> V:
         """Decode *data*, the stored value of *key*.
@@ -63,38 +101,53 @@ class Coder(Generic[V]):
         try:
             return self.codec[1](data)
         except Exception as error:
-            raise InvalidRequest(f"the codec cannot decode the value of {key!r}: {error}") from error
+            raise InvalidRequest(f"the codec cannot decode the value of {key!r}: {error}") from self._cause(error)
 
-    def decode_entry(self, raw: KeyValue) -> Entry[V]:
-        """Return *raw* with its value decoded.
+    def _cause(self, error: Exception) -> Exception:
+        return error.with_traceback(None) if self.is_builtin else error
+
+    def decode_value(self, item: tuple[bytes, bytes]) -> V:
+        """Decode the value of *item*, a stored key and its value."""
+        return self.decode(*item)
+
+    def decode_item(self, item: tuple[bytes, bytes]) -> tuple[K, V]:
+        """Decode *item*, a stored key and its value."""
+        return self.decode_key(item[0]), self.decode(*item)
+
+    def decode_entry(self, raw: KeyValue) -> Entry[V, K]:
+        """Return *raw* with its key and value decoded.
 
         Raises:
             InvalidRequest: the codec cannot decode the value.
         """
         value = self.decode(raw.key, raw.value)
-        return Entry(raw.key, value, raw.create_revision, raw.mod_revision, raw.version, raw.ttl)
+        return Entry(self.decode_key(raw.key), value, raw.create_revision, raw.mod_revision, raw.version, raw.ttl)
 
-    def decode_entries(self, raw: Iterable[KeyValue]) -> list[Entry[V]]:
+    def decode_optional_entry(self, raw: KeyValue | None) -> Entry[V, K] | None:
+        """Like ``decode_entry``, but None stays None."""
+        return None if raw is None else self.decode_entry(raw)
+
+    def decode_entries(self, raw: Iterable[KeyValue]) -> list[Entry[V, K]]:
         """Decode the values of *raw*. A decoding error is deferred until the caller accesses that value."""
         return [self._decode_entry_or_defer(entry) for entry in raw]
 
-    def _decode_entry_or_defer(self, raw: KeyValue) -> Entry[V]:
+    def _decode_entry_or_defer(self, raw: KeyValue) -> Entry[V, K]:
         try:
             return self.decode_entry(raw)
         except InvalidRequest:
             return _UnreadableEntry(raw, self)
 
-    def decode_batch(self, raw: Batch[bytes]) -> Batch[V]:
+    def decode_batch(self, raw: Batch[bytes]) -> Batch[V, K]:
         """Decode the values in the batch *raw*. A decoding error is deferred until the caller accesses that value."""
         changes = tuple([self._decode_change(change) for change in raw.changes])
         return Batch(raw.revision, changes, raw.reset, raw.complete)
 
-    def _decode_change(self, raw: Change[bytes]) -> Change[V]:
+    def _decode_change(self, raw: Change[bytes]) -> Change[V, K]:
         key, value, previous = raw.key, raw.value, raw.previous
         try:
             return Change(
                 raw.kind,
-                key,
+                self.decode_key(key),
                 None if value is None else self.decode(key, value),
                 raw.mod_revision,
                 raw.ttl,
@@ -104,20 +157,22 @@ class Coder(Generic[V]):
             return _UnreadableChange(raw, self)
 
 
-class _Unreadable(Generic[V]):
+class _Unreadable(Generic[V, K]):
     """An entry or change whose value failed to decode. Accessing that value raises; other attributes work."""
 
     __slots__ = ()
-    _coder: Coder[V]
+    _coder: Coder[V, K]
     _raw: Change[bytes] | KeyValue
 
-    def __init__(self, raw: Change[bytes] | KeyValue, coder: Coder[V]) -> None:
+    def __init__(self, raw: Change[bytes] | KeyValue, coder: Coder[V, K]) -> None:
         # The inherited slots stay unset, so that Python falls back to __getattr__ for them.
         object.__setattr__(self, "_raw", raw)
         object.__setattr__(self, "_coder", coder)
 
     def __getattr__(self, name: str) -> object:
         raw = getattr(self._raw, name)
+        if name == "key":
+            return self._coder.decode_key(raw)
         if raw is None or name not in ("value", "previous"):
             return raw
         return self._coder.decode(self._raw.key, raw)
@@ -135,32 +190,120 @@ class _Unreadable(Generic[V]):
         return type(self), (self._raw, self._coder)
 
 
-class _UnreadableChange(_Unreadable[V], Change[V]):
+class _UnreadableChange(_Unreadable[V, K], Change[V, K]):
     __slots__ = ("_coder", "_raw")
 
 
-class _UnreadableEntry(_Unreadable[V], Entry[V]):
+class _UnreadableEntry(_Unreadable[V, K], Entry[V, K]):
     __slots__ = ("_coder", "_raw")
+
+
+# ---------------------------------------------------------------------- built-in codecs
+
+
+def _encode_bytes(value: object) -> bytes:
+    if not isinstance(value, bytes):
+        raise TypeError(f"expected bytes, got {type(value).__name__}")
+    return value
+
+
+def _encode_text(value: object) -> bytes:
+    if not isinstance(value, str):
+        raise TypeError(f"expected str, got {type(value).__name__}")
+    return str.encode(value)
 
 
 def _encode_json(value: object) -> bytes:
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
-def make_coder(codec: Literal["json"] | Codec[V]) -> Coder[V]:
-    """Return the ``Coder`` for the *codec* argument of ``Node.bucket``.
+def _encode_msgpack(value: object) -> bytes:
+    data = msgspec.msgpack.encode(value)
+    msgspec.msgpack.decode(data)  # For example, a dict with a frozen dataclass as a key could not be read back.
+    return data
+
+
+def _encode_pickle(value: object) -> bytes:
+    # A fixed protocol, so that a newer Python writes values that older ones can read.
+    return pickle.dumps(value, protocol=5)
+
+
+_BYTES: Final[Codec[bytes]] = (_encode_bytes, bytes)
+
+_NAMED_CODECS: Final[Mapping[str, Codec[Any]]] = {
+    "text": (_encode_text, bytes.decode),
+    "json": (_encode_json, json.loads),
+    "msgpack": (_encode_msgpack, msgspec.msgpack.decode),
+    "pickle": (_encode_pickle, pickle.loads),
+}
+
+
+class _TypedCodec:
+    """Converts values of *value_type* to and from the format *name*, which is "json" or "msgpack".
 
     Raises:
-        InvalidRequest: *codec* is neither "json" nor a pair of functions.
+        TypeError: msgspec does not support *value_type*.
     """
-    pair: object = to_builtin(codec)
-    if type(pair) is str and pair == "json":
-        return _JSON
-    if not isinstance(pair, tuple) or len(pair) != 2 or not all(map(callable, pair)):
-        raise InvalidRequest(
-            f"codec is {describe_value(pair)}: expected 'json' or a pair of functions (encode, decode)"
-        )
-    return Coder(pair)
+
+    def __init__(self, name: str, value_type: Any) -> None:  # Any: a class or a type expression
+        # msgspec accepts any class here, and fails only when it decodes a value.
+        if isinstance(msgspec.inspect.type_info(value_type), msgspec.inspect.CustomType):
+            raise TypeError("expected a dataclass, an attrs class, a msgspec.Struct or a type such as list[int]")
+        module = msgspec.json if name == "json" else msgspec.msgpack
+        self._arguments = name, value_type
+        self._encode: Callable[[object], bytes] = module.Encoder().encode
+        self._decode: Callable[[bytes], object] = module.Decoder(value_type).decode
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _TypedCodec, self._arguments
+
+    def encode(self, value: object) -> bytes:
+        data = self._encode(value)
+        self._decode(data)  # msgspec checks types only when it decodes. Without this, every reader would fail.
+        return data
+
+    def decode(self, data: bytes) -> object:
+        return self._decode(data)
 
 
-_JSON: Final[Coder[Any]] = Coder((_encode_json, json.loads))
+_cached_typed_codec: Final = lru_cache(TYPED_CODECS_MAX)(_TypedCodec)
+
+
+def make_coder(codec: object, value_type: object = None, key_type: object = None) -> Coder[Any, Any]:
+    """Return the ``Coder`` for the arguments *codec*, *type* and *key_type* of ``Node.bucket``.
+
+    Raises:
+        InvalidRequest: an argument is invalid.
+    """
+    if key_type is not None and key_type is not str and key_type is not bytes:
+        raise InvalidRequest(f"key_type is {_describe_type(key_type)}: expected the class str or the class bytes")
+    codec = to_builtin(codec)
+    pair = _find_codec(codec) if value_type is None else _typed_codec(codec, value_type)
+    return Coder(pair, text_keys=key_type is str, is_builtin=pair is not codec)
+
+
+def _find_codec(codec: object) -> Codec[Any]:
+    if codec is None:
+        return _BYTES
+    if type(codec) is str and codec in _NAMED_CODECS:
+        return _NAMED_CODECS[codec]
+    if isinstance(codec, tuple) and len(codec) == 2 and all(map(callable, codec)):
+        return codec
+    if isinstance(codec, type):
+        raise InvalidRequest(f"codec is the class {codec.__name__}: pass type={codec.__name__} instead")
+    names = ", ".join(map(repr, _NAMED_CODECS))
+    raise InvalidRequest(f"codec is {describe_value(codec)}: expected {names} or a pair of functions (encode, decode)")
+
+
+def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class or a type expression
+    if name is not None and (type(name) is not str or name not in ("json", "msgpack")):
+        raise InvalidRequest(f"codec is {describe_value(name)}: with type=, expected 'json' or 'msgpack'")
+    try:
+        typed = _cached_typed_codec(name or "json", value_type)
+    except Exception as error:  # Evaluating the annotations of a class can raise anything.
+        raise InvalidRequest(f"type is {_describe_type(value_type)}: {error}") from None
+    return typed.encode, typed.decode
+
+
+def _describe_type(value: object) -> str:
+    return value.__name__ if isinstance(value, type) else describe_value(value)

@@ -121,8 +121,8 @@ async def test_codec_errors_are_reported_with_context(tmp_path: Path) -> None:
         assert [unreadable, readable] == users.scan_local() != await node.bucket("users").scan()
         with pytest.raises(InvalidRequest, match="cannot decode the value of b'k'"):
             print(unreadable.value)
-        with pytest.raises(InvalidRequest, match="codec is 'pickle'"):
-            node.bucket("users", codec="pickle")  # type: ignore[call-overload]  # deliberately wrong
+        with pytest.raises(InvalidRequest, match="codec is 'yaml'"):
+            node.bucket("users", codec="yaml")  # type: ignore[call-overload]  # deliberately wrong
 
 
 async def test_a_pair_of_functions_works_as_a_codec(tmp_path: Path) -> None:
