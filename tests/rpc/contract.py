@@ -46,6 +46,20 @@ def check_transactions(node: huton.sync.Node, name: str) -> None:
         inner.get("c")
         inner.get("none")
 
+    with node.transaction() as transaction:
+        inner = transaction.bucket(f"{name} counters")
+        assert (inner.increment("n", 2, ttl=1000), inner.increment("n"), inner.count(), inner.ttl("n")) == (
+            2,
+            3,
+            1,
+            1000,
+        )
+    with node.transaction() as transaction:
+        inner = transaction.bucket(f"{name} counters")
+        assert (inner.increment("n"), inner.persist("n")) == (4, True)
+        inner.clear()
+    assert node.bucket(f"{name} counters").count() == 0
+
 
 def check_locks(node: huton.sync.Node, name: str) -> None:
     """Check mutual exclusion, fenced writes and waiting for the lock *name*."""
@@ -113,9 +127,24 @@ def check_views(node: huton.sync.Node, name: str) -> None:
     assert BackupReader(BytesIO(b"".join(node.backup()))).check() == keys
 
 
+def check_empty_batches(node: huton.sync.Node, name: str) -> None:
+    """Check that calls without keys do nothing, in buckets, views and transactions."""
+    bucket = node.bucket(name)
+    assert (bucket.get_many([]), bucket.get_many_local([]), bucket.set_many({}), bucket.delete()) == ([], [], 0, 0)
+    with node.view() as view:
+        assert view.bucket(name).get_many([]) == []
+    with node.transaction() as transaction:
+        inner = transaction.bucket(name)
+        assert inner.get_many([]) == []
+        inner.set_many({})
+        inner.delete()
+    assert transaction.revision is None
+
+
 def check_node(node: huton.sync.Node, name: str) -> None:
     """Run all checks on *node*, using the new bucket *name*."""
     bucket = node.bucket(name)
+    assert (type(node._inner), type(bucket._inner)) == (huton.Node, huton.Bucket)
     revision = bucket.set("a", b"1")
     assert bucket.set_many({"b": b"2", "c": b"3"}, ttl=1000) > revision
 
@@ -154,6 +183,7 @@ def check_node(node: huton.sync.Node, name: str) -> None:
     check_locks(node, name)
     check_watches(node, name)
     check_views(node, name)
+    check_empty_batches(node, name)
 
     assert node.status().name == node.name
     assert node.name in [member.name for member in node.members()]
