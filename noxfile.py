@@ -125,6 +125,7 @@ def generate(session: nox.Session) -> None:
     session.install("-e", ".", *group("lint"))
     session.run("python", "-m", "tools.facades")
     session.run("python", "-m", "tools.reference")
+    session.run("python", "-m", "tools.command_tables")
 
 
 @nox.session
