@@ -18,6 +18,7 @@ from huton.sim.cli.diff import diff
 from huton.sim.cli.show import show
 from huton.sim.cli.shrink import shrink
 from huton.sim.cli.single import replay, run
+from huton.sim.exhaust.commands import exhaust, exhaust_mutants
 from huton.sim.mutants import NoCheckout, find_mutants
 from huton.sim.mutation import BUDGET_S, MutantResult, MutationResults, mutant_runner, run_mutants
 from huton.sim.profile import PROFILE_NAMES, load_profile
@@ -45,6 +46,8 @@ main.add_command(shrink)
 main.add_command(show)
 main.add_command(diff)
 main.add_command(campaign)
+main.add_command(exhaust)
+main.add_command(exhaust_mutants)
 
 
 @main.command(epilog=EPILOG)

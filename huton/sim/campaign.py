@@ -31,6 +31,7 @@ __all__ = [
     "CampaignJournal",
     "CampaignJournalError",
     "CampaignStats",
+    "create_pool",
     "reduce_gc_frequency",
     "run_schedules",
     "run_seeds",
@@ -158,14 +159,15 @@ def run_schedules(schedules: Sequence[Schedule], *, jobs: int) -> Iterator[RunRe
     if jobs == 1:
         yield from map(simulate, schedules)
         return
-    with _create_pool(jobs) as pool:
+    with create_pool(jobs) as pool:
         try:
             yield from pool.map(simulate, schedules)
         finally:
             pool.shutdown(cancel_futures=True)
 
 
-def _create_pool(jobs: int) -> ProcessPoolExecutor:
+def create_pool(jobs: int) -> ProcessPoolExecutor:
+    """Return a pool of *jobs* worker processes, which exit if the current process dies."""
     # Spawn rather than fork, so that a worker inherits no state and behaves like a run on another machine.
     return ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_init_worker)
 
@@ -182,7 +184,7 @@ def run_seeds(seeds: Sequence[int], config: CampaignConfig, *, jobs: int) -> Ite
         for seed in seeds:
             yield simulate(config.schedule(seed))
         return
-    with _create_pool(jobs) as pool:
+    with create_pool(jobs) as pool:
         chunks = [seeds[first : first + SEEDS_PER_CHUNK] for first in range(0, len(seeds), SEEDS_PER_CHUNK)]
         futures: list[Future[list[RunReport]]] = [pool.submit(_run_chunk, chunk, config) for chunk in chunks]
         try:

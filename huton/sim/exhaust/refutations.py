@@ -1,0 +1,93 @@
+"""Search mutated copies of the package, and keep the record of which scope refutes which mutant.
+
+A scope *refutes* a mutant (a deliberate bug) if the search finds a counterexample. A failure during the scope's setup
+does not count, because the setup is a fixed run and not a search.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from huton.sim.campaign import reduce_gc_frequency
+from huton.sim.exhaust.scopes import SCOPES
+from huton.sim.exhaust.search import Search
+from huton.sim.mutants import MUTANTS_DIR, Mutant, mutated_package
+
+__all__ = ["RECORD", "Refutation", "read_record", "refute", "run_mutated", "write_record"]
+
+RECORD: Final = MUTANTS_DIR / "exhaust.txt"
+
+HEADER: Final = """\
+# Which scope of the exhaustive search refutes which mutant. Written by `python -m huton.sim exhaust-mutants --record`.
+# Columns: mutant, scope, the check that fails, the steps of the counterexample, and the states visited until then.
+"""
+
+
+class Refutation(NamedTuple):
+    """A search of ``scope`` found that ``mutant`` violates ``check`` after ``steps`` steps."""
+
+    mutant: str
+    scope: str
+    check: str
+    steps: int
+    states: int
+
+    @classmethod
+    def parse(cls, line: str) -> Refutation:
+        mutant, scope, check, steps, states = line.split()
+        return cls(mutant, scope, check, int(steps), int(states))
+
+    def format_line(self) -> str:
+        return f"{self.mutant:<56} {self.scope:<22} {self.check:<20} {self.steps:3} {self.states:7}"
+
+
+def read_record() -> list[Refutation]:
+    """Return the recorded refutations."""
+    lines = RECORD.read_text(encoding="utf-8").splitlines()
+    return [Refutation.parse(line) for line in lines if line and not line.startswith("#")]
+
+
+def write_record(refutations: Iterable[Refutation]) -> None:
+    """Replace the recorded refutations."""
+    RECORD.write_text(HEADER + "".join(f"{item.format_line()}\n" for item in sorted(refutations)), encoding="utf-8")
+
+
+def run_mutated(
+    mutant: Mutant, module: str, arguments: Sequence[str], *, capture: bool
+) -> subprocess.CompletedProcess[str]:
+    """Run *module* as a program, in a copy of the package that has the bug *mutant*."""
+    # Disable coverage: it would measure only the copy, and would double the run time.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
+    with mutated_package(mutant) as directory:
+        return subprocess.run(
+            [sys.executable, "-m", module, *arguments],
+            cwd=directory,
+            env=environment | {"PYTHONPATH": str(directory)},
+            capture_output=capture,
+            text=True,
+            check=False,
+        )
+
+
+def refute(mutant: Mutant, scopes: Sequence[str], states_max: int) -> list[Refutation]:
+    """Search up to *states_max* states of each of the *scopes*, and return the refutations of *mutant*."""
+    process = run_mutated(mutant, __name__, [mutant.name, str(states_max), *scopes], capture=True)
+    if process.returncode:
+        raise RuntimeError(f"cannot search mutant {mutant.name}:\n{process.stderr}")
+    return [Refutation.parse(line) for line in process.stdout.splitlines()]
+
+
+if __name__ == "__main__":
+    reduce_gc_frequency()
+    _, mutant_name, limit, *scope_names = sys.argv
+    for scope_name in scope_names:
+        search = Search(SCOPES[scope_name])
+        found = search.run(int(limit))
+        if found is not None and not found.is_in_setup:
+            length = len(found.cluster.steps) - found.setup_steps
+            refutation = Refutation(mutant_name, scope_name, found.violation.check, length, search.states)
+            sys.stdout.write(refutation.format_line() + "\n")
