@@ -20,6 +20,7 @@ from huton.base.cli_output import OutputCheckedGroup
 from huton.bench.backup import measure_backups_and_scrapes
 from huton.bench.clusters import parse_agent_command
 from huton.bench.compare import FAILURE_SIGNALS, compare, compare_with_redis
+from huton.bench.embedded import format_embedded, measure_embedded
 from huton.bench.growth import measure_growth
 from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases, plot_timeline
 from huton.bench.rpc import measure_rpc_clients
@@ -74,7 +75,7 @@ def _parse_program_option(_context: click.Context, _parameter: click.Parameter, 
 
 @click.group(cls=OutputCheckedGroup, output_error_code=1, context_settings=CONTEXT_SETTINGS)
 def main() -> None:
-    """Benchmark a cluster of three huton agents on this machine."""
+    """Benchmark huton on this machine: embedded in a program, or as a cluster of three agents."""
 
 
 @main.command(
@@ -332,6 +333,30 @@ def programs_(rounds: int, seconds: float, directory: Path | None, json_file: Pa
     for variant, rate in results.items():
         click.echo(f"{variant:<14} {rate:>8,.0f} writes per second")
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "per_second": results})
+
+
+@main.command(
+    epilog="""\b
+Requires diskcache, and without --quick also redis-py and Redis:
+  pip install --group bench
+  apt-get install redis-server"""
+)
+@click.option("--quick", is_flag=True, help="Measure only the ratios that have a target.")
+@rounds_option(default=9)
+@seconds_option(default=0.1)
+@click.option(
+    "--keys", type=click.IntRange(1), default=1_000_000, show_default=True, help="Size of the large data set."
+)
+@directory_option
+@json_option
+def embedded(
+    *, quick: bool, rounds: int, seconds: float, keys: int, directory: Path | None, json_file: Path | None
+) -> None:
+    """Compare the embedded API with diskcache, SQLite, LMDB and redis-py, and print Markdown tables."""
+    with _work_directory(directory) as work:
+        results = measure_embedded(work, rounds, seconds, large_keys=keys, quick=quick)
+    click.echo(format_embedded(results))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
 
 
 @contextmanager

@@ -14,6 +14,7 @@ import os
 import signal
 import tempfile
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from statistics import median
 from time import perf_counter_ns, sleep
@@ -27,7 +28,7 @@ import huton
 from huton.config import Config
 from huton.rpc.shared_directory import OWNER_FILE
 
-__all__ = ["main"]
+__all__ = ["main", "stop_shared_node"]
 
 DurationsNs = list[int]
 """The duration of each call, in nanoseconds."""
@@ -85,8 +86,13 @@ def _measure_shared(config: Config, calls: int) -> tuple[DurationsNs, ...]:
     try:
         return _measure_sync(attrs.evolve(config, shared=True), calls)
     finally:
-        # The shared node would linger for a few seconds and disturb the next measurement.
-        pid = int((config.data_dir / OWNER_FILE).read_text())
+        stop_shared_node(config.data_dir)
+
+
+def stop_shared_node(data_dir: Path) -> None:
+    """Stop the shared node of *data_dir*, if any. It would linger for a few seconds and disturb other measurements."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        pid = int((data_dir / OWNER_FILE).read_text())
         os.kill(pid, signal.SIGTERM)
         while is_alive(pid):
             sleep(0.01)

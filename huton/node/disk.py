@@ -373,6 +373,7 @@ class DiskDriver:
         while True:
             await self._checkpoints_wakeup.wait()
             while (effect := self._queue.next_checkpoint()) is not None:
+                log.debug("writing a checkpoint at index %d", effect.snapshot.index)
                 try:
                     free_space = await self._env.offload.run_sync(partial(self._write_checkpoint, effect))
                 except (OSError, StorageError) as error:
