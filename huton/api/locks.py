@@ -8,7 +8,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from math import inf
 from types import TracebackType
-from typing import Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from weakref import WeakSet, ref
 
 import attrs
@@ -25,8 +25,10 @@ from huton.errors import InvalidRequest, LockLost, LockTaken, RequestError
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
-from huton.node.core import NodeCore
 from huton.node.error_log import ErrorLog
+
+if TYPE_CHECKING:
+    from huton.node.core import NodeCore
 
 __all__ = [
     "ClientLockService",

@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 from random import Random  # noqa: TID251  # only used as the type of Env.random
-from typing import Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import attrs
 import trio
 
-from huton.storage.interface import Storage
+if TYPE_CHECKING:
+    from huton.storage.interface import Storage
 
 __all__ = ["Clock", "Env", "Network", "Offload", "PausingListener", "PolledSocket", "Poller"]
 

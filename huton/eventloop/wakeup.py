@@ -1,10 +1,12 @@
-"""An auto-resetting event with which one task wakes another."""
+"""Two lightweight ways to wake a trio task: an auto-resetting event, and a callback that delivers a result."""
 
 from __future__ import annotations
 
 import trio
 
-__all__ = ["Wakeup"]
+from huton.errors import RequestError
+
+__all__ = ["TaskWaiter", "Wakeup"]
 
 
 class Wakeup:
@@ -36,4 +38,30 @@ class Wakeup:
 
     def _abort(self, _: object) -> trio.lowlevel.Abort:
         self._waiter = None
+        return trio.lowlevel.Abort.SUCCEEDED
+
+
+class TaskWaiter:
+    """A callback for a request's result, on which a trio task can wait. It wakes the task that created it."""
+
+    __slots__ = ("_result", "_task")
+
+    def __init__(self) -> None:
+        self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
+        self._result: bytes | RequestError = b""
+
+    def __call__(self, result: bytes | RequestError) -> None:
+        if self._task is not None:
+            self._result = result
+            trio.lowlevel.reschedule(self._task)
+
+    async def wait(self) -> bytes:
+        """Wait for the request's result and return it, or raise its error."""
+        await trio.lowlevel.wait_task_rescheduled(self._abort)
+        if isinstance(self._result, RequestError):
+            raise self._result
+        return self._result
+
+    def _abort(self, _: object) -> trio.lowlevel.Abort:
+        self._task = None
         return trio.lowlevel.Abort.SUCCEEDED

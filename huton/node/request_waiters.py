@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-import trio
-
 from huton.errors import RequestError
+from huton.eventloop.wakeup import TaskWaiter
 from huton.raft.types import RequestId
 from huton.replica import Submit, WriteSource
 
@@ -19,32 +18,6 @@ Result = bytes | RequestError
 
 ResultCallback = Callable[[Result], object]
 """A callback that receives the result of a request."""
-
-
-class TaskWaiter:
-    """A ``ResultCallback`` on which a trio task can wait. Calling it wakes the task that created it."""
-
-    __slots__ = ("_result", "_task")
-
-    def __init__(self) -> None:
-        self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
-        self._result: Result = b""
-
-    def __call__(self, result: Result) -> None:
-        if self._task is not None:
-            self._result = result
-            trio.lowlevel.reschedule(self._task)
-
-    async def wait(self) -> bytes:
-        """Wait for the request's result and return it, or raise its error."""
-        await trio.lowlevel.wait_task_rescheduled(self._abort)
-        if isinstance(self._result, RequestError):
-            raise self._result
-        return self._result
-
-    def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self._task = None
-        return trio.lowlevel.Abort.SUCCEEDED
 
 
 BATCH_READERS_MIN: Final = 4

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
@@ -19,8 +19,9 @@ from huton.base.fork_safety import close_in_children, detect_fork
 from huton.config import Config
 from huton.eventloop.env import Clock, Env, Network, Poller
 from huton.eventloop.poller import open_poller
-from huton.storage.interface import Storage
-from huton.storage.lmdb import open_lmdb_storage
+
+if TYPE_CHECKING:
+    from huton.storage.interface import Storage
 
 __all__ = ["accept_with_retry", "stream_from_socket", "system_clock", "system_env", "system_network"]
 
@@ -372,6 +373,8 @@ def system_env(config: Config, *, may_block: bool = False) -> Env:
     clock, system = _SystemClock(), SystemRandom()
 
     def open_storage(path: Path, name: str, incarnation: bytes) -> Storage:
+        from huton.storage.lmdb import open_lmdb_storage  # Remote clients start faster without it.
+
         return open_lmdb_storage(
             path,
             name,

@@ -3,27 +3,32 @@
 Both the real node and the simulator run this code.
 """
 
-from huton.replica.driver_interface import (
-    Answer,
-    Checkpoint,
-    CheckpointPersisted,
-    ClientWrite,
-    CommandSource,
-    Effect,
-    Event,
-    LocalReadReady,
-    Overtaken,
-    PeerReachable,
-    Receive,
-    ReplicaConfig,
-    Send,
-    SessionOver,
-    SnapshotPersisted,
-    Submit,
-    SubmitReads,
-    WriteSource,
-)
-from huton.replica.replica import Replica
+from typing import TYPE_CHECKING
+
+from huton.base.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from huton.replica.driver_interface import (
+        Answer,
+        Checkpoint,
+        CheckpointPersisted,
+        ClientWrite,
+        Effect,
+        Event,
+        LocalReadReady,
+        PeerReachable,
+        Receive,
+        ReplicaConfig,
+        Send,
+        SnapshotPersisted,
+        Submit,
+        SubmitReads,
+        WriteSource,
+    )
+    from huton.replica.replica import Replica
+    from huton.replica.write_types import CommandSource, Overtaken, SessionOver
+else:
+    __getattr__ = lazy_exports(__name__, "write_types", "driver_interface", "replica")
 
 __all__ = [
     "Answer",

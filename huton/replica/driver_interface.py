@@ -6,12 +6,10 @@ them in list order and does not wait for any of them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 import msgspec
 
-from huton.errors import Overloaded, RequestError, SessionExpired
+from huton.errors import RequestError
 from huton.raft import effects as core_effects
 from huton.raft import events as core_events
 from huton.raft.effects import Send
@@ -19,6 +17,7 @@ from huton.raft.events import Receive
 from huton.raft.fast_struct import fast_struct
 from huton.raft.types import Index, LogSummary, NodeId, RaftConfig, RequestId, Snapshot
 from huton.replica.sessions.client import ClientSession
+from huton.replica.write_types import CommandSource
 from huton.storage.checkpoint_batch import CheckpointBatch
 from huton.storage.interface import LiveState
 from huton.wire import PeerMessage
@@ -28,16 +27,13 @@ __all__ = [
     "Checkpoint",
     "CheckpointPersisted",
     "ClientWrite",
-    "CommandSource",
     "Effect",
     "Event",
     "LocalReadReady",
-    "Overtaken",
     "PeerReachable",
     "Receive",
     "ReplicaConfig",
     "Send",
-    "SessionOver",
     "SnapshotPersisted",
     "Submit",
     "SubmitReads",
@@ -88,24 +84,6 @@ class ReplicaConfig:
 
 
 # ---------------------------------------------------------------------- events
-
-
-CommandSource = bytes | Callable[[], bytes]
-"""A command for the state machine, or a function that encodes one. The function is called when the leader has
-capacity for the command, and may raise ``InvalidRequest``.
-"""
-
-
-class Overtaken(Overloaded):
-    """The write was not applied and never will be, so the caller may submit it again.
-
-    This happens if later writes from the same node were applied first, or if too many large results are cached for that
-    node.
-    """
-
-
-class SessionOver(SessionExpired):
-    """A remote client's session has expired, and none of this node's attempts at the write took effect."""
 
 
 @attrs.frozen

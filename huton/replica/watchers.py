@@ -27,10 +27,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from huton.replica.change_history import ChangeBatch, ChangeHistory
-from huton.replica.contact import ContactTracker
+
+if TYPE_CHECKING:
+    from huton.replica.contact import ContactTracker
 
 __all__ = ["Watcher", "Watchers"]
 

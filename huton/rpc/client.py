@@ -14,8 +14,7 @@ import trio
 from huton.errors import FrameError, HutonError, NoLeader
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import ThreadGuard
-from huton.eventloop.wakeup import Wakeup
-from huton.node.request_waiters import TaskWaiter
+from huton.eventloop.wakeup import TaskWaiter, Wakeup
 from huton.rpc.client_protocol import PendingCalls
 from huton.rpc.handshake import ClientHandshake
 from huton.rpc.send_buffer import SendBuffer

@@ -26,8 +26,7 @@ from huton.errors import (
     StorageFull,
 )
 from huton.replica import Overtaken, SessionOver
-from huton.replica.sessions.client import ClientSession
-from huton.replica.sessions.encoding import decode_session_id
+from huton.replica.sessions.client import ClientSession, decode_session_id
 from huton.rpc.errors import decode_error
 from huton.wire.rpc import (
     RPC_VERSION,

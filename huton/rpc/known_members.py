@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from huton.errors import WrongCluster
-from huton.wire.handshake import MEMBER_ADDRESSES_MAX
+from huton.wire.frames import MEMBER_ADDRESSES_MAX
 from huton.wire.rpc import ClientWelcome
 
 __all__ = ["KnownMembers"]

@@ -13,13 +13,13 @@ from huton.api.local import InProcessBackend
 from huton.config import Config
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, SessionExpired, StorageFull
 from huton.eventloop.thread_guard import Closed, ThreadGuard
+from huton.eventloop.wakeup import TaskWaiter
 from huton.node.read_snapshots import ReadSnapshot, ReadSnapshots
-from huton.node.request_waiters import TaskWaiter
 from huton.raft.types import Member, NodeId
 from huton.replica import ClientWrite, CommandSource, Overtaken, Replica, WriteSource
 from huton.replica.change_history import ChangeHistory
-from huton.replica.sessions.client import ClientSession
-from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION, decode_session_id
+from huton.replica.sessions.client import ClientSession, decode_session_id
+from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION
 from huton.replica.watchers import Watcher, Watchers
 from huton.sim.model.member import SimMember
 from huton.statemachine import StateReader

@@ -1,74 +1,86 @@
 """The wire formats for peers and clients: frames, handshakes, messages, entries and requests."""
 
-from __future__ import annotations
+from typing import TYPE_CHECKING
 
-from huton.wire.admin import (
-    AdminChangeMembers,
-    AdminMessage,
-    AdminQueryProgress,
-    AdminReply,
-    AdminRequest,
-    AdminTransferLeadership,
-    decode_admin,
-    encode_admin,
-)
-from huton.wire.bootstrap import (
-    BootstrapAborted,
-    BootstrapDecided,
-    BootstrapExcluded,
-    BootstrapMessage,
-    BootstrapNotice,
-    BootstrapProposal,
-    JoinAccepted,
-    JoinRefused,
-    JoinRequest,
-    decode_bootstrap,
-    encode_bootstrap,
-)
-from huton.wire.frames import FRAME_BYTES_MAX, HELLO_BYTES_MAX, Frame, FrameKind, FrameReader, encode_frame
-from huton.wire.handshake import (
-    MEMBER_ADDRESSES_MAX,
-    NONCE_BYTES,
-    PROTOCOL_VERSION_MAX,
-    PROTOCOL_VERSION_MIN,
-    Addresses,
-    Challenge,
-    DurableState,
-    Hello,
-    MemberAddress,
-    ProcessId,
-    Refusal,
-    RefusalReason,
-    SignedHandshake,
-    common_version,
-    decode_addresses,
-    decode_handshake,
-    encode_addresses,
-    encode_handshake,
-    member_name,
-)
-from huton.wire.messages import (
-    ForwardReads,
-    ForwardWrites,
-    OutcomeStatus,
-    PeerMessage,
-    ReadAnswers,
-    WriteAnswers,
-    WriteOutcome,
-    decode_message,
-    downgrade_message,
-    encode_message,
-)
-from huton.wire.relay import ReachablePeers, RelayedMessage, RelayMessage, decode_relay, encode_relay
-from huton.wire.snapshots import (
-    SnapshotHeader,
-    SnapshotMessage,
-    SnapshotOffer,
-    SnapshotReply,
-    SnapshotRequest,
-    decode_snapshot_message,
-    encode_snapshot_message,
-)
+from huton.base.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from huton.wire.admin import (
+        AdminChangeMembers,
+        AdminMessage,
+        AdminQueryProgress,
+        AdminReply,
+        AdminRequest,
+        AdminTransferLeadership,
+        decode_admin,
+        encode_admin,
+    )
+    from huton.wire.bootstrap import (
+        BootstrapAborted,
+        BootstrapDecided,
+        BootstrapExcluded,
+        BootstrapMessage,
+        BootstrapNotice,
+        BootstrapProposal,
+        JoinAccepted,
+        JoinRefused,
+        JoinRequest,
+        decode_bootstrap,
+        encode_bootstrap,
+    )
+    from huton.wire.frames import (
+        FRAME_BYTES_MAX,
+        HELLO_BYTES_MAX,
+        MEMBER_ADDRESSES_MAX,
+        Frame,
+        FrameKind,
+        FrameReader,
+        encode_frame,
+    )
+    from huton.wire.handshake import (
+        NONCE_BYTES,
+        PROTOCOL_VERSION_MAX,
+        PROTOCOL_VERSION_MIN,
+        Addresses,
+        Challenge,
+        DurableState,
+        Hello,
+        MemberAddress,
+        ProcessId,
+        Refusal,
+        RefusalReason,
+        SignedHandshake,
+        common_version,
+        decode_addresses,
+        decode_handshake,
+        encode_addresses,
+        encode_handshake,
+        member_name,
+    )
+    from huton.wire.messages import (
+        ForwardReads,
+        ForwardWrites,
+        OutcomeStatus,
+        PeerMessage,
+        ReadAnswers,
+        WriteAnswers,
+        WriteOutcome,
+        decode_message,
+        downgrade_message,
+        encode_message,
+    )
+    from huton.wire.relay import ReachablePeers, RelayedMessage, RelayMessage, decode_relay, encode_relay
+    from huton.wire.snapshots import (
+        SnapshotHeader,
+        SnapshotMessage,
+        SnapshotOffer,
+        SnapshotReply,
+        SnapshotRequest,
+        decode_snapshot_message,
+        encode_snapshot_message,
+    )
+else:
+    __getattr__ = lazy_exports(__name__, "frames", "handshake", "messages", "admin", "bootstrap", "relay", "snapshots")
 
 __all__ = [
     "FRAME_BYTES_MAX",

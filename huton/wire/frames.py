@@ -12,7 +12,18 @@ from zlib import crc32
 
 from huton.errors import FrameError
 
-__all__ = ["FRAME_BYTES_MAX", "HELLO_BYTES_MAX", "Frame", "FrameKind", "FrameReader", "encode_frame"]
+__all__ = [
+    "FRAME_BYTES_MAX",
+    "HELLO_BYTES_MAX",
+    "MEMBER_ADDRESSES_MAX",
+    "Frame",
+    "FrameKind",
+    "FrameReader",
+    "encode_frame",
+]
+
+MEMBER_ADDRESSES_MAX: Final = 64
+"""The maximum number of addresses in one message, which equals the maximum cluster size."""
 
 FRAME_BYTES_MAX: Final = 32 << 20
 """The maximum size of a frame's payload.

@@ -23,6 +23,7 @@ import msgspec
 from huton.errors import RemoteError
 from huton.raft.types import Index, Member, NodeId, Term
 from huton.wire.codec import Codec
+from huton.wire.frames import MEMBER_ADDRESSES_MAX
 
 __all__ = [
     "MEMBER_ADDRESSES_MAX",
@@ -68,9 +69,6 @@ _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 NONCE_BYTES: Final = 16
 MAC_BYTES: Final = 32
 _Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
-
-MEMBER_ADDRESSES_MAX: Final = 64
-"""The maximum number of addresses in one message, which equals the maximum cluster size."""
 
 
 @attrs.frozen

@@ -15,8 +15,7 @@ import msgspec
 
 from huton.errors import FrameError
 from huton.wire.codec import Codec
-from huton.wire.frames import FrameKind, encode_frame
-from huton.wire.handshake import MEMBER_ADDRESSES_MAX
+from huton.wire.frames import MEMBER_ADDRESSES_MAX, FrameKind, encode_frame
 
 __all__ = [
     "RPC_VERSION",

@@ -538,9 +538,9 @@ HEAVY_IMPORTS: Final = ("trio", "lmdb", "h11", "click", "msgspec", "hypothesis")
         ("from huton import Config, OutcomeUnknown", ()),
         ("import huton.raft", ()),
         ("import huton.statemachine", ()),
-        ("import huton.replica", ("msgspec",)),
+        ("from huton.replica import Replica", ("msgspec",)),
         ("import huton.sim.world", ("msgspec",)),
-        ("from huton import open_node", ("trio", "lmdb", "msgspec")),
+        ("from huton import open_node", ("trio", "msgspec")),
     ],
 )
 def test_an_import_loads_no_more_than_it_needs(statement: str, loaded: Sequence[str]) -> None:
@@ -555,7 +555,7 @@ def test_an_import_loads_no_more_than_it_needs(statement: str, loaded: Sequence[
 
 
 def package_init_violations(tree: ast.Module) -> Iterator[str]:
-    """Yield the statements of an ``__init__.py`` other than its docstring, imports and ``__all__``."""
+    """Yield the statements of an ``__init__.py`` other than its docstring, eager or lazy imports and ``__all__``."""
     for number, node in enumerate(tree.body):
         match node:
             case ast.Expr(value=ast.Constant(value=str())) if number == 0:
@@ -563,6 +563,8 @@ def package_init_violations(tree: ast.Module) -> Iterator[str]:
             case ast.ImportFrom() | ast.Import():
                 pass
             case ast.Assign(targets=[ast.Name(id="__all__")]) | ast.AnnAssign(target=ast.Name(id="__all__")):
+                pass
+            case ast.If(orelse=[ast.Assign(value=ast.Call(func=ast.Name(id="lazy_exports")))]):
                 pass
             case _:
                 yield f"{position(node)}: {ast.unparse(node)[:60]}"

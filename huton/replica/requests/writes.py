@@ -29,22 +29,19 @@ from huton.raft.types import NodeId, RequestId, Term
 from huton.replica.driver_interface import (
     Answer,
     ClientWrite,
-    CommandSource,
-    Overtaken,
     ReplicaConfig,
-    SessionOver,
     WriteSource,
 )
-from huton.replica.sessions.client import ClientSession
+from huton.replica.sessions.client import ClientSession, decode_session_id
 from huton.replica.sessions.encoding import (
     REGISTER_SESSION,
     SessionCommands,
-    decode_session_id,
     encode_batch,
     encode_command,
     unpack_outcomes,
 )
 from huton.replica.sessions.table import ALREADY_ACKED, RESULT_CACHE_FULL, Session
+from huton.replica.write_types import CommandSource, Overtaken, SessionOver
 from huton.wire import OutcomeStatus, WriteOutcome
 
 __all__ = [

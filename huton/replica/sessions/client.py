@@ -6,7 +6,7 @@ from typing import Final
 
 import attr
 
-__all__ = ["ClientSession"]
+__all__ = ["ClientSession", "decode_session_id"]
 
 RENEW_FACTOR: Final = 4
 """A node stops using a session once the session has been idle for 1/4 of the session timeout, by the local clock.
@@ -14,6 +14,14 @@ RENEW_FACTOR: Final = 4
 The margin is needed because sessions expire by the cluster's replicated clock, which follows the leaders' clocks.
 Those clocks may run faster than the local clock, but are assumed not to run 4 times as fast.
 """
+
+
+def decode_session_id(result: bytes) -> int:
+    """Return the session id from the result of ``REGISTER_SESSION``.
+
+    A corrupt result raises no error. It yields a wrong id, which either names no session or names another session.
+    """
+    return int.from_bytes(result[:8], "big")
 
 
 @attr.s(auto_attribs=True)

@@ -21,7 +21,6 @@ __all__ = [
     "SessionCommands",
     "all_commands_match",
     "decode_commands",
-    "decode_session_id",
     "encode_batch",
     "encode_close_client_session",
     "encode_command",
@@ -141,14 +140,6 @@ def last_sequences(data: bytes) -> list[tuple[int, int]]:
     except msgspec.DecodeError:
         return []
     return [(session, commands[-1][0]) for session, _, commands in groups if commands]
-
-
-def decode_session_id(result: bytes) -> int:
-    """Return the session id from the result of ``REGISTER_SESSION``.
-
-    A corrupt result raises no error. It yields a wrong id, which either names no session or names another session.
-    """
-    return int.from_bytes(result[:8], "big")
 
 
 def pack_outcomes(data: bytes, outcomes: list[WriteOutcome]) -> WriteOutcome:

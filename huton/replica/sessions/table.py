@@ -26,12 +26,12 @@ from huton.errors import CommandFailed, CorruptRecord, StorageError
 from huton.raft.types import Index
 from huton.replica.change_history import ChangeHistory
 from huton.replica.revisions import Revisions
+from huton.replica.sessions.client import decode_session_id
 from huton.replica.sessions.encoding import (
     NO_SESSION,
     OPEN_CLIENT_SESSION,
     REGISTER_SESSION,
     decode_commands,
-    decode_session_id,
     is_client_session_command,
     last_sequences,
 )

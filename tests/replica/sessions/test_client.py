@@ -8,10 +8,9 @@ from huton.replica import ClientWrite, ReplicaConfig, SessionOver
 from huton.replica.change_history import ChangeHistory
 from huton.replica.requests.writes import PendingWrites
 from huton.replica.revisions import Revisions, revision_record
-from huton.replica.sessions.client import ClientSession
+from huton.replica.sessions.client import ClientSession, decode_session_id
 from huton.replica.sessions.encoding import (
     OPEN_CLIENT_SESSION,
-    decode_session_id,
     encode_batch,
     encode_close_client_session,
     encode_command,

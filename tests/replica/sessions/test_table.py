@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from huton.errors import CommandFailed, CorruptRecord
 from huton.replica.change_history import ChangeHistory
 from huton.replica.revisions import Revisions
-from huton.replica.sessions.encoding import REGISTER_SESSION, decode_session_id, encode_batch, encode_command
+from huton.replica.sessions.client import decode_session_id
+from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch, encode_command
 from huton.replica.sessions.table import (
     ALREADY_ACKED,
     CACHED_RESULTS_BYTES_MAX,
