@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from difflib import get_close_matches
 from math import isfinite
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, TypedDict
 
 import attrs
 
@@ -22,12 +23,15 @@ __all__ = [
     "MAP_SIZE_BYTES_MIN",
     "Address",
     "Config",
+    "DirectoryConfig",
+    "Settings",
     "Tls",
     "check_config",
     "expand_home",
     "load_client_tls",
     "load_server_tls",
     "load_tls",
+    "make_directory_config",
     "parse_address",
     "parse_addresses",
 ]
@@ -37,6 +41,12 @@ MAP_SIZE_BYTES_MIN: Final = 1 << 20
 
 MAP_SIZE_BYTES_MAX: Final = 1 << 47
 """The size of a process's address space on current 64-bit machines."""
+
+DEFAULT_NAME: Final = "main"
+"""The name that ``open`` gives the node of a new data directory."""
+
+NO_ADDRESS: Final = Address("127.0.0.1", 0)
+"""The address of a node that listens on no port."""
 
 log = logging.getLogger(__name__)
 
@@ -295,6 +305,86 @@ class Config:
             raise ConfigError(f"map_size_bytes: {self.map_size_bytes} is below {MAP_SIZE_BYTES_MIN}")
         if self.map_size_bytes > MAP_SIZE_BYTES_MAX:
             raise ConfigError(f"map_size_bytes: {self.map_size_bytes} is above {MAP_SIZE_BYTES_MAX}")
+
+
+class Settings(TypedDict, total=False):
+    """The keyword arguments of ``open``. Each has the same meaning as in ``Config``."""
+
+    name: str | None
+    bind: str | Address | None
+    advertise: str | Address | None
+    peers: str | Address | Iterable[str | Address] | None
+    join: str | Address | Iterable[str | Address] | None
+    shared: bool
+    learner: bool
+    expect: int | None
+    restore: str | os.PathLike[str] | None
+    take_over: bool
+    tls: Tls | None
+    peer_secret: str | None
+    allow_members: str | Iterable[str] | None
+    client_token: str | None
+    insecure: bool
+    election_timeout: float
+    heartbeat_interval: float
+    request_timeout: float
+    view_age_max: float
+    max_value_bytes: int
+    map_size_bytes: int
+    disk_reserve_bytes: int
+    checkpoint_bytes: int
+    log_entries_kept: int
+    log_bytes_kept: int
+
+
+@attrs.frozen(kw_only=True)
+class DirectoryConfig(Config):
+    """The ``Config`` that ``open`` builds. Settings that the caller omitted come from the data directory.
+
+    Attributes:
+        given: the names of the settings that the caller passed.
+    """
+
+    given: tuple[str, ...] = attrs.field(converter=tuple[str, ...])
+
+    @property
+    def listens(self) -> bool:
+        """Whether the node listens on ``bind``. Otherwise it opens no TCP port."""
+        return "bind" in self.given
+
+    @property
+    def adopts_name(self) -> bool:
+        """Whether ``name`` applies only to a new directory, so that an existing one keeps its name."""
+        return "name" not in self.given
+
+    @property
+    def bootstraps_implicitly(self) -> bool:
+        """Whether ``expect`` is 1 by default, and not because the caller said how to form or join a cluster."""
+        return not self.join and self.restore is None and "expect" not in self.given
+
+
+def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, object]) -> DirectoryConfig:
+    """Validate the arguments of ``open``, and return them as a ``DirectoryConfig``. A setting of None is omitted.
+
+    Raises:
+        ConfigError: the path or a setting is invalid.
+    """
+    for setting in settings:
+        if setting not in Settings.__annotations__:
+            similar = get_close_matches(setting, Settings.__annotations__, n=1)
+            raise ConfigError(f"{setting}: unknown setting" + (f"; did you mean {similar[0]}?" if similar else ""))
+    # Any: ``Config`` checks the types.
+    given: dict[str, Any] = {setting: value for setting, value in settings.items() if value is not None}
+    defaults: dict[str, Any] = {"name": DEFAULT_NAME, "bind": NO_ADDRESS, "shared": True}
+    if not given.get("join"):
+        defaults["expect"] = 1
+    # An absolute path stays valid when the program changes its working directory.
+    data_dir = _convert_path(path, "path").absolute()
+    config = DirectoryConfig(data_dir=data_dir, given=tuple(given), **defaults | given)
+    for setting in ("advertise", "peers", "join"):
+        if getattr(config, setting) and not config.listens:
+            raise ConfigError(f"{setting}: a node needs a port to be a member of a larger cluster: pass bind= too")
+    return config
 
 
 def check_secret(setting: str, secret: str | None) -> None:

@@ -87,6 +87,16 @@ __all__ = [
 class HutonError(Exception):
     """The base class of all exceptions that huton raises deliberately."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, pickle calls ``__init__`` with ``args``, which fails for subclasses that take other arguments.
+        return _restore_error, (type(self), self.args), self.__dict__
+
+
+def _restore_error(kind: type[HutonError], args: tuple[object, ...]) -> HutonError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
+
 
 class ConfigError(HutonError):
     """The configuration is invalid. The message names the setting."""
@@ -183,7 +193,12 @@ class Conflict(CompareFailed):
     """A transaction wrote nothing, because data that it had read has since changed.
 
     ``Node.transact`` retries automatically after this error.
+
+    Attributes:
+        attempts: how many times the transaction was tried.
     """
+
+    attempts: int = 1
 
 
 class NotAnInteger(CommandFailed):
@@ -256,7 +271,13 @@ class FormatTooNew(StorageError):
 
 
 class WrongIdentity(StorageError):
-    """The data directory belongs to another node or cluster."""
+    """The data directory belongs to another node or cluster.
+
+    Attributes:
+        stored_name: the name of the directory's node, if the error is about that name.
+    """
+
+    stored_name: str | None = None
 
 
 class NoRoom(StorageError):

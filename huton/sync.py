@@ -2,7 +2,7 @@
 # ruff: noqa: TRY300  # the reason is given there
 """huton for programs without an event loop: the same names, arguments and errors as for trio, without await.
 
-    with huton.sync.open_node(config) as node:
+    with huton.sync.open("data") as node:
         node.bucket("users").set("ada", b"1815")
 
 Nodes run in a background thread. The objects that this module returns can be used from any thread of the process.
@@ -12,11 +12,12 @@ happened, or may still happen.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from huton.api import bucket as inner_bucket
 from huton.api import locks as inner_locks
@@ -34,16 +35,17 @@ from huton.api.metrics import Metrics
 from huton.api.open import make_client_config
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transact import call_blocking
-from huton.bridge.forks import pin_to_process
-from huton.bridge.lifetime import NodeContext
+from huton.bridge.forks import NodeLoop, pin_to_process
+from huton.bridge.lifetime import Closable, NodeContext
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
-from huton.bridge.trio_thread import TrioLoop, enter_block
-from huton.config import Address, Config, Tls
+from huton.bridge.trio_thread import Loop, enter_block
+from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
 
+# Without ``open``, so that a star import does not hide the built-in function.
 __all__ = [
     "Bucket",
     "BucketView",
@@ -63,6 +65,29 @@ __all__ = [
 V = TypeVar("V")
 Ts = TypeVarTuple("Ts")
 D = TypeVar("D")
+
+
+def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settings: Unpack[Settings]) -> Node:
+    """Open the database in the directory *path*, and create it if the directory is missing or empty.
+
+    The node is ready when you receive it. Any number of processes on one machine may open the same directory: the node
+    runs in a background process, which exits when the last of them closes the directory. The node listens on no TCP
+    port unless you pass ``bind``. An existing directory keeps its node's name; a new node is named "main".
+
+    Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the node and call its ``close``
+    method: ``db = huton.sync.open(path)``, or ``db = await huton.aio.open(path)``.
+
+    Args:
+        path: the data directory.
+        settings: any other attributes of ``Config``. ``shared=False`` runs the node in this process instead.
+
+    Raises:
+        ConfigError: a setting is invalid; or the directory contains other files but no database; or its node has
+            other members and ``bind`` is missing.
+        StorageError: the data directory cannot be used.
+        TimeoutError: opening took longer than *timeout*.
+    """
+    return NodeContext(Node, lambda: make_directory_config(path, settings), timeout).__enter__()
 
 
 def open_node(config: Config, *, timeout: float | None = None) -> AbstractContextManager[Node]:
@@ -119,7 +144,7 @@ def connect(
     return NodeContext(Node, lambda: make_client_config(addresses, token, tls, request_timeout), timeout)
 
 
-class Node:
+class Node(Closable):
     """A cluster member, which runs in this process or in another one. Any thread may use it.
 
     ``open_node`` and ``connect`` return this class.
@@ -127,7 +152,7 @@ class Node:
     In a forked child process, all calls raise ``WrongProcess``.
     """
 
-    def __init__(self, inner: inner_node.Node, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_node.Node, loop: NodeLoop) -> None:
         self._inner: inner_node.Node = inner
         self._loop = loop
 
@@ -412,7 +437,7 @@ class Bucket:
     Reads and writes raise ``Closed`` once the node is closed. Calls raise ``WrongProcess`` in a forked child process.
     """
 
-    def __init__(self, inner: inner_bucket.Bucket, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_bucket.Bucket, loop: Loop) -> None:
         self._inner: inner_bucket.Bucket = inner
         self._loop = loop
 
@@ -958,7 +983,7 @@ class View:
     raise ``WrongProcess`` in a forked child process.
     """
 
-    def __init__(self, inner: inner_views.View, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_views.View, loop: Loop) -> None:
         self._inner: inner_views.View = inner
         self._loop = loop
 
@@ -993,7 +1018,7 @@ class View:
 class BucketView:
     """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``."""
 
-    def __init__(self, inner: inner_views.BucketView, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_views.BucketView, loop: Loop) -> None:
         self._inner: inner_views.BucketView = inner
         self._loop = loop
 
@@ -1054,7 +1079,7 @@ class Transaction:
     version. Leaving it can raise the errors of a write.
     """
 
-    def __init__(self, inner: inner_transactions.Transaction, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_transactions.Transaction, loop: Loop) -> None:
         self._inner: inner_transactions.Transaction = inner
         self._loop = loop
 
@@ -1111,7 +1136,7 @@ class TransactionBucket(BucketView):
     that depend on a key's current state, can also raise ``Conflict``.
     """
 
-    def __init__(self, inner: inner_transactions.TransactionBucket, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_transactions.TransactionBucket, loop: Loop) -> None:
         self._inner: inner_transactions.TransactionBucket = inner
         self._loop = loop
 
@@ -1242,7 +1267,7 @@ class Lock:
     it gets ``InvalidRequest`` instead of a deadlock.
     """
 
-    def __init__(self, inner: inner_locks.Lock, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_locks.Lock, loop: Loop) -> None:
         self._inner: inner_locks.Lock = inner
         self._loop = loop
 
@@ -1333,7 +1358,7 @@ class Watch:
     During an outage, a watch keeps waiting. Use ``in_contact`` to distinguish an outage from an idle bucket.
     """
 
-    def __init__(self, inner: inner_watch.Watch, loop: TrioLoop) -> None:
+    def __init__(self, inner: inner_watch.Watch, loop: Loop) -> None:
         self._inner: inner_watch.Watch = inner
         self._loop = loop
 

@@ -57,7 +57,7 @@ HEADERS: Final = {
 # ruff: noqa: ASYNC109, TRY300  # the reasons are given there
 """huton for asyncio: the same names, arguments and errors as for trio.
 
-    async with huton.aio.open_node(config) as node:
+    async with huton.aio.open("data") as node:
         await node.bucket("users").set("ada", b"1815")
 
 Nodes run in a background thread. The objects that this module returns can be used from any event loop and any thread
@@ -66,11 +66,12 @@ of the process.
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, overload
+from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
 ''',
     "sync": '''
@@ -78,7 +79,7 @@ from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, overload
 # ruff: noqa: TRY300  # the reason is given there
 """huton for programs without an event loop: the same names, arguments and errors as for trio, without await.
 
-    with huton.sync.open_node(config) as node:
+    with huton.sync.open("data") as node:
         node.bucket("users").set("ada", b"1815")
 
 Nodes run in a background thread. The objects that this module returns can be used from any thread of the process.
@@ -88,11 +89,12 @@ happened, or may still happen.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 ''',
 }
@@ -100,10 +102,10 @@ from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, cast, overload
 IMPORTS: Final = """
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.open import make_client_config
-from huton.config import Address, Config, Tls
+from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongProcess
-from huton.bridge.forks import pin_to_process
-from huton.bridge.trio_thread import TrioLoop, enter_block
+from huton.bridge.forks import NodeLoop, pin_to_process
+from huton.bridge.trio_thread import Loop, enter_block
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
 from huton.api import bucket as inner_bucket
@@ -126,12 +128,12 @@ RUNTIME_IMPORTS: Final = {
     "aio": """
 from huton.api.transact import call_async
 from huton.bridge.asyncio import TaskBlock, call, current_task, exit_lock_block, iterate, leadership_terms
-from huton.bridge.lifetime import AsyncNodeContext
+from huton.bridge.lifetime import AsyncClosable, AsyncNodeContext
 """,
     "sync": """
 from huton.api.transact import call_blocking
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
-from huton.bridge.lifetime import NodeContext
+from huton.bridge.lifetime import Closable, NodeContext
 """,
 }
 
@@ -139,6 +141,7 @@ CONVERTED_ARGUMENTS: Final = {"keys": "keys_bytes(keys)", "items": "item_bytes(i
 """Arguments that may be lazy, and so are read in the caller's thread: their code must not run in the node's loop."""
 
 MODULE_GLOBALS: Final = """
+# Without ``open``, so that a star import does not hide the built-in function.
 __all__ = [
     "Bucket",
     "BucketView",
@@ -160,7 +163,23 @@ Ts = TypeVarTuple("Ts")
 D = TypeVar("D")
 """
 
+BASES: Final = {"aio": {"Node": "AsyncClosable"}, "sync": {"Node": "Closable"}}
+"""The base classes that add methods which the trio classes do not have."""
+
 OPEN_TEMPLATES: Final = {
+    "aio": """
+def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNodeContext[Node]:
+    {doc}
+    return AsyncNodeContext(Node, lambda: make_directory_config(path, settings))
+""",
+    "sync": """
+def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settings: Unpack[Settings]) -> Node:
+    {doc}
+    return NodeContext(Node, lambda: make_directory_config(path, settings), timeout).__enter__()
+""",
+}
+
+OPEN_NODE_TEMPLATES: Final = {
     "aio": """
 def open_node(config: Config) -> AbstractAsyncContextManager[Node]:
     {doc}
@@ -226,8 +245,9 @@ class Facade:
         imports = sorted(f"{IMPORTS}{RUNTIME_IMPORTS[self.flavour].strip()}".strip().splitlines())
         parts = [HEADERS[self.flavour].strip(), "\n".join(imports), MODULE_GLOBALS.strip()]
         modules = {name: ast.parse((ROOT / f"huton/api/{name}.py").read_text()) for name in CLASSES.values()}
-        for name, module, templates in (("open_node", "open", OPEN_TEMPLATES), ("connect", "open", CONNECT_TEMPLATES)):
-            body = ast.parse((ROOT / f"huton/api/{module}.py").read_text()).body
+        body = ast.parse((ROOT / "huton/api/open.py").read_text()).body
+        openers = {"open": OPEN_TEMPLATES, "open_node": OPEN_NODE_TEMPLATES, "connect": CONNECT_TEMPLATES}
+        for name, templates in openers.items():
             (opener,) = [node for node in body if getattr(node, "name", "") == name]
             assert isinstance(opener, ast.AsyncFunctionDef)
             doc = self.adapt_docstring(ast.get_docstring(opener, clean=False) or "")
@@ -240,6 +260,8 @@ class Facade:
                 if name.startswith("Coded")
                 else self.delegating_class_body(class_def, module)
             )
+            if name in BASES[self.flavour]:
+                class_def.bases.append(ast.Name(BASES[self.flavour][name]))
             parts.append(ast.unparse(class_def))
         unused = {before for before, *_ in REPLACEMENTS} - self.used_phrases
         assert not unused, f"these phrases in tools/words.py no longer occur in any docstring: {unused}"
@@ -270,8 +292,9 @@ class Facade:
         """Yield the body of a class whose methods delegate to the trio class."""
         bodies = BODIES | BODIES_BY_FLAVOUR[self.flavour]
         yield self.docstring(class_def)
+        loop_type = "NodeLoop" if class_def.name == "Node" else "Loop"
         yield from parse(
-            f"def __init__(self, inner: inner_{module}.{class_def.name}, loop: TrioLoop) -> None:\n"
+            f"def __init__(self, inner: inner_{module}.{class_def.name}, loop: {loop_type}) -> None:\n"
             f"    self._inner: inner_{module}.{class_def.name} = inner\n    self._loop = loop"
         )
         plain = None

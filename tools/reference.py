@@ -19,7 +19,7 @@ from tools.reference_metrics import metrics_page
 
 ROOT: Final = Path(__file__).parents[1]
 
-LEADING_NAMES: Final = ("Config", "open_node", "connect", "Node", "Bucket")
+LEADING_NAMES: Final = ("open", "Config", "open_node", "connect", "Node", "Bucket")
 """The names that the page starts with. The others follow in alphabetical order."""
 
 EXTRA_NAMES: Final = {"huton.config.Tls": "huton.config", "huton.config.load_tls": "huton.config"}

@@ -1,14 +1,16 @@
-"""The entry points ``open_node``, which runs a node, and ``connect``, which opens a remote client."""
+"""The entry points ``open`` and ``open_node``, which run a node, and ``connect``, which opens a remote client."""
 
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from math import inf
-from typing import Final
+from typing import Final, Unpack
 
+import attrs
 import trio
 
 from huton.api.arguments import TIMEOUT_S_MAX
@@ -16,13 +18,24 @@ from huton.api.local import LocalBackend
 from huton.api.node import Node
 from huton.api.remote.backend import RpcBackend
 from huton.api.remote.handlers import install_rpc_handler, serve_inspection_socket
-from huton.api.remote.open import open_cluster, open_shared
+from huton.api.remote.open import open_cluster, open_shared, release_directory
 from huton.api.simulation_hook import simulated_process
-from huton.config import Address, Config, Tls, check_config, check_secret, parse_addresses
+from huton.config import (
+    Address,
+    Config,
+    DirectoryConfig,
+    Settings,
+    Tls,
+    check_config,
+    check_secret,
+    make_directory_config,
+    parse_addresses,
+)
 from huton.errors import ConfigError, RequestError, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import check_trio
 from huton.kv.limits import describe_value, to_builtin
+from huton.node.adoption import check_directory, check_stored_cluster, open_storage
 from huton.node.core import NodeCore
 from huton.node.restore import check_restore
 from huton.node.system import system_env
@@ -32,9 +45,56 @@ from huton.rpc.shared_config import describe_settings
 from huton.storage.interface import Storage
 from huton.wire.bootstrap import MEMBERS_MAX
 
-__all__ = ["connect", "make_client_config", "open_node", "open_or_connect"]
+__all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
 
 log: Final = logging.getLogger("huton.node")
+
+NOT_READY_WARNING_S: Final = 5.0
+"""How long ``open`` waits for the node to become ready before it logs a warning."""
+
+
+@asynccontextmanager
+async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncIterator[Node]:  # as in shelve
+    """Open the database in the directory *path*, and create it if the directory is missing or empty.
+
+    The node is ready when you receive it. Any number of processes on one machine may open the same directory: the node
+    runs in a background process, which exits when the last of them closes the directory. The node listens on no TCP
+    port unless you pass ``bind``. An existing directory keeps its node's name; a new node is named "main".
+
+    Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the node and call its ``close``
+    method: ``db = huton.sync.open(path)``, or ``db = await huton.aio.open(path)``.
+
+    Args:
+        path: the data directory.
+        settings: any other attributes of ``Config``. ``shared=False`` runs the node in this process instead.
+
+    Raises:
+        ConfigError: a setting is invalid; or the directory contains other files but no database; or its node has
+            other members and ``bind`` is missing.
+        StorageError: the data directory cannot be used.
+        WrongThread: trio is not running in this thread; the message names the function to use instead.
+    """
+    check_trio("huton.open")
+    async with _open_directory(make_directory_config(path, settings), None) as node:
+        yield node
+
+
+@asynccontextmanager
+async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIterator[Node]:
+    is_real = simulated_process.get() is None
+    if is_real:
+        check_directory(config)
+    try:
+        async with open_node(config, env=env) as node:
+            with trio.move_on_after(NOT_READY_WARNING_S) as first_wait:
+                await node.wait_ready()
+            if first_wait.cancelled_caught:
+                log.warning("%s: still waiting for a leader; is a majority of the members running?", config.data_dir)
+                await node.wait_ready()
+            yield node
+    finally:
+        if is_real and config.shared:
+            await release_directory(config)
 
 
 @asynccontextmanager
@@ -70,7 +130,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
         return
     if config.shared:
         async with open_shared(config) as shared:
-            if shared.name != config.name:
+            if shared.name != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
                 raise ConfigError(
                     f"name: {config.data_dir} belongs to the node {shared.name!r}, not to {config.name!r}"
                 )
@@ -80,17 +140,19 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
     if env is None:
         env = system_env(config)
     await env.offload.run_sync(partial(check_restore, config))
-    open_storage = partial(env.open_storage, config.data_dir, config.name, env.random.randbytes(16))
     try:
-        storage = await env.offload.run_sync(open_storage)
+        storage = await env.offload.run_sync(partial(open_storage, config, env, env.random.randbytes(16)))
     except OSError as error:
         raise StorageError(f"{error.filename or config.data_dir}: {error.strerror or error}") from error
     try:
+        if isinstance(config, DirectoryConfig):
+            check_stored_cluster(config, storage)
+            config = attrs.evolve(config, name=storage.identity.name)
         _check_bootstrap_config(config, storage)
-        listeners = await listen(config, env)
+        listeners = [] if isinstance(config, DirectoryConfig) and not config.listens else await listen(config, env)
         try:
-            address = config.advertise or Address(config.bind.host, env.network.bound_port(listeners[0]))
-            core = NodeCore(config, env, storage, address)
+            port = env.network.bound_port(listeners[0]) if listeners else 0
+            core = NodeCore(config, env, storage, config.advertise or Address(config.bind.host, port))
             backend = LocalBackend(core)
             node = Node(backend)
             install_rpc_handler(core, node, backend.warning_log)
@@ -116,7 +178,8 @@ async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> Non
     except RequestError:
         return  # The node is an older version or is busy. The client is usable either way.
     for name, value in describe_settings(config).items():
-        if node_settings.get(name, value) != value:
+        is_given = not isinstance(config, DirectoryConfig) or name in config.given
+        if is_given and node_settings.get(name, value) != value:
             log.warning(
                 "%s: ignoring %s, because the shared node in %s was already started with %s",
                 *(name, value, config.data_dir, node_settings[name]),
@@ -211,4 +274,6 @@ def open_or_connect(config: Config | ClientConfig, env: Env) -> AbstractAsyncCon
     """Open a node or a remote client, depending on the type of *config*."""
     if isinstance(config, ClientConfig):
         return connect(config.addresses, token=config.token, tls=config.tls, request_timeout=config.request_timeout)
+    if isinstance(config, DirectoryConfig):
+        return _open_directory(config, env)
     return open_node(config, env=env)

@@ -32,8 +32,8 @@ __all__ = [
 ]
 
 MULTIPROCESS_HINT: Final = (
-    "To share a directory between processes on one machine, open it with shared=True "
-    "(huton.Config) in all of them, or run huton agent and connect with a Redis or HTTP client. "
+    "To share a directory between processes on one machine, open it with open(), or with shared=True "
+    "(huton.Config), in all of them, or run huton agent and connect with a Redis or HTTP client. "
     "Nodes with separate directories share data only as members of one cluster: with expect=1, "
     "each has its own database"
 )

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from huton.api.locks import Lock, LockBlock, leadership_terms
-from huton.bridge.trio_thread import GeneratorProxy, LoopCall, TrioLoop
+from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton.errors import WrongProcess, WrongThread
 from huton.eventloop.thread_guard import Closed
 
@@ -19,7 +19,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def call(loop: TrioLoop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run *function* in the trio thread *loop*, and return its result. Cancelling this call cancels *function*."""
     _check_asyncio()
     event_loop = asyncio.get_running_loop()
@@ -51,7 +51,7 @@ def current_task() -> asyncio.Task[Any]:  # Any: the task's result type
     return task
 
 
-async def iterate(loop: TrioLoop, items: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
+async def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
     """Iterate over *items* in the trio thread *loop*. The generator must never yield None."""
     iteration = GeneratorProxy(items)
     try:
@@ -83,7 +83,7 @@ def _check_asyncio() -> None:
 class TaskBlock(LockBlock):
     """The ``async with`` block of a lock in the current asyncio task. Losing the lock cancels the block."""
 
-    def __init__(self, lock: Lock, loop: TrioLoop) -> None:
+    def __init__(self, lock: Lock, loop: Loop) -> None:
         self._task = current_task()
         super().__init__(lock, self._task)
         self._loop = loop

@@ -10,14 +10,14 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Final, ParamSpec, TypeVar
 
 from huton.api.bucket import Bucket
 from huton.api.node import Node
 from huton.api.remote.backend import RpcBackend
 from huton.api.views import BucketView, View
 from huton.bridge.lifecycle import NodeRunner
-from huton.bridge.trio_thread import LoopCall, TrioLoop
+from huton.bridge.trio_thread import Loop, LoopCall, ThreadWaiter, TrioLoop
 from huton.config import Config
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
@@ -105,28 +105,33 @@ class NodeLoop:
     """
 
     def __init__(self, attachment: NodeAttachment) -> None:
-        self._attachment: Final = attachment
+        self.attachment: Final = attachment
 
-    def __getattr__(self, name: str) -> Any:  # Any: any attribute of TrioLoop
-        return getattr(self._loop(), name)
+    def new_waiter(self) -> ThreadWaiter:
+        """See ``TrioLoop.new_waiter``."""
+        return self._loop().new_waiter()
+
+    def submit(self, call: LoopCall[T]) -> LoopCall[T]:
+        """See ``TrioLoop.submit``."""
+        return self._loop().submit(call)
 
     def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run *function* like ``TrioLoop.run_sync``, but run methods of ``BLOCKING_CLASSES`` in the calling thread."""
-        if self._attachment.is_shared and isinstance(getattr(function, "__self__", None), BLOCKING_CLASSES):
+        if self.attachment.is_shared and isinstance(getattr(function, "__self__", None), BLOCKING_CLASSES):
             self._check_process()
             return function(*args, **kwargs)
         return self._loop().run_sync(function, *args, **kwargs)
 
     def call_soon(self, function: Callable[[], None]) -> None:
         """Schedule *function* like ``TrioLoop.call_soon``, without connecting to the node after a fork."""
-        self._attachment.runner.loop.call_soon(function)
+        self.attachment.runner.loop.call_soon(function)
 
     def cancel(self, call: LoopCall[T]) -> None:
         """Cancel *call* like ``TrioLoop.cancel``, without connecting to the node after a fork."""
-        self._attachment.runner.loop.cancel(call)
+        self.attachment.runner.loop.cancel(call)
 
     def _loop(self) -> TrioLoop:
-        return self._attachment.loop()
+        return self.attachment.loop()
 
     def _check_process(self) -> None:
         """Skip the check for a fork: any process may read from a node that was opened with ``shared=True``."""
@@ -136,7 +141,7 @@ class _PinnedLoop(NodeLoop):
     """A ``NodeLoop`` that refuses calls from forked children."""
 
     def __init__(self, parent: NodeLoop) -> None:
-        super().__init__(parent._attachment)
+        super().__init__(parent.attachment)
         self._parent: Final = parent  # Keeps the node open.
         self._process_loop: Final = parent._loop()
 
@@ -154,14 +159,12 @@ class _PinnedLoop(NodeLoop):
             )
 
 
-def pin_to_process(loop: TrioLoop) -> TrioLoop:
+def pin_to_process(loop: Loop) -> Loop:
     """Return a proxy of *loop* that refuses calls from forked children.
 
     Each watch, view, transaction and backup uses such a proxy. Call this function before creating the object.
     """
-    if isinstance(loop, NodeLoop) and loop._attachment.is_shared:
-        return cast("TrioLoop", _PinnedLoop(loop))  # It has the methods that the facades use.
-    return loop
+    return _PinnedLoop(loop) if isinstance(loop, NodeLoop) and loop.attachment.is_shared else loop
 
 
 if hasattr(os, "register_at_fork"):

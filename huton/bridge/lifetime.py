@@ -1,7 +1,7 @@
-"""The context managers that ``open_node`` and ``connect`` return in ``huton.sync`` and ``huton.aio``.
+"""Open and close the nodes of ``huton.sync`` and ``huton.aio``.
 
-A node is closed at the end of its block, or at interpreter exit. It is also closed once the program has dropped all
-references to the context manager, to the node, and to the node's buckets and other objects.
+A node is closed by ``close``, at the end of its block, or at interpreter exit. It is also closed once the program has
+dropped all references to the context manager, to the node, and to the node's buckets and other objects.
 
 The context managers are classes instead of generators, because a generator could be closed while its node is still in
 use. Python closes a generator when it is garbage collected, and asyncio closes asynchronous generators when their event
@@ -13,11 +13,11 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, Self, TypeVar
 
 from huton.api.node import Node
 from huton.api.simulation_hook import simulated_process
@@ -31,7 +31,7 @@ from huton.errors import InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.endpoints import ClientConfig
 
-__all__ = ["AsyncNodeContext", "NodeContext"]
+__all__ = ["AsyncClosable", "AsyncNodeContext", "Closable", "NodeContext"]
 
 N = TypeVar("N")
 
@@ -48,7 +48,7 @@ class _Context(Generic[N]):
             errors are raised at that point.
     """
 
-    def __init__(self, facade: Callable[[Node, TrioLoop], N], config: Callable[[], Config | ClientConfig]) -> None:
+    def __init__(self, facade: Callable[[Node, NodeLoop], N], config: Callable[[], Config | ClientConfig]) -> None:
         self._facade: Final = facade
         self._config: Final = config
         self._attachment: NodeAttachment | None = None
@@ -64,7 +64,7 @@ class _Context(Generic[N]):
         # A simulation must not depend on garbage collection; it closes all of its nodes when it ends.
         if simulated_process.get() is None:
             weakref.finalize(self._loop, _close_unreferenced, self._attachment).atexit = False
-        return self._facade(node, cast("TrioLoop", self._loop))  # It has the methods that the facades use.
+        return self._facade(node, self._loop)
 
     def _detach(self) -> NodeRunner | None:
         attachment, self._attachment = self._attachment, None
@@ -75,7 +75,7 @@ class NodeContext(_Context[N]):
     """The context manager that opens a ``huton.sync`` node. If the node fails, leaving the block raises the error."""
 
     def __init__(
-        self, facade: Callable[[Node, TrioLoop], N], config: Callable[[], Config | ClientConfig], timeout: float | None
+        self, facade: Callable[[Node, NodeLoop], N], config: Callable[[], Config | ClientConfig], timeout: float | None
     ) -> None:
         super().__init__(facade, config)
         self._timeout: Final = timeout
@@ -98,21 +98,27 @@ class NodeContext(_Context[N]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        runner = self._detach()
-        if runner is not None:
-            try:
-                _close(runner)
-            finally:
-                _release(runner)
+        _close_and_release(self._detach())
 
 
 class AsyncNodeContext(_Context[N]):
-    """Opens a node for asyncio. If the node fails, the block is cancelled and raises its error."""
+    """Opens a node for asyncio. If the node fails, the block is cancelled and raises its error.
+
+    Awaiting this object opens the node without a block. The caller then closes the node itself.
+    """
 
     _task: asyncio.Task[object] | None = None
     _cancelled: asyncio.Task[object] | None = None
 
+    def __await__(self) -> Generator[Any, None, N]:  # Any: asyncio's futures
+        return self._open().__await__()
+
     async def __aenter__(self) -> N:
+        node = await self._open()
+        self._task = asyncio.current_task()
+        return node
+
+    async def _open(self) -> N:
         self._check_unused()
         config = self._config()
         from_asyncio._check_asyncio()
@@ -121,7 +127,6 @@ class AsyncNodeContext(_Context[N]):
         runner = NodeRunner(config, TrioLoop.enter(), on_failure)
         try:
             node = await from_asyncio.call(runner.loop, runner.open)
-            self._task = asyncio.current_task()
             return self._attach(node, config, runner)
         except BaseException:
             self._detach()
@@ -133,19 +138,75 @@ class AsyncNodeContext(_Context[N]):
     ) -> None:
         runner, cancelled = self._detach(), self._cancelled
         self._task = self._cancelled = None
-        if runner is None:
-            return
         try:
-            with suppress(Closed, WrongProcess):
-                await from_asyncio.call(runner.loop, runner.close)
+            await _aclose_and_release(runner)
         finally:
             if cancelled is not None:
                 cancelled.uncancel()
-            _release(runner)
 
     def _cancel_block(self) -> None:
         if self._task is not None and self._task.cancel():
             self._cancelled = self._task
+
+
+class Closable:
+    """The base class of ``huton.sync.Node``, which adds ``close`` and ``with``."""
+
+    _loop: NodeLoop
+
+    def close(self) -> None:
+        """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.
+
+        If the node has failed, this method raises its error.
+        """
+        _close_and_release(self._loop.attachment.detach())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+
+class AsyncClosable:
+    """The base class of ``huton.aio.Node``, which adds ``close`` and ``async with``."""
+
+    _loop: NodeLoop
+
+    async def close(self) -> None:
+        """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.
+
+        If the node has failed, this method raises its error.
+        """
+        from_asyncio._check_asyncio()
+        await _aclose_and_release(self._loop.attachment.detach())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self.close()
+
+
+def _close_and_release(runner: NodeRunner | None) -> None:
+    if runner is not None:
+        try:
+            _close(runner)
+        finally:
+            _release(runner)
+
+
+async def _aclose_and_release(runner: NodeRunner | None) -> None:
+    if runner is not None:
+        try:
+            with suppress(Closed, WrongProcess):
+                await from_asyncio.call(runner.loop, runner.close)
+        finally:
+            _release(runner)
 
 
 def _call_soon_if_alive(event_loop: asyncio.AbstractEventLoop, method: weakref.WeakMethod[Callable[[], None]]) -> None:

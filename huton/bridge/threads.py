@@ -11,7 +11,7 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 
 from huton.api.arguments import check_timeout
 from huton.api.locks import Lock, LockBlock
-from huton.bridge.trio_thread import GeneratorProxy, LoopCall, TrioLoop
+from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
 
@@ -31,7 +31,7 @@ CANCEL_NOTES_TIMEOUT_S: Final = 0.1
 
 
 def call(
-    loop: TrioLoop, timeout: float | None, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
+    loop: Loop, timeout: float | None, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
 ) -> T:
     """Run *function* in the trio thread *loop*, and return its result. A timeout or interrupt cancels *function*.
 
@@ -62,7 +62,7 @@ def call(
     return pending.result()
 
 
-def iterate(loop: TrioLoop, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
     """Iterate over *items* in the trio thread *loop*. The generator must never yield None."""
     iteration = GeneratorProxy(items)
     try:
@@ -88,7 +88,7 @@ L = TypeVar("L", bound=_SyncLock)
 class ThreadBlock(LockBlock):
     """A ``with`` block of *lock* in the current thread."""
 
-    def __init__(self, lock: Lock, loop: TrioLoop) -> None:
+    def __init__(self, lock: Lock, loop: Loop) -> None:
         super().__init__(lock, current_thread())
         self._loop = loop
 

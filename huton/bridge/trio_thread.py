@@ -27,7 +27,7 @@ from huton.base.fork_safety import check_fork
 from huton.errors import HutonError, WrongProcess
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 
-__all__ = ["GeneratorProxy", "LoopCall", "ThreadWaiter", "TrioLoop", "enter_block"]
+__all__ = ["GeneratorProxy", "Loop", "LoopCall", "ThreadWaiter", "TrioLoop", "enter_block"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -113,6 +113,20 @@ class LoopCall(Generic[T]):
         finally:
             # Break the reference cycle between the error's traceback and this frame.
             del error, self
+
+
+class Loop(Protocol):
+    """The methods through which other threads call into the trio thread. ``TrioLoop`` documents them."""
+
+    def new_waiter(self) -> ThreadWaiter: ...
+
+    def submit(self, call: LoopCall[T]) -> LoopCall[T]: ...
+
+    def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
+
+    def call_soon(self, function: Callable[[], None]) -> None: ...
+
+    def cancel(self, call: LoopCall[T]) -> None: ...
 
 
 class TrioLoop:

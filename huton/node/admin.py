@@ -307,6 +307,7 @@ class MembershipAdmin:
         admin_requests: sends the requests to the leader.
         driver: the driver of this node's replica.
         probe_address: returns the ``Hello`` of the node at an address, or the reason why the probe failed.
+        listens: whether this node has a port at which a new member could reach it.
     """
 
     def __init__(
@@ -315,8 +316,10 @@ class MembershipAdmin:
         driver: ReplicaDriver,
         *,
         probe_address: Callable[[str], Awaitable[Hello | str]],
+        listens: bool = True,
     ) -> None:
         self._admin_requests = admin_requests
+        self._listens = listens
         self._driver = driver
         self._probe_address = probe_address
         # Nodes whose join requests are in progress.
@@ -329,6 +332,8 @@ class MembershipAdmin:
             target = str(parse_address(address) if isinstance(address, str) else address)
         except ConfigError as error:
             raise InvalidRequest(str(error)) from None
+        if not self._listens:
+            raise OrderRefused("this node listens on no port, so it cannot have other members: reopen it with bind=")
         hello = await self._probe_address(target)
         if isinstance(hello, str):
             raise OrderRefused(f"no huton node answers at the peer address {target}: {hello}")

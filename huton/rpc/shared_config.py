@@ -10,7 +10,7 @@ from typing import Any, Final
 import attrs
 
 from huton.base.tls import load_tls
-from huton.config import Address, Config
+from huton.config import Address, Config, DirectoryConfig
 from huton.errors import ConfigError
 
 __all__ = ["decode_settings", "describe_settings", "encode_settings"]
@@ -34,7 +34,10 @@ def encode_settings(config: Config, lock_fd: int) -> bytes:
     """
     if config.tls is not None and config.tls.files is None:
         raise ConfigError("tls, shared: a shared node needs TLS settings from huton.config.load_tls")
-    return json.dumps([lock_fd, {**_config_to_dict(config), "shared": False}]).encode()
+    settings = {**_config_to_dict(config), "shared": False}
+    if isinstance(config, DirectoryConfig):
+        settings["given"] = config.given
+    return json.dumps([lock_fd, settings]).encode()
 
 
 def _config_to_dict(config: Config) -> dict[str, Any]:  # Any: the fields have different types
@@ -61,6 +64,8 @@ def describe_settings(config: Config) -> dict[str, str]:
             described[name] = f"another one ({hashlib.sha256(f'{name}:{value}'.encode()).hexdigest()[:8]})"
         elif name not in PER_PROCESS_FIELDS:
             described[name] = json.dumps(value)
+    if isinstance(config, DirectoryConfig) and not config.listens:
+        described["bind"] = "no port"
     return described
 
 
@@ -74,4 +79,4 @@ def decode_settings(data: bytes) -> tuple[Config, int]:
     if settings["tls"] is not None:
         cert, key, ca, revoked = settings["tls"]
         settings["tls"] = load_tls(Path(cert), Path(key), Path(ca), None if revoked is None else Path(revoked))
-    return Config(**settings), lock_fd
+    return (DirectoryConfig if "given" in settings else Config)(**settings), lock_fd

@@ -1,6 +1,7 @@
 """The files through which processes share a data directory, find its node, and start one if none is running.
 
     DIR/shared.socket   the socket of the owner: the process that runs the node
+    DIR/shared.release  the socket on which a client that has closed asks the owner to exit if no client is left
     DIR/shared.owner    locked while the owner is alive; contains its process id, for information only
     DIR/shared.next     locked by the standby: the process that will be the next owner
     DIR/shared.log      the owners' log
@@ -10,8 +11,8 @@ If no process listens on the socket, a client locks ``shared.next`` and passes t
 So there is at most one standby, however many clients connect. The standby waits for the lock on ``shared.owner``, and
 takes over as soon as the owner exits.
 
-The kernel releases these locks when a process exits, so nothing depends on process ids. The socket is only ever
-replaced, never removed, so a process cannot remove its successor's socket.
+The kernel releases these locks when a process exits, so nothing depends on process ids. A new owner replaces the
+sockets, and only the current owner may remove them, so a process cannot remove its successor's sockets.
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ from huton.rpc.child_reaper import reap_launched, reap_peer
 from huton.rpc.shared_config import encode_settings
 from huton.storage.permissions import SHARED_MARKER_FILE, inherit_access, set_mode
 
-__all__ = ["AGENT_FILE", "SOCKET_FILE", "SharedDirectory", "inspection_socket_location"]
+__all__ = ["AGENT_FILE", "RELEASE_FILE", "SOCKET_FILE", "SharedDirectory", "inspection_socket_location"]
 
 SOCKET_FILE: Final = "shared.socket"
+RELEASE_FILE: Final = "shared.release"
 OWNER_FILE: Final = SHARED_MARKER_FILE
 AGENT_FILE: Final = "shared.agent"
 STANDBY_FILE: Final = "shared.next"

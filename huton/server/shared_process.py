@@ -1,7 +1,8 @@
 """The background process that runs the node of a shared data directory; see ``huton.rpc.shared_directory``.
 
 The first client that needs the node starts this process. While another process owns the directory, this process waits
-as a standby. It exits a few seconds after its last client disconnects.
+as a standby. It exits a few seconds after its last client disconnects, or at once if that client asks for it, as
+``huton.open`` does when it closes.
 
 After SIGTERM, the process keeps running until no client is left, and then exits at once. A service manager may signal
 all processes at the same time, and the clients need the node until they have exited.
@@ -12,6 +13,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -28,7 +30,7 @@ from huton.config import Config
 from huton.errors import ConfigError, DirectoryLocked, HutonError, RemoteError
 from huton.node.system import accept_with_retry, stream_from_socket, system_env
 from huton.rpc.shared_config import decode_settings
-from huton.rpc.shared_directory import SharedDirectory
+from huton.rpc.shared_directory import RELEASE_FILE, SOCKET_FILE, SharedDirectory
 from huton.server.agent import GC_THRESHOLDS, GIL_SWITCH_INTERVAL_S
 from huton.wire.rpc import ClientKeepAlive, ClientRefusal, encode_client_frame
 
@@ -47,6 +49,11 @@ KEEP_ALIVE_INTERVAL_S: Final = 1.0
 
 REFUSAL_PERIOD_S: Final = 1.0
 """How long the process reports a startup error to clients before it exits."""
+
+DRAIN_TIMEOUT_S: Final = 0.5
+"""How long a process that was asked to exit keeps handling the last requests of clients that have disconnected."""
+
+DRAIN_POLL_S: Final = 0.002
 
 RETRY_DELAY_S: Final = 0.05
 """The delay between attempts to open the node while the process that previously owned its directory is exiting."""
@@ -85,7 +92,7 @@ class _SharedNodeProcess:
         # Set once the node has opened or has failed to open.
         self._startup_done = trio.Event()
         self._startup_error: HutonError | None = None
-        self._client_count = 0
+        self._clients: list[trio.socket.SocketType] = []
         self._idle_since = 0.0
         self._shutdown_requested = False
         self._shutdown = trio.Event()
@@ -94,8 +101,10 @@ class _SharedNodeProcess:
         """Serve clients until the node is no longer needed."""
         self._idle_since = trio.current_time()
         listening = trio.socket.from_stdlib_socket(self._directory.listen())
+        releases = trio.socket.from_stdlib_socket(self._directory.listen(RELEASE_FILE))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._handle_signals)
+            nursery.start_soon(self._accept_releases, releases)
             nursery.start_soon(self._monitor)
             accepting = trio.CancelScope()
             nursery.start_soon(self._accept, listening, accepting)
@@ -133,12 +142,13 @@ class _SharedNodeProcess:
         async with trio.open_nursery() as nursery:
             with accepting:
                 while True:
-                    nursery.start_soon(self._serve, stream_from_socket(await accept_with_retry(listening)))
+                    nursery.start_soon(self._serve, await accept_with_retry(listening))
             listening.close()
 
-    async def _serve(self, stream: trio.abc.Stream) -> None:
+    async def _serve(self, connection: trio.socket.SocketType) -> None:
         """Serve one client. An error on its connection ends only that connection."""
-        self._client_count += 1
+        stream = stream_from_socket(connection)
+        self._clients.append(connection)
         try:
             while not self._startup_done.is_set():
                 await stream.send_all(encode_client_frame(ClientKeepAlive(os.getpid())))
@@ -158,7 +168,7 @@ class _SharedNodeProcess:
         except Exception:
             log.exception("a client connection failed")
         finally:
-            self._client_count -= 1
+            self._clients.remove(connection)
             self._idle_since = trio.current_time()
             with suppress(trio.BrokenResourceError):
                 await trio.aclose_forcefully(stream)
@@ -172,11 +182,36 @@ class _SharedNodeProcess:
         """
         while True:
             await trio.sleep(POLL_INTERVAL_S)
-            if self._client_count:
+            if self._clients:
                 if self._node is not None:
                     self._ensure_standby()
             elif self._shutdown_requested or trio.current_time() - self._idle_since >= IDLE_TIMEOUT_S:
                 self._shutdown.set()
+
+    async def _accept_releases(self, listening: trio.socket.SocketType) -> None:
+        """Start the shutdown when a client asks for it, unless another client is still connected."""
+        while True:
+            with await accept_with_retry(listening) as request:
+                with trio.move_on_after(DRAIN_TIMEOUT_S):
+                    while self._clients and not self._has_live_client():  # noqa: ASYNC110  # no event says "hung up"
+                        await trio.sleep(DRAIN_POLL_S)
+                if self._has_live_client():
+                    continue
+                # The client waits for the end of this connection, which now comes when this process exits.
+                request.detach()
+                self._shutdown.set()
+                # Few tools can copy a directory that contains a socket.
+                for name in (SOCKET_FILE, RELEASE_FILE):
+                    with suppress(OSError):
+                        (self._directory.path / name).unlink()
+
+    def _has_live_client(self) -> bool:
+        """Return whether any client has not closed its connection, even if this process has yet to read the end."""
+        poller = select.poll()
+        descriptors = [connection.fileno() for connection in self._clients if connection.fileno() >= 0]
+        for descriptor in descriptors:
+            poller.register(descriptor, select.POLLHUP)
+        return len(poller.poll(0)) < len(descriptors)
 
     def _ensure_standby(self) -> None:
         if self._standby is not None and self._standby.poll() is None:

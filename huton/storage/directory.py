@@ -39,6 +39,7 @@ __all__ = [
     "LOG_DIRECTORY",
     "SNAPSHOTS_DIRECTORY",
     "DataDirectory",
+    "is_claimed",
     "is_data_directory",
     "state_directory",
     "sync_directory",
@@ -212,6 +213,12 @@ class DataDirectory:
 def is_data_directory(path: Path) -> bool:
     """Return whether *path* is a complete data directory of any version."""
     return (path / FORMAT_FILE).exists() or (path / REPLACEMENT_DIRECTORY).exists()
+
+
+def is_claimed(path: Path) -> bool:
+    """Return whether *path* is a data directory, or whether its creation as one has begun."""
+    # In this order, because the creation ends by renaming the temporary file.
+    return (path / TEMP_FORMAT_FILE).exists() or is_data_directory(path)
 
 
 def state_directory(generation: int | str) -> str:

@@ -43,7 +43,9 @@ class NodeMetadata:
         """
         self.identity = layout.decode_identity(require_record(transaction, layout.IDENTITY_KEY, "log: identity"))
         if self.identity.name != name:
-            raise WrongIdentity(f"{path} belongs to node {self.identity.name!r}, not {name!r}")
+            error = WrongIdentity(f"{path} belongs to node {self.identity.name!r}, not {name!r}")
+            error.stored_name = self.identity.name
+            raise error
         node_salt = self._node_salt = layout.checksum_salt(self.identity.incarnation)
         record = require_record(transaction, layout.GENERATION_KEY, "log: generation")
         self.generation = layout.decode_generation(node_salt, record)

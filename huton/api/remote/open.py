@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from socket import socket  # noqa: TID251  # used only as a type
 from typing import Final
 
@@ -12,18 +12,21 @@ import trio
 from huton.api.remote.backend import RpcBackend
 from huton.api.remote.connection import RpcConnection
 from huton.config import Config
-from huton.errors import NoLeader
+from huton.errors import HutonError, NoLeader
 from huton.eventloop.thread_guard import check_trio
 from huton.node.system import stream_from_socket, system_clock, system_network
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient, SharedNodeClient
 from huton.rpc.endpoints import ClientConfig, make_clients
-from huton.rpc.shared_directory import AGENT_FILE, SharedDirectory
+from huton.rpc.shared_directory import AGENT_FILE, RELEASE_FILE, SharedDirectory
 
-__all__ = ["open_cluster", "open_shared"]
+__all__ = ["open_cluster", "open_shared", "release_directory"]
 
 CONNECT_RETRY_S: Final = 0.005
 """The delay between connection attempts while the node's process is starting, or is replacing one that exited."""
+
+RELEASE_TIMEOUT_S: Final = 4.0
+"""How long the last client waits for the node's process to exit. The process then finishes closing by itself."""
 
 
 @asynccontextmanager
@@ -58,6 +61,15 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
     async with _run_backend(client, blocking_client, is_same_host=True) as backend:
         yield backend
+
+
+async def release_directory(config: Config) -> None:
+    """Ask the process of a shared node to exit, and wait until it has. Return at once if it still has clients."""
+    with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True), suppress(HutonError, OSError):
+        connection = SharedDirectory(config.data_dir).connect(RELEASE_FILE)
+        if connection is not None:
+            with trio.socket.from_stdlib_socket(connection) as request:
+                await request.recv(1)
 
 
 @asynccontextmanager

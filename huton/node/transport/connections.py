@@ -147,8 +147,9 @@ class PeerTransport:
             self._execute_effects()
             nursery.start_soon(self._run_timer)
             pausing = [PausingListener(listener, self._env.clock, self._peers.must_wait) for listener in listeners]
-            await trio.serve_listeners(self._accept, pausing)
-        raise AssertionError("serve_listeners never returns")
+            if pausing:
+                await trio.serve_listeners(self._accept, pausing)
+        raise AssertionError("the timer never returns")
 
     def send(self, to: NodeId, message: PeerMessage) -> None:
         """Try to deliver a replica's message to the member *to*; see ``Peers.send``."""
