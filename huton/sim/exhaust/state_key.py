@@ -81,7 +81,7 @@ FIELDS: Final[Mapping[type, Fields]] = {
     ),
     LogSizes: Fields("_total", nested="_indexes _bytes"),
     ConfigurationHistory: Fields(
-        "newest_index quorums",
+        "newest_index quorums only_voter",
         nested="_indexes _configurations",
         omitted={"newest": "It is the last of the configurations.", "_majority_pairs": "It is a cache."},
     ),
