@@ -1,7 +1,8 @@
-"""The interface through which the Python API and the Redis and HTTP servers use a replica.
+"""Direct access to a replica: functions that execute commands and wait for reads, and the protocols that they need.
 
+The Redis and HTTP servers use this module directly. The Python API uses it through ``huton.api.interface.Backend``.
 Callers validate their own arguments, build commands (``huton.kv.commands``) and read the state (``huton.kv.machine``).
-The node (``huton.node.backend``) and the simulator (``huton.sim.tcp.redis_server``) implement the interface.
+The node (``huton.node.backend``) and the simulator (``huton.sim.tcp.redis_server``) implement the protocols.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from huton.replica.watchers import Watcher, Watchers
 from huton.statemachine import StateReader
 
 __all__ = [
-    "Backend",
+    "ReadWriteBackend",
     "WatchBackend",
     "WriteBackend",
     "linearizable_state",
@@ -92,7 +93,7 @@ class WriteBackend(Protocol):
         ...
 
 
-class Backend(WriteBackend, Protocol):
+class ReadWriteBackend(WriteBackend, Protocol):
     """The interface for reading and writing one replica.
 
     Its callers run either in trio tasks or in coroutines that ``huton.eventloop.reactor`` drives.
@@ -123,7 +124,7 @@ class Backend(WriteBackend, Protocol):
         ...
 
 
-class WatchBackend(Backend, Protocol):
+class WatchBackend(ReadWriteBackend, Protocol):
     """A backend that also lets callers wait for changes."""
 
     @property
@@ -155,7 +156,7 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
     Raises:
         LockLost: the lock is no longer held.
         NotUpgraded: a member runs a version that does not support the command.
-        RequestError: see ``Backend.submit``.
+        RequestError: see ``WriteBackend.submit``.
     """
     if holding is not None:
         return await _submit_fenced(backend, command, expected, holding)
@@ -192,7 +193,7 @@ async def supports_transactions(backend: WriteBackend) -> bool:
     """Return whether all members support the data format version that introduced transactions.
 
     Raises:
-        NoLeader: see ``Backend.wait_for_cluster``.
+        NoLeader: see ``WriteBackend.wait_for_cluster``.
     """
     if backend.data_version < COMMAND_SINCE[TransactionCommand]:
         await backend.wait_for_cluster()
@@ -254,7 +255,7 @@ async def put(
     return (await submit(backend, command, RevisionResult, holding)).revision
 
 
-async def linearizable_state(backend: Backend) -> StateReader:
+async def linearizable_state(backend: ReadWriteBackend) -> StateReader:
     """Return the state once it contains all writes committed before this call.
 
     Raises:
@@ -266,7 +267,7 @@ async def linearizable_state(backend: Backend) -> StateReader:
     return backend.state()
 
 
-async def remaining_ttl_ns(backend: Backend, bucket: bytes, key: bytes) -> int | None:
+async def remaining_ttl_ns(backend: ReadWriteBackend, bucket: bytes, key: bytes) -> int | None:
     """Return the remaining TTL of the validated *key*: 0 if it never expires, None if it does not exist.
 
     Raises:

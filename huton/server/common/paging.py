@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.api.backend import Backend, linearizable_state
+from huton.api.backend import ReadWriteBackend, linearizable_state
 from huton.kv.commands import check_range
 from huton.kv.machine import KeyValue, scan
 from huton.statemachine import StateReader
@@ -56,7 +56,13 @@ class ScanPage:
 
 
 async def read_page(
-    backend: Backend, bucket: bytes, key_range: KeyRange, limit: int, reply_budget: ReplyLimiter, *, local: bool = False
+    backend: ReadWriteBackend,
+    bucket: bytes,
+    key_range: KeyRange,
+    limit: int,
+    reply_budget: ReplyLimiter,
+    *,
+    local: bool = False,
 ) -> ScanPage:
     """Read one consistent page of at most *limit* (1 or more) entries and roughly ``PAGE_BYTES_MAX`` bytes.
 
@@ -80,7 +86,7 @@ async def read_page(
     return page
 
 
-def _read(backend: Backend, bucket: bytes, key_range: KeyRange, limit: int) -> ScanPage:
+def _read(backend: ReadWriteBackend, bucket: bytes, key_range: KeyRange, limit: int) -> ScanPage:
     state, now = backend.state(), backend.cluster_time
     entries: list[KeyValue] = []
     size = 0

@@ -6,7 +6,14 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final, Literal, TypeVar
 
-from huton.api.backend import Backend, linearizable_state, put, submit, submit_transaction, supports_transactions
+from huton.api.backend import (
+    ReadWriteBackend,
+    linearizable_state,
+    put,
+    submit,
+    submit_transaction,
+    supports_transactions,
+)
 from huton.api.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton.api.server_context import ServerContext
 from huton.errors import CompareFailed, InvalidRequest, Overloaded
@@ -124,7 +131,10 @@ async def delete_key(context: ServerContext, request: Request) -> Response:
 
 
 async def _change_in_transaction(
-    backend: Backend, condition: Preconditions, operation: SetWithOptions | Delete, fencing_token: FencingToken | None
+    backend: ReadWriteBackend,
+    condition: Preconditions,
+    operation: SetWithOptions | Delete,
+    fencing_token: FencingToken | None,
 ) -> TransactionResult:
     """Atomically check *condition* and *fencing_token*, and apply the single-key *operation*."""
     bucket = operation.bucket
@@ -156,7 +166,7 @@ def _sorted_revisions(revisions: Revisions) -> tuple[int, ...] | Literal["*"] | 
 
 
 async def _change_with_retries(
-    backend: Backend,
+    backend: ReadWriteBackend,
     bucket: bytes,
     key: bytes,
     condition: Preconditions,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.api.backend import Backend
+from huton.api.backend import ReadWriteBackend
 from huton.base.log_limiter import WRONG_PASSWORD
 from huton.kv.commands import check_bucket_name
 from huton.server.redis.resp import Reply, encode
@@ -52,7 +52,7 @@ class RedisSession:
 
     def __init__(self, server: ServerState, client_id: int, warn: Callable[[str, str], None] | None = None) -> None:
         self.server = server
-        self.backend: Backend = server.backend
+        self.backend: ReadWriteBackend = server.backend
         self.client_id = client_id
         self.warn = _ignore_warning if warn is None else warn
         self.library: dict[str, str] = {"lib-name": "", "lib-ver": ""}

@@ -15,7 +15,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
-from huton.api.backend import Backend, WatchBackend, linearizable_state, submit_transaction
+from huton.api.backend import ReadWriteBackend, WatchBackend, linearizable_state, submit_transaction
 from huton.errors import NoLeader, OutcomeUnknown, StorageFull
 from huton.eventloop.coroutines import call_when_done
 from huton.kv.bucket_writer import SET, TTL
@@ -39,7 +39,7 @@ class KeyWatch:
         changed: whether this node has applied a write to the key since then.
     """
 
-    def __init__(self, backend: Backend, bucket: bytes, key: bytes) -> None:
+    def __init__(self, backend: ReadWriteBackend, bucket: bytes, key: bytes) -> None:
         seen = read_watched_key(backend, backend.state(), bucket, key)
         self.bucket: Final = bucket
         self.key: Final = key

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import attrs
 
-from huton.api.backend import Backend
+from huton.api.backend import ReadWriteBackend
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs
 from huton.kv.machine import get_entry, get_expiry, remaining_ns
 from huton.statemachine import StateReader
@@ -29,7 +29,7 @@ class WatchedKey:
     unchanged_conditions: Sequence[Condition]
 
 
-def read_watched_key(backend: Backend, state: StateReader, bucket: bytes, key: bytes) -> WatchedKey:
+def read_watched_key(backend: ReadWriteBackend, state: StateReader, bucket: bytes, key: bytes) -> WatchedKey:
     """Read the validated *key* from *state*, which must come from *backend*."""
     entry, expiry = get_entry(state, bucket, key), get_expiry(state, bucket, key)
     if entry is None or expiry is None:

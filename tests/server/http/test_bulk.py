@@ -12,7 +12,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.api.backend import Backend
+from huton.api.backend import ReadWriteBackend
 from huton.errors import NoLeader, OutcomeUnknown, RequestError
 from huton.server.http import bulk
 from huton.server.http.messages import HttpProblem, QueryParameters, Request
@@ -105,7 +105,7 @@ async def test_partial_bulk_write_reports_outcome_unknown(
 ) -> None:
     """Keys with different TTLs are separate commands, so some can fail."""
 
-    async def put(_backend: Backend, _bucket: bytes, items: dict[bytes, bytes], ttl: int | None) -> int:
+    async def put(_backend: ReadWriteBackend, _bucket: bytes, items: dict[bytes, bytes], ttl: int | None) -> int:
         if ttl in failing:
             raise NoLeader("no leader")
         return len(items)

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn
 
-from huton.api.backend import Backend, linearizable_state, submit, submit_transaction, supports_transactions
+from huton.api.backend import ReadWriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
 from huton.errors import InvalidRequest, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.commands import (
@@ -210,7 +210,7 @@ class _CommandRecorder:
         operations: the recorded operations, in order.
     """
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: ReadWriteBackend) -> None:
         self.value_bytes_max: Final = backend.value_bytes_max
         self.data_version: Final = backend.data_version
         self.cluster_time: Final = backend.cluster_time
