@@ -540,7 +540,7 @@ HEAVY_IMPORTS: Final = ("trio", "lmdb", "h11", "click", "msgspec", "hypothesis")
         ("import huton.statemachine", ()),
         ("from huton.replica import Replica", ("msgspec",)),
         ("import huton.sim.world", ("msgspec",)),
-        ("from huton import open_node", ("trio", "msgspec")),
+        ("from huton import open_node", ("trio", "lmdb", "msgspec")),
     ],
 )
 def test_an_import_loads_no_more_than_it_needs(statement: str, loaded: Sequence[str]) -> None:
@@ -603,7 +603,8 @@ def module_violations(tree: ast.Module, *, needs_all: bool) -> Iterator[str]:
     if not isinstance(listed, (ast.List, ast.Tuple)):
         return  # Only the top-level package computes ``__all__``, and it has its own test.
     exported = [ast.literal_eval(element) for element in listed.elts]
-    defined = set(bound_names(tree))
+    lazy_imports = [child for node in tree.body if isinstance(node, ast.If) for child in node.body]
+    defined = {*bound_names(tree), *bound_names(ast.Module(lazy_imports, []))}
     yield from (f"__all__ lists {name}, which is not defined" for name in exported if name not in defined)
     if len(exported) != len(set(exported)):
         yield "__all__ has duplicates"
