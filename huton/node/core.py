@@ -386,7 +386,12 @@ class NodeCore:
             timeout_s=self.config.request_timeout,
             check_name=self._auth.check_name,
         )
-        self.members = MembershipAdmin(self._admin_requests, driver, probe_address=self._transport.probe_address)
+        self.members = MembershipAdmin(
+            self._admin_requests,
+            driver,
+            probe_address=self._transport.probe_address,
+            listens=not self.me.address.endswith(":0"),
+        )
         self.driver = driver
         self._peer_callbacks.attach_replica(driver, self._admin_requests)
         self._on_configuration_changed(replica.status().configuration)
