@@ -34,7 +34,8 @@ from huton.api.metrics import Metrics
 from huton.api.open import make_client_config
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transact import call_async
-from huton.bridge.asyncio import TaskBlock, call, current_task, exit_lock_block, iterate, leadership_terms
+from huton.base.declined import DECLINED
+from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.lifetime import AsyncClosable, AsyncNodeContext
 from huton.bridge.trio_thread import Loop, enter_block
@@ -613,7 +614,11 @@ class Bucket:
 
     async def get(self, key: Key, default: D | None = None, *, min_revision: int | None = None) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        return await call(self._loop, self._inner.get, key, default, min_revision=min_revision)
+        value = self._inner._try_get(key, min_revision)
+        if value is DECLINED:
+            return await call(self._loop, self._inner.get, key, default, min_revision=min_revision)
+        await checkpoint()
+        return default if value is None else value
 
     async def ttl(self, key: Key) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""

@@ -19,6 +19,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
 
+from huton.api import arguments
 from huton.api import bucket as inner_bucket
 from huton.api import locks as inner_locks
 from huton.api import node as inner_node
@@ -35,6 +36,7 @@ from huton.api.metrics import Metrics
 from huton.api.open import make_client_config
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transact import call_blocking
+from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.lifetime import Closable, NodeContext
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
@@ -642,7 +644,12 @@ class Bucket:
         self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: float | None = None
     ) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
+        value = self._inner._try_get(key, min_revision)
+        if value is DECLINED:
+            return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
+        if timeout is not None:
+            arguments.check_timeout(timeout)
+        return default if value is None else value
 
     def ttl(self, key: Key, *, timeout: float | None = None) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""

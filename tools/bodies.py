@@ -48,6 +48,13 @@ with suppress(Closed, WrongProcess):
 
 BODIES_BY_FLAVOUR: Final = {
     "aio": {
+        "Bucket.get": """
+value = self._inner._try_get(key, min_revision)
+if value is DECLINED:
+    return await call(self._loop, self._inner.get, key, default, min_revision=min_revision)
+await checkpoint()
+return default if value is None else value
+""",
         "Node.transact": """
 retry_policy = self._inner.tries()
 while True:
@@ -105,6 +112,14 @@ except Closed:
 """,
     },
     "sync": {
+        "Bucket.get": """
+value = self._inner._try_get(key, min_revision)
+if value is DECLINED:
+    return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
+if timeout is not None:
+    arguments.check_timeout(timeout)
+return default if value is None else value
+""",
         "Node.transact": """
 retry_policy = self._inner.tries(timeout)
 while True:

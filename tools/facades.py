@@ -121,16 +121,18 @@ from huton.api.fencing import FencingToken
 from huton.api.locks import as_leadership_term
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, key_bytes, keys_bytes
 from huton.api.metrics import Metrics
+from huton.base.declined import DECLINED
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 """
 
 RUNTIME_IMPORTS: Final = {
     "aio": """
 from huton.api.transact import call_async
-from huton.bridge.asyncio import TaskBlock, call, current_task, exit_lock_block, iterate, leadership_terms
+from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.lifetime import AsyncClosable, AsyncNodeContext
 """,
     "sync": """
+from huton.api import arguments
 from huton.api.transact import call_blocking
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton.bridge.lifetime import Closable, NodeContext

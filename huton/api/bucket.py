@@ -24,6 +24,7 @@ from huton.api.backend import put, submit
 from huton.api.fencing import FencingToken
 from huton.api.interface import Backend
 from huton.api.watch import Watch, check_cluster_id
+from huton.base.declined import DECLINED, Declined
 from huton.errors import CompareFailed
 from huton.kv.commands import (
     ChangeResult,
@@ -83,6 +84,7 @@ class Bucket:
 
     def __init__(self, backend: Backend, name: bytes) -> None:
         self._backend = backend
+        self._backend_try_get = backend.try_get
         self._name = name
 
     @property
@@ -266,7 +268,11 @@ class Bucket:
 
     async def get(self, key: Key, default: D | None = None, *, min_revision: int | None = None) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        value = await self._backend.query(ValueQuery(self._name, check_key(key_bytes(key))), min_revision)
+        value = self._try_get(key, min_revision)
+        if value is DECLINED:
+            value = await self._backend.query(ValueQuery(self._name, key_bytes(key)), min_revision)
+        else:
+            await self._backend.checkpoint()
         return default if value is None else value
 
     async def ttl(self, key: Key) -> float | None:
@@ -352,7 +358,9 @@ class Bucket:
             key = key_bytes(key)
             if not 0 < len(key) <= KEY_BYTES_MAX:
                 check_key(key)
-        value = self._backend.get_local(self._name, key)
+        value = self._backend_try_get(self._name, key, 0)
+        if value is DECLINED:
+            value = self._backend.get_local(self._name, key)
         return default if value is None else value
 
     def get_entry_local(self, key: Key) -> KeyValue | None:
@@ -386,6 +394,12 @@ class Bucket:
         """Return 0. Like every other call, a call without keys can be cancelled, and fails on a closed node."""
         await self._backend.checkpoint()
         return 0
+
+    def _try_get(self, key: Key, min_revision: int | None) -> bytes | Declined | None:
+        """Validate the arguments of ``get``, and try to answer it without waiting. Any thread may call this method."""
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            key = check_key(key_bytes(key))
+        return self._backend_try_get(self._name, key, None if min_revision is None else check_revision(min_revision))
 
     def _put(
         self,

@@ -19,6 +19,7 @@ from random import Random  # noqa: TID251  # used only as a type
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from huton.api.backend import WriteBackend
+from huton.base.declined import Declined
 from huton.kv.queries import Query
 
 if TYPE_CHECKING:
@@ -67,6 +68,14 @@ class TransactionBackend(WriteBackend, Protocol):
 
 class Backend(TransactionBackend, Reader, Protocol):
     """Executes the commands, queries and watches of buckets."""
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        """Return the result of ``query`` with a ``ValueQuery`` if it is available without waiting, else ``DECLINED``.
+
+        Any thread may call this method, with validated arguments. If *min_revision* is 0, the result is also valid for
+        ``get_local``. See docs/direct-reads.md.
+        """
+        ...
 
     def get_local(self, bucket: bytes, key: bytes) -> bytes | None:
         """Like ``query_local`` with a ``ValueQuery``, but faster. Any thread may call this method."""

@@ -118,12 +118,11 @@ class LocalBackend(InProcessBackend):
     """
 
     def __init__(self, core: NodeCore) -> None:
-        replica = TaskBackend(core)
-        super().__init__(core, replica)
+        super().__init__(core, TaskBackend(core))
         self.core: Final = core
         self.warning_log: Final = RateLimitedLog(log.warning)
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
-        self.get_local = replica.get_local  # type: ignore[method-assign]  # the same method, but mypyc compiles it
+        self.try_get = core.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
 
     async def metrics(self) -> Metrics:
         return await add_storage_metrics(self.core, self.collect_metrics())

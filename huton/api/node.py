@@ -333,12 +333,16 @@ def make_server_context(node: Node) -> ServerContext:
 
 async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None:
     """Serve *node* to other processes that open its data *directory* with ``shared=True``, until the node stops."""
-    await serve_unix_socket(_local_backend(node).core, node, directory, SOCKET_FILE, rpc_clients_max())
+    core = _local_backend(node).core
+    core.direct_reads.publish_in(directory.path)
+    await serve_unix_socket(core, node, directory, SOCKET_FILE, rpc_clients_max())
 
 
 async def serve_shared_stream(node: Node, stream: trio.abc.Stream) -> None:
     """Serve the RPC client on *stream* until the connection ends; see ``serve_rpc_client``."""
-    await serve_rpc_client(_local_backend(node).core, node, stream)
+    core = _local_backend(node).core
+    core.direct_reads.publish_in(core.config.data_dir)
+    await serve_rpc_client(core, node, stream)
 
 
 def _local_backend(node: Node) -> LocalBackend:

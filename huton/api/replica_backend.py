@@ -8,6 +8,7 @@ from typing import Final, Protocol, TypeVar
 
 from huton.api.backend import VALUES_BYTES_MAX, WatchBackend, linearizable_state
 from huton.api.watch_cursor import WatchCursor
+from huton.base.declined import DECLINED, Declined
 from huton.kv.keyspace import get_value
 from huton.kv.limits import check_revision
 from huton.kv.queries import Query, ReadContext
@@ -79,6 +80,9 @@ class ReplicaBackend:
         state = replica.state()  # A replica's revision never decreases, so this state is recent enough.
         changes = partial(changed_keys, replica.change_history, state)
         return query.evaluate(ReadContext(state, replica.cluster_time, replica.revision, changes))
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        return DECLINED
 
     def get_local(self, bucket: bytes, key: bytes) -> bytes | None:
         return get_value(self._single_key_reader(), bucket, key)

@@ -13,7 +13,7 @@ from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton.errors import WrongProcess, WrongThread
 from huton.eventloop.thread_guard import Closed
 
-__all__ = ["TaskBlock", "call", "current_task", "exit_lock_block", "iterate", "leadership_terms"]
+__all__ = ["TaskBlock", "call", "checkpoint", "current_task", "exit_lock_block", "iterate", "leadership_terms"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -37,6 +37,12 @@ async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, *
         loop.cancel(pending)
         raise
     return pending.result()
+
+
+async def checkpoint() -> None:
+    """Yield to other tasks once, in a call that has its result already."""
+    _check_asyncio()
+    await asyncio.sleep(0)
 
 
 def current_task() -> asyncio.Task[Any]:  # Any: the task's result type

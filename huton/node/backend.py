@@ -14,7 +14,6 @@ import trio
 from huton.errors import NoLeader
 from huton.eventloop.coroutines import CallbackFuture, InTask
 from huton.eventloop.thread_guard import Closed
-from huton.kv.keyspace import get_value
 from huton.replica import CommandSource
 from huton.replica.change_history import ChangeHistory
 from huton.replica.watchers import Watcher, Watchers
@@ -74,9 +73,6 @@ class TaskBackend(_NodeBackend):
     @property
     def change_history(self) -> ChangeHistory:
         return (self._core.driver or _raise_no_cluster()).replica.history
-
-    def get_local(self, bucket: bytes, key: bytes) -> bytes | None:
-        return get_value(self._core.single_key_reader(), bucket, key)
 
     async def checkpoint(self) -> None:
         self._core.guard.check_task()

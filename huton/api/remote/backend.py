@@ -17,6 +17,7 @@ from huton.api.remote.connection import HANDLES_MIN_VERSION, RpcConnection
 from huton.api.remote.views import RpcSnapshot
 from huton.api.remote.watch import RpcCursor
 from huton.api.status import MemberReport, NodeStatus
+from huton.base.declined import DECLINED, Declined
 from huton.config import Address, parse_address
 from huton.errors import NoLeader, NotShared, Overloaded
 from huton.eventloop.thread_guard import Closed, ThreadGuard
@@ -92,17 +93,31 @@ class RpcBackend:
 
     def query_local(self, query: Query[R]) -> R:
         """Evaluate *query* on the node's local state, which includes every write that this client has already seen."""
-        if not self.connection.is_same_host:
+        mapped_reader = self.connection.mapped_reader
+        if mapped_reader is None:
             raise NotShared(
                 "a remote client has no local copy of the data: use get instead of get_local, and likewise "
                 "for other reads"
             )
         calls = self.connection.client.calls
         since, lag_count = calls.min_read_revision(), calls.lag_count
-        result = self.query_at(query, since)
+        result = self.query_at(query, None if since is None else max(since, mapped_reader.revision))
         if since is None:
             calls.resolved_lag_count = lag_count
         return result
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        connection = self.connection
+        mapped_reader, client = connection.mapped_reader, connection.client
+        # A forked child may make local reads at once, but needs a connection of its own for other reads.
+        if mapped_reader is None or (min_revision != 0 and not client.guard.thread_id[0]):
+            return DECLINED
+        if min_revision is not None:
+            seen = client.calls.min_read_revision()
+            if seen is None:
+                return DECLINED
+            min_revision = max(min_revision, seen, connection.blocking_client.revision)
+        return mapped_reader.try_get(bucket, key, min_revision)
 
     def get_local(self, bucket: bytes, key: bytes) -> bytes | None:
         return self.query_local(ValueQuery(bucket, key))

@@ -14,6 +14,7 @@ from huton.eventloop.thread_guard import Closed
 from huton.node.system import system_random
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient
+from huton.rpc.mapped_reader import MappedReader
 
 __all__ = ["HANDLES_MIN_VERSION", "RpcConnection"]
 
@@ -29,14 +30,15 @@ class RpcConnection:
         client: the connection for calls from trio tasks.
         blocking_client: the connection for calls that block the calling thread.
         nursery: runs background tasks until the connection is closed.
-        is_same_host: whether the node's data directory is shared with this process, which allows local reads.
+        mapped_reader: reads the node's files directly. None if the node's data directory is not shared with this
+            process, which then cannot make local reads.
         held_locks: the locks that this process holds or waits for.
     """
 
     client: RpcClient
     blocking_client: BlockingClient
     nursery: trio.Nursery
-    is_same_host: bool
+    mapped_reader: MappedReader | None
     held_locks: HeldLocks = attrs.field(factory=HeldLocks)
 
     @property

@@ -18,6 +18,7 @@ from huton.node.system import stream_from_socket, system_clock, system_network
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient, SharedNodeClient
 from huton.rpc.endpoints import ClientConfig, make_clients
+from huton.rpc.mapped_reader import MappedReader
 from huton.rpc.shared_directory import AGENT_FILE, RELEASE_FILE, SharedDirectory
 
 __all__ = ["open_cluster", "open_shared", "release_directory"]
@@ -59,7 +60,7 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
 
     client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
-    async with _run_backend(client, blocking_client, is_same_host=True) as backend:
+    async with _run_backend(client, blocking_client, MappedReader(directory.path)) as backend:
         yield backend
 
 
@@ -81,13 +82,13 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
     """
     check_trio("huton.connect")
     client, blocking_client = make_clients(cluster, system_network(), system_clock())
-    async with _run_backend(client, blocking_client, is_same_host=False) as backend:
+    async with _run_backend(client, blocking_client, None) as backend:
         yield backend
 
 
 @asynccontextmanager
 async def _run_backend(
-    client: RpcClient, blocking_client: BlockingClient, *, is_same_host: bool
+    client: RpcClient, blocking_client: BlockingClient, mapped_reader: MappedReader | None
 ) -> AsyncIterator[RpcBackend]:
     """Keep the two clients connected during the block, and release this process's locks at the end."""
     errors: list[BaseException] = []
@@ -95,7 +96,7 @@ async def _run_backend(
         async with trio.open_nursery() as nursery:
             try:
                 await nursery.start(client.run)
-                connection = RpcConnection(client, blocking_client, nursery, is_same_host)
+                connection = RpcConnection(client, blocking_client, nursery, mapped_reader)
                 try:
                     yield RpcBackend(connection)
                 finally:
@@ -105,6 +106,8 @@ async def _run_backend(
                 raise
             finally:
                 nursery.cancel_scope.cancel()
+                if mapped_reader is not None:
+                    mapped_reader.close()
                 blocking_client.close()
     except BaseExceptionGroup as group:
         # Unwrap the error of the block or of the startup from the nursery's exception group.

@@ -1,0 +1,147 @@
+"""When a node lets callers read single keys without asking its replica."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+
+import attrs
+import pytest
+import trio
+import trio.testing
+
+import huton
+from huton.base.declined import DECLINED
+from huton.errors import InvalidRequest, NameTaken
+from huton.node.core import NodeCore
+from huton.storage.mapped.layout import CHANGES_FILE
+from tests.node.cluster import free_address, local_cluster, single_node_config, until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+READER = """
+import pathlib, sys
+from huton.rpc.mapped_reader import MappedReader
+reader = MappedReader(pathlib.Path(sys.argv[1]))
+for _ in sys.stdin:
+    print(reader.try_get(b"b", b"a", None), flush=True)
+"""
+
+
+def core_of(node: huton.Node) -> NodeCore:
+    return node._backend.core
+
+
+def try_get(node: huton.Node, min_revision: int | None = None) -> object:
+    return core_of(node).direct_reads.try_get(b"b", b"a", min_revision)
+
+
+async def test_only_voter_answers_get_without_its_replica_and_yields(tmp_path: Path) -> None:
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        bucket = node.bucket("b")
+        await bucket.set("a", b"1")
+        core_of(node).driver.confirm_read = None
+
+        with trio.testing.assert_checkpoints():
+            assert await bucket.get("a") == b"1"
+        assert await bucket.get("missing", 5) == 5
+        assert await node.bucket("missing").get("a") is None
+        with pytest.raises(InvalidRequest):
+            await bucket.get("a", min_revision=-1)
+
+
+async def test_cleared_and_expired_keys_are_not_returned(tmp_path: Path) -> None:
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        bucket = node.bucket("b")
+        await bucket.set("a", b"1")
+        assert try_get(node) == b"1"
+        await bucket.clear()
+        await bucket.set("other", b"2")
+        assert try_get(node) is None
+
+        await bucket.set("a", b"3", ttl=100)
+        assert try_get(node) == b"3"
+        core_of(node).direct_reads.grant.cluster_time += 101 * 10**9
+        assert try_get(node) is None
+
+
+async def test_members_of_a_larger_cluster_answer_only_reads_with_a_min_revision(tmp_path: Path) -> None:
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        revision = await cluster.node("n1").bucket("b").set("a", b"1")
+        for node in cluster.nodes.values():
+            await until(lambda node=node: try_get(node, revision) == b"1", "the write to be applied")
+
+            assert try_get(node) is DECLINED
+            assert try_get(node, revision + 100) is DECLINED
+
+
+async def test_permission_survives_a_learner_and_ends_with_its_promotion(tmp_path: Path) -> None:
+    config = single_node_config(tmp_path / "n1", bind=free_address())
+    place = {"name": "n2", "data_dir": tmp_path / "n2", "bind": free_address()}
+    async with huton.open_node(config) as node:
+        await node.bucket("b").set("a", b"1")
+        async with huton.open_node(
+            attrs.evolve(config, **place, expect=None, join=(config.bind,), learner=True)
+        ) as learner:
+            await learner.wait_ready()
+            assert (try_get(node), try_get(learner)) == (b"1", DECLINED)
+
+            await node.promote_member("n2")
+            await until(lambda: all(member.role == "voter" for member in node.members()), "the promotion")
+            assert (try_get(node), try_get(learner)) == (DECLINED, DECLINED)
+
+
+async def test_permission_is_checked_again_after_the_read(tmp_path: Path) -> None:
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        await node.bucket("b").set("a", b"1")
+        direct_reads = core_of(node).direct_reads
+        direct_reads.grant.get = lambda key: direct_reads.set_paused(True)
+
+        assert try_get(node) is DECLINED
+
+
+async def test_node_that_refuses_requests_grants_no_permission(tmp_path: Path) -> None:
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        await node.bucket("b").set("a", b"1")
+        core_of(node)._set_refusal("not now")
+        with pytest.raises(huton.NoLeader, match="not now"):
+            node.bucket("b").get_local("a")
+
+        core_of(node)._set_refusal(None)
+        assert try_get(node) == b"1"
+
+
+async def test_failing_node_withdraws_its_permission_at_once(tmp_path: Path) -> None:
+    results = []
+    with pytest.raises(NameTaken):
+        async with huton.open_node(single_node_config(tmp_path)) as node:
+            await node.bucket("b").set("a", b"1")
+            core_of(node)._fail(NameTaken("another node has this name"))
+            results.append(try_get(node))
+            await trio.sleep_forever()
+
+    assert results == [DECLINED]
+
+
+async def test_closed_node_is_not_readable_by_other_processes(tmp_path: Path) -> None:
+    command = [sys.executable, "-P", "-c", READER, str(tmp_path)]
+    environment = {"PYTHONPATH": str(Path(huton.__file__).parents[1])}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    async with trio.open_nursery() as nursery:
+        reader = await nursery.start(partial(trio.run_process, command, env=environment, **pipes))
+
+        async def read() -> str:
+            await reader.stdin.send_all(b"\n")
+            return (await reader.stdout.receive_some()).decode().strip()
+
+        async with reader.stdin, reader.stdout:
+            async with huton.open_node(single_node_config(tmp_path)) as node:
+                await node.bucket("b").set("a", b"1")
+                core_of(node).direct_reads.publish_in(tmp_path)
+                assert await read() == "b'1'"
+
+            assert await read() == str(DECLINED)
+    assert not (tmp_path / CHANGES_FILE).exists()
