@@ -7,6 +7,7 @@ records how late it wakes up, while other tasks of the host write new keys.
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -23,12 +24,17 @@ __all__ = ["delay_percentiles", "measure_stalls"]
 TICK_S: Final = 0.001
 
 LOADS: Final = (
-    ("no writes", 0, 0),
-    ("`set`, 64 tasks", 64, 1),
-    ("`set_many` of 128 keys, 16 tasks", 16, 128),
-    ("`set_many` of 10,000 keys, 1 task", 1, 10_000),
+    ("no writes", 0, 0, False),
+    ("`set`, 64 tasks, without `gc.freeze()`", 64, 1, False),
+    ("`set`, 64 tasks", 64, 1, True),
+    ("`set_many` of 128 keys, 16 tasks", 16, 128, True),
+    ("`set_many` of 10,000 keys, 1 task", 1, 10_000, True),
 )
-"""The write loads, as (name, tasks, keys per call)."""
+"""The write loads, as (name, tasks, keys per call, whether the host freezes its heap first).
+
+A full garbage collection stops all threads for a time that depends on the size of the host's heap. Freezing that heap
+separates the delays that the node causes from those that the host's own objects cause.
+"""
 
 Tick = tuple[float, bool]
 """How late the timer fired, in seconds, and whether a checkpoint was being written."""
@@ -60,12 +66,18 @@ def _observe_checkpoints() -> Iterator[_CheckpointObserver]:
 def measure_stalls(directory: Path, seconds: float) -> dict[str, dict[str, float]]:
     """Run each of ``LOADS`` for *seconds* on a new node, and return the percentiles of the timer's delay in ms."""
     results = {}
-    for number, (name, tasks, keys) in enumerate(LOADS):
+    for number, (name, tasks, keys, freezes) in enumerate(LOADS):
         config = huton.Config(name="a", data_dir=directory / f"stalls-{number}", bind="127.0.0.1:0", expect=1)
-        with _observe_checkpoints() as observer:
-            ticks = asyncio.run(_run_load(config, observer, tasks, keys, seconds))
+        gc.collect()
+        if freezes:
+            gc.freeze()
+        try:
+            with _observe_checkpoints() as observer:
+                ticks = asyncio.run(_run_load(config, observer, tasks, keys, seconds))
+        finally:
+            gc.unfreeze()
         results[name] = delay_percentiles([late for late, _ in ticks])
-        if during := [late for late, writing in ticks if writing]:
+        if freezes and (during := [late for late, writing in ticks if writing]):
             results[f"{name}: during checkpoints"] = delay_percentiles(during)
     return results
 

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import merge
+from time import sleep  # noqa: TID251  # reads no clock; only used to release the GIL
 from typing import Final
 
 import attrs
 
 __all__ = ["CheckpointBatch"]
 
-SORT_CHUNK_KEYS: Final = 4096
-"""The number of keys per call to ``sorted``, which holds the GIL for about 1 ms.
+CHUNK_KEYS: Final = 2048
+"""The number of keys that the checkpoint thread sorts or measures before it releases the GIL: about 1 ms of work.
 
-The sorted chunks are then merged, and other threads can run during that merge.
+Without these releases, an event loop in another thread would wait 5 ms for the GIL after each of its system calls. In
+the compiled build, which is never preempted, the event loop would wait until the whole batch is done.
 """
 
 
@@ -35,14 +37,22 @@ class CheckpointBatch:
     def __iter__(self) -> Iterator[tuple[bytes, bytes | None]]:
         yield from self.sorted_head
         unsorted = self.unsorted
-        for key in _sort_in_chunks(list(unsorted)):
+        for key in merge(*[sorted(keys) for keys in self._key_chunks()]):
             yield key, unsorted[key]
 
     def sizes(self) -> Iterator[int]:
         """Yield the size in bytes of each change (key plus value), in no particular order."""
-        for key, value in (*self.sorted_head, *self.unsorted.items()):
+        for key, value in self.sorted_head:
             yield len(key) + len(value or b"")
+        unsorted = self.unsorted
+        for keys in self._key_chunks():
+            for key in keys:
+                yield len(key) + len(unsorted[key] or b"")
 
-
-def _sort_in_chunks(keys: list[bytes]) -> Iterator[bytes]:
-    return merge(*(sorted(keys[start : start + SORT_CHUNK_KEYS]) for start in range(0, len(keys), SORT_CHUNK_KEYS)))
+    def _key_chunks(self) -> Iterator[list[bytes]]:
+        """Yield the keys of ``unsorted`` in chunks, and let other threads run between the chunks."""
+        keys = list(self.unsorted)
+        for start in range(0, len(keys), CHUNK_KEYS):
+            if start:
+                sleep(0)
+            yield keys[start : start + CHUNK_KEYS]

@@ -7,7 +7,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.storage.checkpoint_batch import SORT_CHUNK_KEYS, CheckpointBatch
+from huton.storage.checkpoint_batch import CHUNK_KEYS, CheckpointBatch
 
 VALUES = st.none() | st.binary(max_size=3)
 
@@ -25,8 +25,9 @@ def test_changes_are_yielded_in_key_order(others: dict[bytes, bytes | None]) -> 
 
 def test_sorted_chunks_are_merged() -> None:
     """The keys fill three sort chunks and part of a fourth."""
-    keys = [b"%06d" % number for number in range(3 * SORT_CHUNK_KEYS + 5)]
+    keys = [b"%06d" % number for number in range(3 * CHUNK_KEYS + 5)]
     shuffled = keys.copy()
     Random(1).shuffle(shuffled)
 
     assert [key for key, _ in CheckpointBatch((), dict.fromkeys(shuffled))] == keys
+    assert list(CheckpointBatch((), dict.fromkeys(shuffled, b"v")).sizes()) == [7] * len(keys)
