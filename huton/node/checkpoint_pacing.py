@@ -20,6 +20,12 @@ BATCH_CHANGES: Final = 512
 PAUSE_S: Final = 0.01
 """The length of each pause."""
 
+YIELD_S: Final = 0.00001
+"""The wait between two batches when the checkpoint must not pause. It lets a waiting thread take the GIL.
+
+LMDB releases the GIL in each write, but usually takes it back before a waiting thread has woken up.
+"""
+
 Change = tuple[bytes, bytes | None]
 
 
@@ -34,5 +40,5 @@ class PacedChanges:
         changes, never = iter(self._changes), Event()
         while batch := list(islice(changes, BATCH_CHANGES)):
             yield from batch
-            if len(batch) == BATCH_CHANGES and self._may_pause():
-                never.wait(PAUSE_S)
+            if len(batch) == BATCH_CHANGES:
+                never.wait(PAUSE_S if self._may_pause() else YIELD_S)

@@ -7,12 +7,26 @@ replica still stops the node.
 from __future__ import annotations
 
 import logging
+import os
 from typing import Final
 
-__all__ = ["ErrorLog", "format_error", "format_error_types"]
+__all__ = ["ErrorLog", "connect_failure_reason", "format_error", "format_error_types"]
 
 LOGGED_MAX: Final = 256
 """The maximum number of errors that the node remembers so that it does not log the same error twice."""
+
+
+def connect_failure_reason(error: Exception) -> str:
+    """Return the operating system's error message for a failed connection attempt.
+
+    If several addresses were tried, return the message for the last address.
+    """
+    cause = error.__cause__
+    while isinstance(cause, BaseExceptionGroup):
+        cause = cause.exceptions[-1]
+    if isinstance(cause, OSError) and cause.errno:
+        return os.strerror(cause.errno).lower()
+    return str(error) or type(error).__name__
 
 
 def format_error(error: BaseException) -> str:

@@ -12,8 +12,8 @@ from huton.base.address import parse_address
 from huton.config import Config, Tls
 from huton.errors import ConfigError, NameTaken, RemoteError
 from huton.eventloop.env import Env
+from huton.node.error_log import connect_failure_reason
 from huton.node.system import system_env
-from huton.node.transport.connections import connect_failure_reason
 from huton.node.transport.frames import expect_payload, next_frame
 from huton.node.transport.handshake_policy import make_peer_auth
 from huton.peers import PeerAuth

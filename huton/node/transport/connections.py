@@ -7,7 +7,6 @@ loop) does the reading and writing.
 from __future__ import annotations
 
 import logging
-import os
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -21,7 +20,7 @@ from huton.errors import ConfigError, RemoteError
 from huton.eventloop.env import Env, PausingListener
 from huton.eventloop.polled_stream import PolledStream
 from huton.eventloop.reactor import Reactor, ReactorWakeup
-from huton.node.error_log import format_error, format_error_types
+from huton.node.error_log import connect_failure_reason, format_error, format_error_types
 from huton.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.raft.types import Member, NodeId
 from huton.wire import AdminMessage, BootstrapMessage, Frame, FrameReader, Hello, PeerMessage
@@ -422,19 +421,6 @@ def certificate_names(stream: trio.SSLStream[trio.abc.Stream]) -> tuple[str, ...
     """Return the DNS names in the peer's certificate."""
     certificate = stream.getpeercert() or {}
     return tuple(name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS")
-
-
-def connect_failure_reason(error: Exception) -> str:
-    """Return the operating system's error message for a failed connection attempt.
-
-    If several addresses were tried, return the message for the last address.
-    """
-    cause = error.__cause__
-    while isinstance(cause, BaseExceptionGroup):
-        cause = cause.exceptions[-1]
-    if isinstance(cause, OSError) and cause.errno:
-        return os.strerror(cause.errno).lower()
-    return str(error) or type(error).__name__
 
 
 async def _close(stream: trio.abc.Stream) -> None:
