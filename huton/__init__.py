@@ -18,12 +18,17 @@ if TYPE_CHECKING:
     from huton.api.codecs import Codec as Codec
     from huton.api.codecs import Entry as Entry
     from huton.api.coded_bucket import CodedBucket as CodedBucket
+    from huton.api.coded_bucket import CodedBucketView as CodedBucketView
+    from huton.api.coded_bucket import CodedTransactionBucket as CodedTransactionBucket
+    from huton.api.coded_bucket import CodedWatch as CodedWatch
     from huton.api.locks import Lock as Lock
     from huton.api.metrics import ClientMetrics as ClientMetrics
     from huton.api.metrics import Histogram as Histogram
     from huton.api.metrics import Metrics as Metrics
+    from huton.api.mirror import Mirror as Mirror
     from huton.api.node import Node as Node
     from huton.api.open import connect as connect
+    from huton.api.open import open as open  # noqa: A004  # as in shelve
     from huton.api.open import open_node as open_node
     from huton.api.protocols import BucketProtocol as BucketProtocol
     from huton.api.protocols import FencedBucketProtocol as FencedBucketProtocol
@@ -40,12 +45,10 @@ if TYPE_CHECKING:
     from huton.api.status import MemberReport as MemberReport
     from huton.api.status import MemberStatus as MemberStatus
     from huton.api.status import NodeStatus as NodeStatus
-    from huton.api.transactions import CodedTransactionBucket as CodedTransactionBucket
     from huton.api.transactions import Transaction as Transaction
     from huton.api.transactions import TransactionBucket as TransactionBucket
     from huton.api.views import BucketView as BucketView
     from huton.api.views import View as View
-    from huton.api.watch import CodedWatch as CodedWatch
     from huton.api.watch import Watch as Watch
     from huton.config import Address as Address
     from huton.config import Config as Config
@@ -105,8 +108,9 @@ _HOMES = {
     "Closed": "huton.eventloop.thread_guard",
     "Codec": "huton.api.codecs",
     "CodedBucket": "huton.api.coded_bucket",
-    "CodedTransactionBucket": "huton.api.transactions",
-    "CodedWatch": "huton.api.watch",
+    "CodedBucketView": "huton.api.coded_bucket",
+    "CodedTransactionBucket": "huton.api.coded_bucket",
+    "CodedWatch": "huton.api.coded_bucket",
     "CommandFailed": "huton.errors",
     "CompareFailed": "huton.errors",
     "Config": "huton.config",
@@ -133,6 +137,7 @@ _HOMES = {
     "MemberReport": "huton.api.status",
     "MemberStatus": "huton.api.status",
     "Metrics": "huton.api.metrics",
+    "Mirror": "huton.api.mirror",
     "NameTaken": "huton.errors",
     "NoLeader": "huton.errors",
     "NoRoom": "huton.errors",
@@ -171,10 +176,12 @@ _HOMES = {
     "WrongProcess": "huton.errors",
     "WrongThread": "huton.errors",
     "connect": "huton.api.open",
+    "open": "huton.api.open",
     "open_node": "huton.api.open",
 }
 
-__all__ = list(_HOMES)
+# Without ``open``, so that a star import does not hide the built-in function.
+__all__ = [name for name in _HOMES if name != "open"]
 
 _FACADES = ("aio", "sync", "testing")
 """The submodules for asyncio, threads and testing, which are available after a plain ``import huton``."""

@@ -13,7 +13,7 @@ happened, or may still happen.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import TracebackType
@@ -22,17 +22,20 @@ from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, o
 from huton.api import arguments
 from huton.api import bucket as inner_bucket
 from huton.api import locks as inner_locks
+from huton.api import mirror as inner_mirror
 from huton.api import node as inner_node
 from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
-from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, key_bytes, keys_bytes
-from huton.api.changes import Batch
-from huton.api.codecs import Codec, Coder, Entry, make_coder
+from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, keys_bytes
+from huton.api.changes import Batch, K
+from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
 from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
+from huton.api.iteration import PageIterator, item_of, key_of, page_query, value_of
 from huton.api.locks import as_leadership_term
 from huton.api.metrics import Metrics
+from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.open import make_client_config
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transact import call_blocking
@@ -42,7 +45,7 @@ from huton.bridge.lifetime import Closable, NodeContext
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, WrongProcess
+from huton.errors import Conflict, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
@@ -52,9 +55,11 @@ __all__ = [
     "Bucket",
     "BucketView",
     "CodedBucket",
+    "CodedBucketView",
     "CodedTransactionBucket",
     "CodedWatch",
     "Lock",
+    "Mirror",
     "Node",
     "Transaction",
     "TransactionBucket",
@@ -175,26 +180,61 @@ class Node(Closable):
     def bucket(self, name: str | bytes) -> Bucket: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Literal["json"]) -> CodedBucket[Any]: ...
+    def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedBucket[bytes, K]: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Codec[V]) -> CodedBucket[V]: ...
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["text"], key_type: type[K] | None = None
+    ) -> CodedBucket[str, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["json", "msgpack", "pickle"], key_type: type[K] | None = None
+    ) -> CodedBucket[Any, K]: ...
+
+    @overload
+    def bucket(self, name: str | bytes, *, codec: Codec[V], key_type: type[K] | None = None) -> CodedBucket[V, K]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        key_type: type[K] | None = None,
+    ) -> CodedBucket[V, K]: ...
 
     def bucket(
-        self, name: str | bytes, *, codec: Literal["json"] | Codec[Any] | None = None
-    ) -> Bucket | CodedBucket[Any]:
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> Bucket | CodedBucket[Any, Any]:
         """Return the bucket *name*. This does not write anything.
 
         Args:
             name: 1 to 64 bytes; a str is encoded as UTF-8. The bucket need not exist yet.
-            codec: how to convert values to and from bytes: "json", or a pair of functions ``(encode, decode)``. By
-                default values are bytes.
+            codec: how to convert values to and from bytes: "text", "json", "msgpack", "pickle", or a pair of functions
+                ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can write to the bucket can
+                run code in the processes that read it.
+            type: the type of the values: a dataclass, an attrs class, a ``msgspec.Struct``, or a type such as
+                ``list[int]``. Values are checked against it, and stored as JSON unless *codec* is "msgpack".
+            key_type: ``str`` to get keys back as text. By default they are bytes.
 
         Raises:
-            InvalidRequest: *name* or *codec* is invalid.
+            InvalidRequest: an argument is invalid.
         """
-        bucket = Bucket(self._inner.bucket(name), self._loop)
-        return bucket if codec is None else CodedBucket(bucket, make_coder(codec))
+        try:
+            bucket = Bucket(self._inner.bucket(name), self._loop)
+            if codec is None and type is None and (key_type is None):
+                return bucket
+            return CodedBucket(bucket, make_coder(codec, type, key_type))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def buckets(self, *, timeout: float | None = None) -> list[bytes]:
         """Return the names of all buckets, in byte order. This is a linearizable read.
@@ -235,7 +275,11 @@ class Node(Closable):
                 unusable.
             Closed: the node is closed.
         """
-        return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
+        try:
+            return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None) -> Lock:
         """Return the lock *name*, for use as a context manager. Only one caller in the cluster holds it at a time.
@@ -251,7 +295,11 @@ class Node(Closable):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        return Lock(self._inner.lock(name, ttl=ttl, label=label, timeout=timeout), self._loop)
+        try:
+            return Lock(self._inner.lock(name, ttl=ttl, label=label, timeout=timeout), self._loop)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def lead(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "") -> Generator[Lock, None, None]:
         """Take part in the leader election *name*, and yield the election's lock each time this caller wins it.
@@ -260,9 +308,13 @@ class Node(Closable):
         ``term.check()`` there: it ends the block if leadership is lost. Once the block ends, another caller can lead,
         and the loop waits to be elected again. The arguments are those of ``lock``.
         """
-        return leadership_terms(
-            lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop)
-        )
+        try:
+            return leadership_terms(
+                lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop)
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def transaction(self, *, holding: FencingToken | None = None) -> Transaction:
         """Return a transaction that can span all buckets. Use it as a context manager.
@@ -272,7 +324,11 @@ class Node(Closable):
         Args:
             holding: commit only if this lock is still held; otherwise the end of the block raises ``LockLost``.
         """
-        return Transaction(self._inner.transaction(holding=holding), pin_to_process(self._loop))
+        try:
+            return Transaction(self._inner.transaction(holding=holding), pin_to_process(self._loop))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def transact(
         self,
@@ -357,7 +413,11 @@ class Node(Closable):
             NotUpgraded: a member runs a version that is too old (as for all membership changes).
             Closed: this node is closed (as for all membership changes).
         """
-        return call(self._loop, timeout, self._inner.add_member, address, learner=learner)
+        try:
+            return call(self._loop, timeout, self._inner.add_member, address, learner=learner)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def remove_member(self, name: str, *, timeout: float | None = None) -> None:
         """Remove the member *name*. Its node stops, and its data directory cannot be used again.
@@ -366,7 +426,11 @@ class Node(Closable):
             InvalidRequest: there is no such member.
             AdminRequestRefused: the remaining members would have no reachable quorum, or another change is in progress.
         """
-        return call(self._loop, timeout, self._inner.remove_member, name)
+        try:
+            return call(self._loop, timeout, self._inner.remove_member, name)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def replace_member(self, name: str, by: str, *, timeout: float | None = None) -> None:
         """Remove the member *name* and make the member *by* a voter in its place, atomically.
@@ -375,7 +439,11 @@ class Node(Closable):
             InvalidRequest: there is no such member.
             AdminRequestRefused: as for ``remove_member``, or *by* has not caught up yet.
         """
-        return call(self._loop, timeout, self._inner.replace_member, name, by)
+        try:
+            return call(self._loop, timeout, self._inner.replace_member, name, by)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def promote_member(self, name: str, *, timeout: float | None = None) -> None:
         """Make the learner *name* a voter as soon as it has caught up.
@@ -384,7 +452,11 @@ class Node(Closable):
             InvalidRequest: there is no such member.
             AdminRequestRefused: another change is in progress.
         """
-        return call(self._loop, timeout, self._inner.promote_member, name)
+        try:
+            return call(self._loop, timeout, self._inner.promote_member, name)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def transfer_leadership(self, to: str | None = None, *, timeout: float | None = None) -> None:
         """Transfer leadership to the member *to* (default: the most up-to-date member), and wait until it leads.
@@ -393,7 +465,11 @@ class Node(Closable):
             InvalidRequest: there is no such member, or no member is eligible.
             AdminRequestRefused: the target did not take over in time.
         """
-        return call(self._loop, timeout, self._inner.transfer_leadership, to)
+        try:
+            return call(self._loop, timeout, self._inner.transfer_leadership, to)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def status(self) -> NodeStatus:
         """Return this node's current status."""
@@ -414,7 +490,8 @@ class Bucket:
     """A named, ordered map of keys to values, replicated to every node. Returned by ``Node.bucket``.
 
     Keys are 1 to 400 bytes; a str key is encoded as UTF-8. Values are 0 to ``Config.max_value_bytes`` bytes. A bucket
-    exists as long as it has at least one key.
+    exists as long as it has at least one key. It supports ``bucket[key]``, assignment, ``del``, ``in``, ``len`` and
+    iteration, like a dict. Unlike a dict, it is always true, and it compares by identity.
 
     Each write is atomic. It returns once the leader has applied it, and is then durable as long as a majority of the
     disks survives. If a write is *cancelled* or raises ``OutcomeUnknown``, it may have happened or may still happen.
@@ -473,7 +550,11 @@ class Bucket:
             CompareFailed: the *only_if* condition is not met.
             NotUpgraded: *ttl* is given, and a member runs an older version.
         """
-        return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
+        try:
+            return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def set_many(
         self,
@@ -489,9 +570,13 @@ class Bucket:
         *ttl* and *only_if* are as for ``set``, and apply to every key. If one key fails *only_if*, no key is set.
         If *items* is empty, nothing is written, and the result is 0.
         """
-        return call(
-            self._loop, timeout, self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if, holding=holding
-        )
+        try:
+            return call(
+                self._loop, timeout, self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if, holding=holding
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def compare_and_set(
         self,
@@ -516,16 +601,20 @@ class Bucket:
         Raises:
             CompareFailed: the key has a different revision.
         """
-        return call(
-            self._loop,
-            timeout,
-            self._inner.compare_and_set,
-            key,
-            value,
-            expected_revision=expected_revision,
-            ttl=ttl,
-            holding=holding,
-        )
+        try:
+            return call(
+                self._loop,
+                timeout,
+                self._inner.compare_and_set,
+                key,
+                value,
+                expected_revision=expected_revision,
+                ttl=ttl,
+                holding=holding,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def compare_and_delete(
         self, key: Key, *, expected_revision: int, holding: FencingToken | None = None, timeout: float | None = None
@@ -536,18 +625,26 @@ class Bucket:
             CompareFailed: the key has a different revision, or does not exist.
             NotUpgraded: a member runs an older version.
         """
-        return call(
-            self._loop,
-            timeout,
-            self._inner.compare_and_delete,
-            key,
-            expected_revision=expected_revision,
-            holding=holding,
-        )
+        try:
+            return call(
+                self._loop,
+                timeout,
+                self._inner.compare_and_delete,
+                key,
+                expected_revision=expected_revision,
+                holding=holding,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: float | None = None) -> int:
         """Delete up to 10,000 *keys* atomically, and return how many of them existed."""
-        return call(self._loop, timeout, self._inner.delete, *keys, holding=holding)
+        try:
+            return call(self._loop, timeout, self._inner.delete, *keys, holding=holding)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> int:
         """Delete all keys in the bucket atomically, and return how many there were.
@@ -555,7 +652,11 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        return call(self._loop, timeout, self._inner.clear, holding=holding)
+        try:
+            return call(self._loop, timeout, self._inner.clear, holding=holding)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def increment(
         self,
@@ -578,7 +679,11 @@ class Bucket:
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
             NotUpgraded: *ttl* is given, and a member runs an older version.
         """
-        return call(self._loop, timeout, self._inner.increment, key, amount, ttl=ttl, holding=holding)
+        try:
+            return call(self._loop, timeout, self._inner.increment, key, amount, ttl=ttl, holding=holding)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def expire(
         self,
@@ -606,16 +711,20 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        return call(
-            self._loop,
-            timeout,
-            self._inner.expire,
-            key,
-            ttl,
-            when=when,
-            expected_revision=expected_revision,
-            holding=holding,
-        )
+        try:
+            return call(
+                self._loop,
+                timeout,
+                self._inner.expire,
+                key,
+                ttl,
+                when=when,
+                expected_revision=expected_revision,
+                holding=holding,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def persist(
         self,
@@ -630,7 +739,13 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        return call(self._loop, timeout, self._inner.persist, key, expected_revision=expected_revision, holding=holding)
+        try:
+            return call(
+                self._loop, timeout, self._inner.persist, key, expected_revision=expected_revision, holding=holding
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     @overload
     def get(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> bytes | None: ...
@@ -644,20 +759,32 @@ class Bucket:
         self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: float | None = None
     ) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        value = self._inner._try_get(key, min_revision)
-        if value is DECLINED:
-            return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
-        if timeout is not None:
-            arguments.check_timeout(timeout)
-        return default if value is None else value
+        try:
+            value = self._inner._try_get(key, min_revision)
+            if value is DECLINED:
+                return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
+            if timeout is not None:
+                arguments.check_timeout(timeout)
+            return default if value is None else value
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def ttl(self, key: Key, *, timeout: float | None = None) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
-        return call(self._loop, timeout, self._inner.ttl, key)
+        try:
+            return call(self._loop, timeout, self._inner.ttl, key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def get_entry(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> KeyValue | None:
         """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
-        return call(self._loop, timeout, self._inner.get_entry, key, min_revision=min_revision)
+        try:
+            return call(self._loop, timeout, self._inner.get_entry, key, min_revision=min_revision)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def get_many(
         self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: float | None = None
@@ -666,7 +793,11 @@ class Bucket:
 
         Raises ``InvalidRequest`` if the values exceed 64 MiB in total.
         """
-        return call(self._loop, timeout, self._inner.get_many, keys_bytes(keys), min_revision=min_revision)
+        try:
+            return call(self._loop, timeout, self._inner.get_many, keys_bytes(keys), min_revision=min_revision)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def scan(
         self,
@@ -681,8 +812,8 @@ class Bucket:
     ) -> list[KeyValue]:
         """Return the entries whose keys start with *prefix* and satisfy ``start <= key < stop``, in byte order.
 
-        A scan is atomic, and blocks all other work on this node while it runs. Read large ranges in pages: pass
-        *limit*, and continue with ``start=last_key + b"\\0"``.
+        A scan is atomic, and blocks all other work on this node while it runs. Use ``items`` for a large range.
+        To read its entries in pages, pass *limit*, and continue with ``start=last_key + b"\\0"``.
 
         Args:
             prefix: matches all keys by default.
@@ -691,21 +822,88 @@ class Bucket:
             limit: the maximum number of entries, counted from the end of the range if *reverse* is true.
             reverse: return the entries in descending order.
         """
-        return call(
-            self._loop,
-            timeout,
-            self._inner.scan,
-            prefix,
-            start=start,
-            stop=stop,
-            limit=limit,
-            reverse=reverse,
-            min_revision=min_revision,
-        )
+        try:
+            return call(
+                self._loop,
+                timeout,
+                self._inner.scan,
+                prefix,
+                start=start,
+                stop=stop,
+                limit=limit,
+                reverse=reverse,
+                min_revision=min_revision,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def count(self, *, min_revision: int | None = None, timeout: float | None = None) -> int:
         """Return the number of keys in the bucket."""
-        return call(self._loop, timeout, self._inner.count, min_revision=min_revision)
+        try:
+            return call(self._loop, timeout, self._inner.count, min_revision=min_revision)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def keys(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        reverse: bool = False,
+        timeout: float | None = None,
+    ) -> Iterator[bytes]:
+        """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``.
+
+        The iterator reads one page of keys at a time, without their values. It is not a snapshot: each page is a
+        separate linearizable read. A key that exists throughout appears exactly once, and a key that is added or
+        deleted meanwhile may or may not appear. After an error, the iterator can continue.
+        """
+        try:
+            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
+            return PageIterator(lambda page: call(self._loop, timeout, self._inner._read_page, page), query, key_of)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def values(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        reverse: bool = False,
+        timeout: float | None = None,
+    ) -> Iterator[bytes]:
+        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        try:
+            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+            return PageIterator(lambda page: call(self._loop, timeout, self._inner._read_page, page), query, value_of)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def items(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        reverse: bool = False,
+        timeout: float | None = None,
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        try:
+            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+            return PageIterator(lambda page: call(self._loop, timeout, self._inner._read_page, page), query, item_of)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.keys()
 
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
@@ -720,8 +918,40 @@ class Bucket:
             cluster_id: the ``Watch.cluster_id`` that was saved with *since*. If the node belongs to a different
                 cluster, the watch ignores *since* and first delivers the current contents (see ``Batch.reset``).
         """
-        loop = pin_to_process(self._loop)
-        return Watch(self._inner.watch(prefix, since=since, previous=previous, cluster_id=cluster_id), loop)
+        try:
+            loop = pin_to_process(self._loop)
+            return Watch(self._inner.watch(prefix, since=since, previous=previous, cluster_id=cluster_id), loop)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def mirror(
+        self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX, timeout: float | None = None
+    ) -> Mirror[bytes, bytes]:
+        """Return a ``Mirror``: a read-only mapping of the keys with *prefix*, which a watch keeps current.
+
+        This call waits until the mirror has loaded all its keys. The mirror stays open until you close it, leave its
+        ``with`` block, or drop the last reference to it.
+
+        Args:
+            prefix: mirror only the keys with this prefix; all keys by default. The mirror's keys do not include it.
+            max_bytes: the limit on the mirror's size; 64 MiB by default. Each key counts as its own bytes, its value's
+                bytes and 200 more.
+        """
+        try:
+            loop = pin_to_process(self._loop)
+            mirror = Mirror(self._inner.mirror(prefix, max_bytes=max_bytes), loop)
+            close = partial(loop.call_soon, mirror._inner.close)
+            inner_mirror.close_when_collected(mirror, close)
+            try:
+                call(loop, timeout, enter_block, mirror._inner)
+                return mirror
+            except BaseException:
+                close()
+                raise
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     @overload
     def get_local(self, key: Key) -> bytes | None: ...
@@ -731,15 +961,27 @@ class Bucket:
 
     def get_local(self, key: Key, default: D | None = None) -> bytes | D | None:
         """Like ``get``, but read this node's local copy, which may be stale."""
-        return self._inner.get_local(key, default)
+        try:
+            return self._inner.get_local(key, default)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def get_entry_local(self, key: Key) -> KeyValue | None:
         """Like ``get_entry``, but read this node's local copy, which may be stale."""
-        return self._inner.get_entry_local(key)
+        try:
+            return self._inner.get_entry_local(key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def get_many_local(self, keys: Sequence[Key]) -> list[KeyValue | None]:
         """Like ``get_many``, but read this node's local copy, which may be stale."""
-        return self._loop.run_sync(self._inner.get_many_local, keys_bytes(keys))
+        try:
+            return self._loop.run_sync(self._inner.get_many_local, keys_bytes(keys))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def scan_local(
         self,
@@ -751,232 +993,58 @@ class Bucket:
         reverse: bool = False,
     ) -> list[KeyValue]:
         """Like ``scan``, but read this node's local copy, which may be stale."""
-        return self._loop.run_sync(self._inner.scan_local, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
+        try:
+            return self._loop.run_sync(
+                self._inner.scan_local, prefix, start=start, stop=stop, limit=limit, reverse=reverse
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def count_local(self) -> int:
         """Like ``count``, but read this node's local copy, which may be stale."""
         return self._inner.count_local()
 
+    def __getitem__(self, key: Key) -> bytes:
+        try:
+            value = self.get(key)
+            if value is None:
+                raise KeyError(key)
+            return value
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
-class CodedBucket(Generic[V]):
-    """A ``Bucket`` that encodes and decodes its values. Returned by ``Node.bucket`` with *codec*.
+    def __setitem__(self, key: Key, value: bytes) -> None:
+        try:
+            self.set(key, value)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
-    It has the same methods and errors as ``Bucket``, and also raises ``InvalidRequest`` if the codec cannot encode or
-    decode a value. ``scan`` defers a decoding error until you access that entry's ``value``, so the other entries
-    remain readable.
-    """
+    def __delitem__(self, key: Key) -> None:
+        try:
+            if not self.delete(key):
+                raise KeyError(key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
-    def __init__(self, bucket: Bucket, coder: Coder[V]) -> None:
-        self._bucket = bucket
-        self._coder = coder
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self.get(key) is not None
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
-    @property
-    def name(self) -> bytes:
-        """The bucket's name."""
-        return self._bucket.name
+    def __len__(self) -> int:
+        return self.count()
 
-    def __repr__(self) -> str:
-        return f"<huton coded bucket {self.name!r}>"
+    def __bool__(self) -> bool:
+        return True
 
-    def set(
-        self,
-        key: Key,
-        value: V,
-        *,
-        ttl: Ttl | None = None,
-        only_if: OnlyIf | None = None,
-        holding: FencingToken | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Encode *value* and store it at *key*; see ``Bucket.set``."""
-        return self._bucket.set(
-            key, self._coder.encode(value), ttl=ttl, only_if=only_if, holding=holding, timeout=timeout
-        )
-
-    def set_many(
-        self,
-        items: Items[V],
-        *,
-        ttl: Ttl | None = None,
-        only_if: OnlyIf | None = None,
-        holding: FencingToken | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Encode the values of *items* and store them atomically; see ``Bucket.set_many``."""
-        encoded = {key: self._coder.encode(value) for key, value in item_bytes(items).items()}
-        return self._bucket.set_many(encoded, ttl=ttl, only_if=only_if, holding=holding, timeout=timeout)
-
-    def compare_and_set(
-        self,
-        key: Key,
-        value: V,
-        *,
-        expected_revision: int,
-        ttl: Ttl | None = None,
-        holding: FencingToken | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Encode and store *value* only if *key* has the expected revision; see ``Bucket.compare_and_set``."""
-        return self._bucket.compare_and_set(
-            key,
-            self._coder.encode(value),
-            expected_revision=expected_revision,
-            ttl=ttl,
-            holding=holding,
-            timeout=timeout,
-        )
-
-    def compare_and_delete(
-        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None, timeout: float | None = None
-    ) -> None:
-        """Delete *key* only if it has the expected revision; see ``Bucket.compare_and_delete``."""
-        self._bucket.compare_and_delete(key, expected_revision=expected_revision, holding=holding, timeout=timeout)
-
-    def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: float | None = None) -> int:
-        """Delete *keys* atomically; see ``Bucket.delete``."""
-        return self._bucket.delete(*keys, holding=holding, timeout=timeout)
-
-    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> int:
-        """Delete all keys in the bucket; see ``Bucket.clear``."""
-        return self._bucket.clear(holding=holding, timeout=timeout)
-
-    def increment(
-        self,
-        key: Key,
-        amount: int = 1,
-        *,
-        ttl: Seconds | None = None,
-        holding: FencingToken | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Add *amount* to the integer at *key*; see ``Bucket.increment``.
-
-        The codec must encode integers in decimal, as JSON does.
-        """
-        return self._bucket.increment(key, amount, ttl=ttl, holding=holding, timeout=timeout)
-
-    def expire(
-        self,
-        key: Key,
-        ttl: Seconds,
-        *,
-        when: ExpireWhen | None = None,
-        expected_revision: int | None = None,
-        holding: FencingToken | None = None,
-        timeout: float | None = None,
-    ) -> bool:
-        """Set the time to live of *key*; see ``Bucket.expire``."""
-        return self._bucket.expire(
-            key, ttl, when=when, expected_revision=expected_revision, holding=holding, timeout=timeout
-        )
-
-    def persist(
-        self,
-        key: Key,
-        *,
-        expected_revision: int | None = None,
-        holding: FencingToken | None = None,
-        timeout: float | None = None,
-    ) -> bool:
-        """Remove the time to live of *key*; see ``Bucket.persist``."""
-        return self._bucket.persist(key, expected_revision=expected_revision, holding=holding, timeout=timeout)
-
-    @overload
-    def get(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> V | None: ...
-
-    @overload
-    def get(self, key: Key, default: D, *, min_revision: int | None = None, timeout: float | None = None) -> V | D: ...
-
-    def get(
-        self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: float | None = None
-    ) -> V | D | None:
-        """Return the decoded value of *key*, or *default* if there is no such key; see ``Bucket.get``."""
-        raw = self._bucket.get(key, min_revision=min_revision, timeout=timeout)
-        return default if raw is None else self._coder.decode(key_bytes(key), raw)
-
-    def ttl(self, key: Key, *, timeout: float | None = None) -> float | None:
-        """Return the seconds until *key* expires; see ``Bucket.ttl``."""
-        return self._bucket.ttl(key, timeout=timeout)
-
-    def get_entry(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> Entry[V] | None:
-        """Return the entry for *key* with its value decoded; see ``Bucket.get_entry``."""
-        return self._decode_entry(self._bucket.get_entry(key, min_revision=min_revision, timeout=timeout))
-
-    def get_many(
-        self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: float | None = None
-    ) -> list[Entry[V] | None]:
-        """Return the entries for *keys* with their values decoded; see ``Bucket.get_many``."""
-        return [
-            self._decode_entry(raw) for raw in self._bucket.get_many(keys, min_revision=min_revision, timeout=timeout)
-        ]
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-        min_revision: int | None = None,
-        timeout: float | None = None,
-    ) -> list[Entry[V]]:
-        """Return the entries in a key range with their values decoded; see ``Bucket.scan``."""
-        raw = self._bucket.scan(
-            prefix, start=start, stop=stop, limit=limit, reverse=reverse, min_revision=min_revision, timeout=timeout
-        )
-        return self._coder.decode_entries(raw)
-
-    def count(self, *, min_revision: int | None = None, timeout: float | None = None) -> int:
-        """Return the number of keys in the bucket; see ``Bucket.count``."""
-        return self._bucket.count(min_revision=min_revision, timeout=timeout)
-
-    def watch(
-        self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
-    ) -> CodedWatch[V]:
-        """Return a watch of this bucket's changes, with decoded values; see ``Bucket.watch``."""
-        return CodedWatch(
-            self._bucket.watch(prefix, since=since, previous=previous, cluster_id=cluster_id), self._coder
-        )
-
-    @overload
-    def get_local(self, key: Key) -> V | None: ...
-
-    @overload
-    def get_local(self, key: Key, default: D) -> V | D: ...
-
-    def get_local(self, key: Key, default: D | None = None) -> V | D | None:
-        """Return the decoded value of *key* from this node's local copy; see ``Bucket.get_local``."""
-        raw = self._bucket.get_local(key)
-        return default if raw is None else self._coder.decode(key_bytes(key), raw)
-
-    def get_entry_local(self, key: Key) -> Entry[V] | None:
-        """Return the decoded entry for *key* from this node's local copy; see ``Bucket.get_entry_local``."""
-        return self._decode_entry(self._bucket.get_entry_local(key))
-
-    def get_many_local(self, keys: Sequence[Key]) -> list[Entry[V] | None]:
-        """Return the decoded entries for *keys* from this node's local copy; see ``Bucket.get_many_local``."""
-        return [self._decode_entry(raw) for raw in self._bucket.get_many_local(keys)]
-
-    def scan_local(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[Entry[V]]:
-        """Return the decoded entries in a key range from this node's local copy; see ``Bucket.scan_local``."""
-        raw = self._bucket.scan_local(prefix, start=start, stop=stop, limit=limit, reverse=reverse)
-        return self._coder.decode_entries(raw)
-
-    def count_local(self) -> int:
-        """Return the number of keys in this node's local copy of the bucket; see ``Bucket.count_local``."""
-        return self._bucket.count_local()
-
-    def _decode_entry(self, raw: KeyValue | None) -> Entry[V] | None:
-        return None if raw is None else self._coder.decode_entry(raw)
+    def __reversed__(self) -> Iterator[bytes]:
+        return self.keys(reverse=True)
 
 
 @closes_on_interrupt
@@ -999,9 +1067,54 @@ class View:
         """The revision of the last write in the view. No key in the view has a higher ``mod_revision``."""
         return self._inner.revision
 
-    def bucket(self, name: str | bytes) -> BucketView:
-        """Return the bucket *name*, as ``Node.bucket`` does."""
-        return BucketView(self._inner.bucket(name), self._loop)
+    @overload
+    def bucket(self, name: str | bytes) -> BucketView: ...
+
+    @overload
+    def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedBucketView[bytes, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["text"], key_type: type[K] | None = None
+    ) -> CodedBucketView[str, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["json", "msgpack", "pickle"], key_type: type[K] | None = None
+    ) -> CodedBucketView[Any, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Codec[V], key_type: type[K] | None = None
+    ) -> CodedBucketView[V, K]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        key_type: type[K] | None = None,
+    ) -> CodedBucketView[V, K]: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> BucketView | CodedBucketView[Any, Any]:
+        """Return the bucket *name* in this view; the arguments are those of ``Node.bucket``."""
+        try:
+            bucket = BucketView(self._inner.bucket(name), self._loop)
+            if codec is None and type is None and (key_type is None):
+                return bucket
+            return CodedBucketView(bucket, make_coder(codec, type, key_type))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order."""
@@ -1042,15 +1155,27 @@ class BucketView:
 
     def get(self, key: Key, default: D | None = None) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        return self._loop.run_sync(self._inner.get, key, default)
+        try:
+            return self._loop.run_sync(self._inner.get, key, default)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def get_entry(self, key: Key) -> KeyValue | None:
         """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
-        return self._loop.run_sync(self._inner.get_entry, key)
+        try:
+            return self._loop.run_sync(self._inner.get_entry, key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
         """Return the entries for up to 10,000 *keys* in order, with None for missing keys."""
-        return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
+        try:
+            return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def scan(
         self,
@@ -1062,7 +1187,11 @@ class BucketView:
         reverse: bool = False,
     ) -> list[KeyValue]:
         """Return the entries in a key range, like ``Bucket.scan``."""
-        return self._loop.run_sync(self._inner.scan, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
+        try:
+            return self._loop.run_sync(self._inner.scan, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def count(self) -> int:
         """Return the number of keys in the bucket."""
@@ -1070,7 +1199,47 @@ class BucketView:
 
     def ttl(self, key: Key) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
-        return self._loop.run_sync(self._inner.ttl, key)
+        try:
+            return self._loop.run_sync(self._inner.ttl, key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def keys(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[bytes]:
+        """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``."""
+        try:
+            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
+            return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, key_of)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def values(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[bytes]:
+        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        try:
+            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+            return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, value_of)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def items(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        try:
+            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+            return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, item_of)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.keys()
 
 
 @closes_on_interrupt
@@ -1099,17 +1268,50 @@ class Transaction:
     def bucket(self, name: str | bytes) -> TransactionBucket: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Literal["json"]) -> CodedTransactionBucket[Any]: ...
+    def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedTransactionBucket[bytes, K]: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Codec[V]) -> CodedTransactionBucket[V]: ...
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["text"], key_type: type[K] | None = None
+    ) -> CodedTransactionBucket[str, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["json", "msgpack", "pickle"], key_type: type[K] | None = None
+    ) -> CodedTransactionBucket[Any, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Codec[V], key_type: type[K] | None = None
+    ) -> CodedTransactionBucket[V, K]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        key_type: type[K] | None = None,
+    ) -> CodedTransactionBucket[V, K]: ...
 
     def bucket(
-        self, name: str | bytes, *, codec: Literal["json"] | Codec[Any] | None = None
-    ) -> TransactionBucket | CodedTransactionBucket[Any]:
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> TransactionBucket | CodedTransactionBucket[Any, Any]:
         """Return the bucket *name* within this transaction; the arguments are those of ``Node.bucket``."""
-        bucket = TransactionBucket(self._inner.bucket(name), self._loop)
-        return bucket if codec is None else CodedTransactionBucket(bucket, make_coder(codec))
+        try:
+            bucket = TransactionBucket(self._inner.bucket(name), self._loop)
+            if codec is None and type is None and (key_type is None):
+                return bucket
+            return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
@@ -1153,11 +1355,19 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the *only_if* condition is not met.
         """
-        return self._loop.run_sync(self._inner.set, key, value, ttl=ttl, only_if=only_if)
+        try:
+            return self._loop.run_sync(self._inner.set, key, value, ttl=ttl, only_if=only_if)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def set_many(self, items: Items[bytes], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
-        return self._loop.run_sync(self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if)
+        try:
+            return self._loop.run_sync(self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def compare_and_set(self, key: Key, value: bytes, *, expected_revision: int, ttl: Ttl | None = None) -> None:
         """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
@@ -1165,9 +1375,13 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the key has a different revision, or this transaction has already set it.
         """
-        return self._loop.run_sync(
-            self._inner.compare_and_set, key, value, expected_revision=expected_revision, ttl=ttl
-        )
+        try:
+            return self._loop.run_sync(
+                self._inner.compare_and_set, key, value, expected_revision=expected_revision, ttl=ttl
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
         """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
@@ -1175,11 +1389,19 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the key has a different revision or does not exist, or this transaction has already set it.
         """
-        return self._loop.run_sync(self._inner.compare_and_delete, key, expected_revision=expected_revision)
+        try:
+            return self._loop.run_sync(self._inner.compare_and_delete, key, expected_revision=expected_revision)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def delete(self, *keys: Key) -> None:
         """Delete *keys*, without reading them. Missing keys are ignored."""
-        return self._loop.run_sync(self._inner.delete, *keys)
+        try:
+            return self._loop.run_sync(self._inner.delete, *keys)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def clear(self) -> None:
         """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
@@ -1191,71 +1413,27 @@ class TransactionBucket(BucketView):
         Raises:
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
         """
-        return self._loop.run_sync(self._inner.increment, key, amount, ttl=ttl)
+        try:
+            return self._loop.run_sync(self._inner.increment, key, amount, ttl=ttl)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def expire(self, key: Key, ttl: Seconds) -> bool:
         """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
-        return self._loop.run_sync(self._inner.expire, key, ttl)
+        try:
+            return self._loop.run_sync(self._inner.expire, key, ttl)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def persist(self, key: Key) -> bool:
         """Remove the time to live of *key*, and return whether it had one."""
-        return self._loop.run_sync(self._inner.persist, key)
-
-
-class CodedTransactionBucket(Generic[V]):
-    """A ``TransactionBucket`` that encodes and decodes its values. From ``Transaction.bucket`` with *codec*."""
-
-    def __init__(self, bucket: TransactionBucket, coder: Coder[V]) -> None:
-        self._bucket = bucket
-        self._coder = coder
-
-    @property
-    def name(self) -> bytes:
-        """The bucket's name."""
-        return self._bucket.name
-
-    @overload
-    def get(self, key: Key) -> V | None: ...
-
-    @overload
-    def get(self, key: Key, default: D) -> V | D: ...
-
-    def get(self, key: Key, default: D | None = None) -> V | D | None:
-        """Return the decoded value of *key*, or *default* if there is no such key; see ``TransactionBucket.get``."""
-        raw = self._bucket.get(key)
-        return default if raw is None else self._coder.decode(key_bytes(key), raw)
-
-    def get_entry(self, key: Key) -> Entry[V] | None:
-        """Return the entry for *key* with its value decoded; see ``TransactionBucket.get_entry``."""
-        return self._decode_entry(self._bucket.get_entry(key))
-
-    def get_many(self, keys: Sequence[Key]) -> list[Entry[V] | None]:
-        """Return the entries for *keys* with their values decoded; see ``TransactionBucket.get_many``."""
-        return [self._decode_entry(raw) for raw in self._bucket.get_many(keys)]
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[Entry[V]]:
-        """Return the entries in a key range with their values decoded; see ``TransactionBucket.scan``."""
-        raw = self._bucket.scan(prefix, start=start, stop=stop, limit=limit, reverse=reverse)
-        return [self._coder.decode_entry(entry) for entry in raw]
-
-    def set(self, key: Key, value: V, *, ttl: Ttl | None = None) -> None:
-        """Encode *value*, and store it at *key* when the transaction commits; see ``TransactionBucket.set``."""
-        self._bucket.set(key, self._coder.encode(value), ttl=ttl)
-
-    def delete(self, *keys: Key) -> None:
-        """Delete *keys* when the transaction commits; see ``TransactionBucket.delete``."""
-        self._bucket.delete(*keys)
-
-    def _decode_entry(self, raw: KeyValue | None) -> Entry[V] | None:
-        return None if raw is None else self._coder.decode_entry(raw)
+        try:
+            return self._loop.run_sync(self._inner.persist, key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
 
 @guard_exit
@@ -1319,11 +1497,15 @@ class Lock:
             NoLeader, Overloaded, OutcomeUnknown: the cluster does not reply, or 1,000 callers are already waiting.
             NotUpgraded: a member runs an older version.
         """
-        acquisition = self._inner._new_acquisition(current_thread(), timeout)
         try:
-            return call(self._loop, None, self._inner._acquire, acquisition)
-        except BaseException:
-            self._loop.call_soon(partial(self._inner._abandon, acquisition))
+            acquisition = self._inner._new_acquisition(current_thread(), timeout)
+            try:
+                return call(self._loop, None, self._inner._acquire, acquisition)
+            except BaseException:
+                self._loop.call_soon(partial(self._inner._abandon, acquisition))
+                raise
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
             raise
 
     def release(self, *, timeout: float | None = None) -> None:
@@ -1428,47 +1610,990 @@ class Watch:
 
 
 @closes_on_interrupt
-class CodedWatch(Generic[V]):
+class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
+    """A read-only mapping that a watch keeps current. Returned by ``Bucket.mirror``.
+
+    Its keys are the bucket's keys without the prefix, in byte order. Reads come from memory, never wait, and may be
+    called from any thread. They can be stale: during an outage the mirror keeps its last contents, and ``in_contact``
+    is False. The changes of one write or transaction appear together. All readers share the decoded values, so do not
+    modify them.
+
+    If the codec cannot decode a value, the mirror logs a warning and leaves that key out; see ``undecodable``.
+
+    Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
+    the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
+    """
+
+    def __init__(self, inner: inner_mirror.Mirror[KeyT, V], loop: Loop) -> None:
+        self._inner: inner_mirror.Mirror[KeyT, V] = inner
+        self._loop = loop
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+    @property
+    def revision(self) -> int:
+        """The mirror includes every write up to this revision."""
+        return self._inner.revision
+
+    @property
+    def in_contact(self) -> bool:
+        """Whether the mirror is open and can receive changes; see ``Watch.in_contact``."""
+        return self._inner.in_contact
+
+    @property
+    def undecodable(self) -> dict[KeyT, str]:
+        """The keys that are left out because the codec cannot decode their values, each with the error message."""
+        return self._inner.undecodable
+
+    @overload
+    def get(self, key: Key) -> V | None: ...
+
+    @overload
+    def get(self, key: Key, default: V | D) -> V | D: ...
+
+    def get(self, key: Key, default: V | D | None = None) -> V | D | None:
+        """Return the value of *key*, or *default* if the mirror has no such key. *key* may be str or bytes."""
+        try:
+            return self._inner.get(key, default)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def copy(self) -> dict[KeyT, V]:
+        """Return the contents at one revision, as a dict. Use it to read several keys consistently."""
+        return self._inner.copy()
+
+    def keys(self) -> KeysView[KeyT]:
+        """Return the keys of a ``copy``, which later changes do not affect."""
+        return self._inner.keys()
+
+    def values(self) -> ValuesView[V]:
+        """Return the values of a ``copy``, which later changes do not affect."""
+        return self._inner.values()
+
+    def items(self) -> ItemsView[KeyT, V]:
+        """Return the keys and values of a ``copy``, which later changes do not affect."""
+        return self._inner.items()
+
+    def __getitem__(self, key: Key) -> V:
+        try:
+            return self._inner[key]
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __iter__(self) -> Iterator[KeyT]:
+        return iter(self._inner)
+
+    def __len__(self) -> int:
+        return len(self._inner)
+
+    def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
+        """Make this new mirror decode its keys and values with *coder*, and return it."""
+        try:
+            mirror: Mirror[Any, Any] = self
+            mirror._inner._with_coder(coder)
+            return mirror
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def wait(self, revision: int, *, timeout: float | None = None) -> None:
+        """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
+
+        If that write changed no key of the mirror, this can take a few seconds.
+        """
+        try:
+            return call(self._loop, timeout, self._inner.wait, revision)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def close(self) -> None:
+        """Close the mirror and free its contents. Idempotent."""
+        with suppress(Closed, WrongProcess):
+            self._loop.run_sync(self._inner.close)
+
+    def __enter__(self) -> Mirror[KeyT, V]:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
+
+
+class CodedBucket(Generic[V, K]):
+    """A ``Bucket`` that converts its values and keys. Returned by ``Node.bucket`` with a codec or key type.
+
+    It has the same methods and errors as ``Bucket``, and also raises ``InvalidRequest`` if the codec cannot encode or
+    decode a value. ``scan`` defers a decoding error until you access that entry's ``value``, so the other entries
+    remain readable. ``increment`` requires a codec that encodes integers in decimal, as JSON does.
+    """
+
+    def __init__(self, raw: Bucket, coder: Coder[V, K]) -> None:
+        self._raw = raw
+        self._coder = coder
+
+    def __repr__(self) -> str:
+        return f"<huton coded bucket {self.name!r}>"
+
+    @property
+    def name(self) -> bytes:
+        """See ``Bucket.name``."""
+        return self._raw.name
+
+    def set(
+        self,
+        key: Key,
+        value: V,
+        *,
+        ttl: Ttl | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """See ``Bucket.set``."""
+        try:
+            return self._raw.set(
+                self._coder.encode_key(key),
+                self._coder.encode(value),
+                ttl=ttl,
+                only_if=only_if,
+                holding=holding,
+                timeout=timeout,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def set_many(
+        self,
+        items: Items[V],
+        *,
+        ttl: Ttl | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """See ``Bucket.set_many``."""
+        try:
+            return self._raw.set_many(
+                self._coder.encode_items(items), ttl=ttl, only_if=only_if, holding=holding, timeout=timeout
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def compare_and_set(
+        self,
+        key: Key,
+        value: V,
+        *,
+        expected_revision: int,
+        ttl: Ttl | None = None,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """See ``Bucket.compare_and_set``."""
+        try:
+            return self._raw.compare_and_set(
+                self._coder.encode_key(key),
+                self._coder.encode(value),
+                expected_revision=expected_revision,
+                ttl=ttl,
+                holding=holding,
+                timeout=timeout,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def compare_and_delete(
+        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> None:
+        """See ``Bucket.compare_and_delete``."""
+        try:
+            self._raw.compare_and_delete(
+                self._coder.encode_key(key), expected_revision=expected_revision, holding=holding, timeout=timeout
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+        """See ``Bucket.delete``."""
+        try:
+            return self._raw.delete(*[self._coder.encode_key(each) for each in keys], holding=holding, timeout=timeout)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+        """See ``Bucket.clear``."""
+        try:
+            return self._raw.clear(holding=holding, timeout=timeout)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def increment(
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """See ``Bucket.increment``."""
+        try:
+            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, holding=holding, timeout=timeout)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def expire(
+        self,
+        key: Key,
+        ttl: Seconds,
+        *,
+        when: ExpireWhen | None = None,
+        expected_revision: int | None = None,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """See ``Bucket.expire``."""
+        try:
+            return self._raw.expire(
+                self._coder.encode_key(key),
+                ttl,
+                when=when,
+                expected_revision=expected_revision,
+                holding=holding,
+                timeout=timeout,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def persist(
+        self,
+        key: Key,
+        *,
+        expected_revision: int | None = None,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """See ``Bucket.persist``."""
+        try:
+            return self._raw.persist(
+                self._coder.encode_key(key), expected_revision=expected_revision, holding=holding, timeout=timeout
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    @overload
+    def get(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> V | None: ...
+
+    @overload
+    def get(self, key: Key, default: D, *, min_revision: int | None = None, timeout: float | None = None) -> V | D: ...
+
+    def get(
+        self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: float | None = None
+    ) -> V | D | None:
+        """See ``Bucket.get``."""
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded, min_revision=min_revision, timeout=timeout)
+            return default if data is None else self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def ttl(self, key: Key, *, timeout: float | None = None) -> float | None:
+        """See ``Bucket.ttl``."""
+        try:
+            return self._raw.ttl(self._coder.encode_key(key), timeout=timeout)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_entry(
+        self, key: Key, *, min_revision: int | None = None, timeout: float | None = None
+    ) -> Entry[V, K] | None:
+        """See ``Bucket.get_entry``."""
+        try:
+            return self._coder.decode_optional_entry(
+                self._raw.get_entry(self._coder.encode_key(key), min_revision=min_revision, timeout=timeout)
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_many(
+        self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: float | None = None
+    ) -> list[Entry[V, K] | None]:
+        """See ``Bucket.get_many``."""
+        try:
+            return list(
+                map(
+                    self._coder.decode_optional_entry,
+                    self._raw.get_many(
+                        keys_bytes(keys, self._coder.encode_key), min_revision=min_revision, timeout=timeout
+                    ),
+                )
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def scan(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        min_revision: int | None = None,
+        timeout: float | None = None,
+    ) -> list[Entry[V, K]]:
+        """See ``Bucket.scan``."""
+        try:
+            return self._coder.decode_entries(
+                self._raw.scan(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    limit=limit,
+                    reverse=reverse,
+                    min_revision=min_revision,
+                    timeout=timeout,
+                )
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def count(self, *, min_revision: int | None = None, timeout: float | None = None) -> int:
+        """See ``Bucket.count``."""
+        try:
+            return self._raw.count(min_revision=min_revision, timeout=timeout)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def keys(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        reverse: bool = False,
+        timeout: float | None = None,
+    ) -> Iterator[K]:
+        """See ``Bucket.keys``."""
+        try:
+            return map(
+                self._coder.decode_key,
+                self._raw.keys(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                    timeout=timeout,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def values(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        reverse: bool = False,
+        timeout: float | None = None,
+    ) -> Iterator[V]:
+        """See ``Bucket.values``."""
+        try:
+            return map(
+                self._coder.decode_value,
+                self._raw.items(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                    timeout=timeout,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def items(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        reverse: bool = False,
+        timeout: float | None = None,
+    ) -> Iterator[tuple[K, V]]:
+        """See ``Bucket.items``."""
+        try:
+            return map(
+                self._coder.decode_item,
+                self._raw.items(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                    timeout=timeout,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __iter__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__iter__())
+
+    def watch(
+        self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
+    ) -> CodedWatch[V, K]:
+        """See ``Bucket.watch``."""
+        try:
+            return CodedWatch(
+                self._raw.watch(self._coder.encode_key(prefix), since=since, previous=previous, cluster_id=cluster_id),
+                self._coder,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def mirror(
+        self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX, timeout: float | None = None
+    ) -> Mirror[K, V]:
+        """See ``Bucket.mirror``."""
+        try:
+            return self._raw.mirror(self._coder.encode_key(prefix), max_bytes=max_bytes, timeout=timeout)._with_coder(
+                self._coder
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    @overload
+    def get_local(self, key: Key) -> V | None: ...
+
+    @overload
+    def get_local(self, key: Key, default: D) -> V | D: ...
+
+    def get_local(self, key: Key, default: D | None = None) -> V | D | None:
+        """See ``Bucket.get_local``."""
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get_local(encoded)
+            return default if data is None else self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_entry_local(self, key: Key) -> Entry[V, K] | None:
+        """See ``Bucket.get_entry_local``."""
+        try:
+            return self._coder.decode_optional_entry(self._raw.get_entry_local(self._coder.encode_key(key)))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_many_local(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
+        """See ``Bucket.get_many_local``."""
+        try:
+            return list(
+                map(
+                    self._coder.decode_optional_entry,
+                    self._raw.get_many_local(keys_bytes(keys, self._coder.encode_key)),
+                )
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def scan_local(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> list[Entry[V, K]]:
+        """See ``Bucket.scan_local``."""
+        try:
+            return self._coder.decode_entries(
+                self._raw.scan_local(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    limit=limit,
+                    reverse=reverse,
+                )
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def count_local(self) -> int:
+        """See ``Bucket.count_local``."""
+        return self._raw.count_local()
+
+    def __getitem__(self, key: Key) -> V:
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded)
+            if data is None:
+                raise KeyError(key)
+            return self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __setitem__(self, key: Key, value: V) -> None:
+        try:
+            self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __delitem__(self, key: Key) -> None:
+        try:
+            if not self.delete(key):
+                raise KeyError(key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self._raw.__contains__(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __len__(self) -> int:
+        return self._raw.__len__()
+
+    def __bool__(self) -> bool:
+        return self._raw.__bool__()
+
+    def __reversed__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__reversed__())
+
+
+class CodedBucketView(Generic[V, K]):
+    """A ``BucketView`` that converts its values and keys, as ``CodedBucket`` does."""
+
+    def __init__(self, raw: BucketView, coder: Coder[V, K]) -> None:
+        self._raw = raw
+        self._coder = coder
+
+    @property
+    def name(self) -> bytes:
+        """See ``BucketView.name``."""
+        return self._raw.name
+
+    @overload
+    def get(self, key: Key) -> V | None: ...
+
+    @overload
+    def get(self, key: Key, default: D) -> V | D: ...
+
+    def get(self, key: Key, default: D | None = None) -> V | D | None:
+        """See ``BucketView.get``."""
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded)
+            return default if data is None else self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_entry(self, key: Key) -> Entry[V, K] | None:
+        """See ``BucketView.get_entry``."""
+        try:
+            return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
+        """See ``BucketView.get_many``."""
+        try:
+            return list(
+                map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def scan(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> list[Entry[V, K]]:
+        """See ``BucketView.scan``."""
+        try:
+            return self._coder.decode_entries(
+                self._raw.scan(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    limit=limit,
+                    reverse=reverse,
+                )
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def count(self) -> int:
+        """See ``BucketView.count``."""
+        return self._raw.count()
+
+    def ttl(self, key: Key) -> float | None:
+        """See ``BucketView.ttl``."""
+        try:
+            return self._raw.ttl(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def keys(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[K]:
+        """See ``BucketView.keys``."""
+        try:
+            return map(
+                self._coder.decode_key,
+                self._raw.keys(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def values(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[V]:
+        """See ``BucketView.values``."""
+        try:
+            return map(
+                self._coder.decode_value,
+                self._raw.items(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def items(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """See ``BucketView.items``."""
+        try:
+            return map(
+                self._coder.decode_item,
+                self._raw.items(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __iter__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__iter__())
+
+
+class CodedTransactionBucket(Generic[V, K]):
+    """A ``TransactionBucket`` that converts its values and keys, as ``CodedBucket`` does."""
+
+    def __init__(self, raw: TransactionBucket, coder: Coder[V, K]) -> None:
+        self._raw = raw
+        self._coder = coder
+
+    @property
+    def name(self) -> bytes:
+        """See ``TransactionBucket.name``."""
+        return self._raw.name
+
+    @overload
+    def get(self, key: Key) -> V | None: ...
+
+    @overload
+    def get(self, key: Key, default: D) -> V | D: ...
+
+    def get(self, key: Key, default: D | None = None) -> V | D | None:
+        """See ``TransactionBucket.get``."""
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded)
+            return default if data is None else self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_entry(self, key: Key) -> Entry[V, K] | None:
+        """See ``TransactionBucket.get_entry``."""
+        try:
+            return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
+        """See ``TransactionBucket.get_many``."""
+        try:
+            return list(
+                map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def scan(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> list[Entry[V, K]]:
+        """See ``TransactionBucket.scan``."""
+        try:
+            return self._coder.decode_entries(
+                self._raw.scan(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    limit=limit,
+                    reverse=reverse,
+                )
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def count(self) -> int:
+        """See ``TransactionBucket.count``."""
+        return self._raw.count()
+
+    def ttl(self, key: Key) -> float | None:
+        """See ``TransactionBucket.ttl``."""
+        try:
+            return self._raw.ttl(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def keys(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[K]:
+        """See ``TransactionBucket.keys``."""
+        try:
+            return map(
+                self._coder.decode_key,
+                self._raw.keys(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def values(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[V]:
+        """See ``TransactionBucket.values``."""
+        try:
+            return map(
+                self._coder.decode_value,
+                self._raw.items(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def items(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """See ``TransactionBucket.items``."""
+        try:
+            return map(
+                self._coder.decode_item,
+                self._raw.items(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    reverse=reverse,
+                ),
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __iter__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__iter__())
+
+    def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+        """See ``TransactionBucket.set``."""
+        try:
+            self._raw.set(self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def set_many(self, items: Items[V], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+        """See ``TransactionBucket.set_many``."""
+        try:
+            self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def compare_and_set(self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None) -> None:
+        """See ``TransactionBucket.compare_and_set``."""
+        try:
+            self._raw.compare_and_set(
+                self._coder.encode_key(key), self._coder.encode(value), expected_revision=expected_revision, ttl=ttl
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
+        """See ``TransactionBucket.compare_and_delete``."""
+        try:
+            self._raw.compare_and_delete(self._coder.encode_key(key), expected_revision=expected_revision)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def delete(self, *keys: Key) -> None:
+        """See ``TransactionBucket.delete``."""
+        try:
+            self._raw.delete(*[self._coder.encode_key(each) for each in keys])
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def clear(self) -> None:
+        """See ``TransactionBucket.clear``."""
+        self._raw.clear()
+
+    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None) -> int:
+        """See ``TransactionBucket.increment``."""
+        try:
+            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def expire(self, key: Key, ttl: Seconds) -> bool:
+        """See ``TransactionBucket.expire``."""
+        try:
+            return self._raw.expire(self._coder.encode_key(key), ttl)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def persist(self, key: Key) -> bool:
+        """See ``TransactionBucket.persist``."""
+        try:
+            return self._raw.persist(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+
+@closes_on_interrupt
+class CodedWatch(Generic[V, K]):
     """A ``Watch`` that decodes values with the bucket's codec. Returned by ``CodedBucket.watch``.
 
     A value that cannot be decoded does not affect other changes. Accessing that ``change.value`` raises
     ``InvalidRequest``, and ``batch.update`` raises it after applying all other changes.
     """
 
-    def __init__(self, watch: Watch, coder: Coder[V]) -> None:
-        self._watch = watch
+    def __init__(self, raw: Watch, coder: Coder[V, K]) -> None:
+        self._raw = raw
         self._coder = coder
 
     @property
     def in_contact(self) -> bool:
-        """Whether the member that serves this watch is in contact with its cluster; see ``Watch.in_contact``."""
-        return self._watch.in_contact
+        """See ``Watch.in_contact``."""
+        return self._raw.in_contact
 
     @property
     def cluster_id(self) -> str | None:
-        """The id of the cluster that sent the last batch of changes; see ``Watch.cluster_id``."""
-        return self._watch.cluster_id
+        """See ``Watch.cluster_id``."""
+        return self._raw.cluster_id
 
-    def next(self, *, timeout: float | None = None) -> Batch[V]:
-        """Wait for the next batch of changes, and return it with its values decoded; see ``Watch.next``."""
-        return self._coder.decode_batch(self._watch.next(timeout=timeout))
+    def next(self, *, timeout: float | None = None) -> Batch[V, K]:
+        """See ``Watch.next``."""
+        try:
+            return self._coder.decode_batch(self._raw.next(timeout=timeout))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
     def close(self) -> None:
-        """Close the watch, and stop any iteration over it; see ``Watch.close``."""
-        self._watch.close()
+        """See ``Watch.close``."""
+        self._raw.close()
 
-    def __enter__(self) -> CodedWatch[V]:
-        self._watch.__enter__()
+    def __enter__(self) -> CodedWatch[V, K]:
+        self._raw.__enter__()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        self._watch.__exit__(kind, error, traceback)
-        return False
+        return self._raw.__exit__(kind, error, traceback)
 
-    def __iter__(self) -> CodedWatch[V]:
+    def __iter__(self) -> CodedWatch[V, K]:
+        self._raw.__iter__()
         return self
 
-    def __next__(self) -> Batch[V]:
-        return self._coder.decode_batch(self._watch.__next__())
+    def __next__(self) -> Batch[V, K]:
+        return self._coder.decode_batch(self._raw.__next__())

@@ -4,14 +4,36 @@ from __future__ import annotations
 
 from typing import Final
 
+
+def _bucket(name: str) -> str:
+    """Return the body of a ``bucket`` method that returns the class *name* or its coded counterpart."""
+    return f"""
+bucket = {name}(self._inner.bucket(name), self._loop)
+if codec is None and type is None and key_type is None:
+    return bucket
+return Coded{name}(bucket, make_coder(codec, type, key_type))
+"""
+
+
+def _iterators(owner: str, iterator: str, run: str) -> dict[str, str]:
+    """Return the bodies of ``keys``, ``values`` and ``items``. *run* calls a function in the node's loop."""
+    return {
+        f"{owner}.{name}": f"""
+query = page_query(self.name, ARGUMENTS, keys_only={name == "keys"})
+return {iterator}(lambda page: {run}self._inner._read_page, page), query, {select})
+"""
+        for name, select in (("keys", "key_of"), ("values", "value_of"), ("items", "item_of"))
+    }
+
+
 BODIES: Final = {
-    "Node.bucket": """
-bucket = Bucket(self._inner.bucket(name), self._loop)
-return bucket if codec is None else CodedBucket(bucket, make_coder(codec))
-""",
+    "Node.bucket": _bucket("Bucket"),
     "Node.backup": "return iterate(pin_to_process(self._loop), self._inner.backup(local=local))",
     "Node.view": "loop = pin_to_process(self._loop)\nreturn View(loop.run_sync(self._inner.view), loop)",
-    "View.bucket": "return BucketView(self._inner.bucket(name), self._loop)",
+    "View.bucket": _bucket("BucketView"),
+    **_iterators("BucketView", "PageIterator", "self._loop.run_sync("),
+    "BucketView.__iter__": "return self.keys()",
+    "Bucket.__aiter__": "return self.keys()",
     "Node.__repr__": "return repr(self._inner)",
     "Bucket.__repr__": "return repr(self._inner)",
     "View.close": """
@@ -24,10 +46,7 @@ return leadership_terms(lambda: Lock(as_leadership_term(self._inner.lock(name, t
 """,
     "Lock.__repr__": "return repr(self._inner)",
     "Node.transaction": "return Transaction(self._inner.transaction(holding=holding), pin_to_process(self._loop))",
-    "Transaction.bucket": """
-bucket = TransactionBucket(self._inner.bucket(name), self._loop)
-return bucket if codec is None else CodedTransactionBucket(bucket, make_coder(codec))
-""",
+    "Transaction.bucket": _bucket("TransactionBucket"),
     "Transaction.close": """
 with suppress(Closed, WrongProcess):
     self._loop.run_sync(self._inner.close)
@@ -41,6 +60,20 @@ with suppress(Closed, WrongProcess):
     self._loop.run_sync(self._inner.close)
 """,
     "Watch.__aiter__": "return self",
+    "Mirror.__repr__": "return repr(self._inner)",
+    "Mirror.__getitem__": "return self._inner[key]",
+    "Mirror.__iter__": "return iter(self._inner)",
+    "Mirror.__len__": "return len(self._inner)",
+    "Mirror._with_coder": """
+mirror: Mirror[Any, Any] = self
+mirror._inner._with_coder(coder)
+return mirror
+""",
+    "Mirror.close": """
+with suppress(Closed, WrongProcess):
+    self._loop.run_sync(self._inner.close)
+""",
+    "Mirror.__aexit__": "self.close()\nreturn False",
     "View.__enter__": "return self",
     "View.__exit__": "self.close()\nreturn False",
 }
@@ -55,6 +88,9 @@ if value is DECLINED:
 await checkpoint()
 return default if value is None else value
 """,
+        **_iterators("Bucket", "AsyncPageIterator", "call(self._loop, "),
+        "Bucket.mirror": "loop = pin_to_process(self._loop)\nreturn Mirror(self._inner.mirror(ARGUMENTS), loop)",
+        "Mirror.__aenter__": "await call(self._loop, enter_block, self._inner)\nreturn self",
         "Node.transact": """
 retry_policy = self._inner.tries()
 while True:
@@ -120,6 +156,20 @@ if timeout is not None:
     arguments.check_timeout(timeout)
 return default if value is None else value
 """,
+        **_iterators("Bucket", "PageIterator", "call(self._loop, timeout, "),
+        "Bucket.mirror": """
+loop = pin_to_process(self._loop)
+mirror = Mirror(self._inner.mirror(ARGUMENTS), loop)
+close = partial(loop.call_soon, mirror._inner.close)
+inner_mirror.close_when_collected(mirror, close)
+try:
+    call(loop, timeout, enter_block, mirror._inner)
+    return mirror
+except BaseException:
+    close()
+    raise
+""",
+        "Mirror.__aenter__": "return self",
         "Node.transact": """
 retry_policy = self._inner.tries(timeout)
 while True:
@@ -178,3 +228,20 @@ except Closed:
     },
 }
 """The bodies that differ between ``huton.aio`` and ``huton.sync``."""
+
+SYNC_OPERATORS: Final = {
+    "__getitem__(self, key: Key) -> bytes": """
+value = self.get(key)
+if value is None:
+    raise KeyError(key)
+return value
+""",
+    "__setitem__(self, key: Key, value: bytes) -> None": "self.set(key, value)",
+    "__delitem__(self, key: Key) -> None": "if not self.delete(key):\n    raise KeyError(key)",
+    "__contains__(self, key: Key) -> bool": "return self.get(key) is not None",
+    "__len__(self) -> int": "return self.count()",
+    # Without this method, Python would derive the truth value from ``__len__``, and an empty bucket would be false.
+    "__bool__(self) -> bool": "return True",
+    "__reversed__(self) -> Iterator[bytes]": "return self.keys(reverse=True)",
+}
+"""The signatures and bodies of the operators that only ``huton.sync.Bucket`` has, because they cannot be awaited."""

@@ -1,6 +1,6 @@
 """Generate ``huton/aio.py`` and ``huton/sync.py`` from the trio classes, which define all three APIs.
 
-    nox -s generate        writes both files
+    nox -s generate        writes both files, and ``huton/api/coded_bucket.py`` (see ``tools/coded.py``)
 
 Signatures and docstrings are copied, and the generated bodies delegate to the trio objects. ``REPLACEMENTS`` adapts
 trio-specific phrases in docstrings. A phrase that no longer occurs is an error.
@@ -17,23 +17,25 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from tools.bodies import BODIES, BODIES_BY_FLAVOUR
+from tools.bodies import BODIES, BODIES_BY_FLAVOUR, SYNC_OPERATORS
+from tools.coded import CODED_CLASSES, coded_class, coded_module
+from tools.syntax import has_decorator, parse, with_short_traceback
 from tools.words import REPLACEMENTS
 
 ROOT: Final = Path(__file__).parents[1]
+CODED_PATH: Final = ROOT / "huton/api/coded_bucket.py"
 CLASSES: Final = {
     "Node": "node",
     "Bucket": "bucket",
-    "CodedBucket": "coded_bucket",
     "View": "views",
     "BucketView": "views",
     "Transaction": "transactions",
     "TransactionBucket": "transactions",
-    "CodedTransactionBucket": "transactions",
     "Lock": "locks",
     "Watch": "watch",
-    "CodedWatch": "watch",
+    "Mirror": "mirror",
 }
+"""The trio classes that get a counterpart, and their modules in ``huton/api``."""
 
 FROM_ANY_THREAD: Final = (
     "name",
@@ -67,7 +69,8 @@ of the process.
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, ItemsView, Iterable, Iterator, KeysView
+from collections.abc import Mapping, Sequence, ValuesView
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import TracebackType
@@ -90,7 +93,7 @@ happened, or may still happen.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import TracebackType
@@ -103,36 +106,40 @@ IMPORTS: Final = """
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.open import make_client_config
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, WrongProcess
+from huton.errors import Conflict, InvalidRequest, WrongProcess
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
 from huton.api import bucket as inner_bucket
 from huton.api import locks as inner_locks
+from huton.api import mirror as inner_mirror
 from huton.api import node as inner_node
 from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
-from huton.api.changes import Batch
-from huton.api.codecs import Codec, Coder, Entry, make_coder
+from huton.api.changes import Batch, K
+from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
 from huton.eventloop.thread_guard import Closed
 from huton.api.fencing import FencingToken
 from huton.api.locks import as_leadership_term
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, key_bytes, keys_bytes
 from huton.api.metrics import Metrics
 from huton.base.declined import DECLINED
+from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 """
 
 RUNTIME_IMPORTS: Final = {
     "aio": """
+from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
 from huton.api.transact import call_async
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.lifetime import AsyncClosable, AsyncNodeContext
 """,
     "sync": """
 from huton.api import arguments
+from huton.api.iteration import PageIterator, item_of, key_of, page_query, value_of
 from huton.api.transact import call_blocking
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton.bridge.lifetime import Closable, NodeContext
@@ -148,9 +155,11 @@ __all__ = [
     "Bucket",
     "BucketView",
     "CodedBucket",
+    "CodedBucketView",
     "CodedTransactionBucket",
     "CodedWatch",
     "Lock",
+    "Mirror",
     "Node",
     "Transaction",
     "TransactionBucket",
@@ -220,11 +229,11 @@ def connect(
 """,
 }
 
-SYNC_RETURN_TYPES: Final = {
-    "AsyncGenerator[bytes, None]": "Generator[bytes, None, None]",
-    "AsyncGenerator[Lock, None]": "Generator[Lock, None, None]",
-}
-"""The return types that differ in ``huton.sync``."""
+BLOCKING_IN_SYNC: Final = ("Bucket.keys", "Bucket.values", "Bucket.items", "Bucket.mirror")
+"""The methods that are not async, but get a *timeout* in ``huton.sync``, because they or their iterators block."""
+
+FULL_TRACEBACK_METHODS: Final = ("transact", "__aexit__", "__exit__")
+"""The methods whose ``InvalidRequest`` errors keep their traceback, because it may include the application's frames."""
 
 SYNC_DUNDERS: Final = {
     "__aenter__": "__enter__",
@@ -254,17 +263,16 @@ class Facade:
             assert isinstance(opener, ast.AsyncFunctionDef)
             doc = self.adapt_docstring(ast.get_docstring(opener, clean=False) or "")
             parts.append(templates[self.flavour].strip().format(doc=f'"""{doc}"""'))
+        classes: dict[str, ast.ClassDef] = {}
         for name, module in CLASSES.items():
             (class_def,) = [node for node in modules[module].body if getattr(node, "name", "") == name]
             assert isinstance(class_def, ast.ClassDef)
-            class_def.body = list(
-                self.coded_class_body(class_def)
-                if name.startswith("Coded")
-                else self.delegating_class_body(class_def, module)
-            )
+            class_def.body = list(self.delegating_class_body(class_def, module))
+            classes[name] = class_def
             if name in BASES[self.flavour]:
                 class_def.bases.append(ast.Name(BASES[self.flavour][name]))
             parts.append(ast.unparse(class_def))
+        parts += [coded_class(name, classes) for name in CODED_CLASSES]
         unused = {before for before, *_ in REPLACEMENTS} - self.used_phrases
         assert not unused, f"these phrases in tools/words.py no longer occur in any docstring: {unused}"
         return "\n\n\n".join(parts) + "\n"
@@ -295,9 +303,10 @@ class Facade:
         bodies = BODIES | BODIES_BY_FLAVOUR[self.flavour]
         yield self.docstring(class_def)
         loop_type = "NodeLoop" if class_def.name == "Node" else "Loop"
+        inner_type = f"inner_{module}.{class_def.name}{'[KeyT, V]' * (class_def.name == 'Mirror')}"
         yield from parse(
-            f"def __init__(self, inner: inner_{module}.{class_def.name}, loop: {loop_type}) -> None:\n"
-            f"    self._inner: inner_{module}.{class_def.name} = inner\n    self._loop = loop"
+            f"def __init__(self, inner: {inner_type}, loop: {loop_type}) -> None:\n"
+            f"    self._inner: {inner_type} = inner\n    self._loop = loop"
         )
         plain = None
         for method in class_def.body[1:]:
@@ -305,7 +314,7 @@ class Facade:
                 continue
             if method.name.startswith("_") and f"{class_def.name}.{method.name}" not in bodies:
                 continue
-            if any(getattr(decorator, "id", "") == "overload" for decorator in method.decorator_list):
+            if has_decorator(method, "overload"):
                 if self.flavour == "sync" and method.name == "transact":
                     plain = method  # The last overload, for plain functions, is the only signature in threads.
                 else:
@@ -313,74 +322,61 @@ class Facade:
                 continue
             if plain is not None:
                 method.args, method.returns, plain = plain.args, plain.returns, None
-            body = bodies.get(f"{class_def.name}.{method.name}") or self.delegating_method_body(method)
-            body = body.replace("ARGUMENTS", ", ".join(forwarded_arguments(method)))
+            full_name, arguments = f"{class_def.name}.{method.name}", forwarded_arguments(method)
+            body = bodies.get(full_name) or self.delegating_method_body(class_def.name, method)
+            body = body.replace("ARGUMENTS", ", ".join(arguments))
+            if arguments and method.name not in FULL_TRACEBACK_METHODS:
+                body = with_short_traceback(body)
+            if self.flavour == "sync" and full_name in BLOCKING_IN_SYNC:
+                add_timeout(method)
             head = [self.docstring(method)] if ast.get_docstring(method) else []
             yield self.adapt_method(method, [*head, *parse(body)])
+        if self.flavour == "sync" and class_def.name == "Bucket":
+            for signature, body in SYNC_OPERATORS.items():
+                source = with_short_traceback(body) if "key" in signature else body
+                yield from parse(f"def {signature}:\n{textwrap.indent(source, '    ')}")
 
-    def delegating_method_body(self, method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
+    def delegating_method_body(self, owner: str, method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
         """Return the source of a body that delegates *method* to the trio object."""
         arguments = forwarded_arguments(method)
         inner = f"self._inner.{method.name}"
         if isinstance(method, ast.AsyncFunctionDef):
             call_prefix = "await call(self._loop" if self.flavour == "aio" else "call(self._loop, timeout"
             return f"return {', '.join([call_prefix, inner, *arguments])})"
-        if any(getattr(decorator, "id", "") == "property" for decorator in method.decorator_list):
+        if has_decorator(method, "property"):
             return f"return {inner}"
-        if method.name in FROM_ANY_THREAD:
+        if method.name in FROM_ANY_THREAD or owner == "Mirror":
             return f"return {inner}({', '.join(arguments)})"
         return f"return self._loop.run_sync({', '.join([inner, *arguments])})"
-
-    def coded_class_body(self, class_def: ast.ClassDef) -> Iterator[ast.stmt]:
-        """Yield the body of a ``Coded...`` class. It is copied as is, but ``huton.sync`` drops each await."""
-        for method in class_def.body:
-            is_async, special = isinstance(method, ast.AsyncFunctionDef), getattr(method, "name", "") in SYNC_DUNDERS
-            if self.flavour == "sync" and (is_async or special):
-                assert isinstance(method, (ast.FunctionDef, ast.AsyncFunctionDef))
-                changed = AwaitRemover(pass_timeout=not special)
-                yield self.adapt_method(method, [changed.visit(statement) for statement in method.body])
-            else:
-                yield method
 
     def adapt_method(self, method: ast.FunctionDef | ast.AsyncFunctionDef, body: list[ast.stmt]) -> ast.stmt:
         """Return *method* with the new *body*, and with its signature adapted to this module."""
         method.body = body
-        if (
-            self.flavour == "sync"
-            and method.returns
-            and (returned := SYNC_RETURN_TYPES.get(ast.unparse(method.returns)))
-        ):
-            method.returns = ast.parse(returned, mode="eval").body
+        if self.flavour == "sync" and method.returns:
+            method.returns = ast.parse(sync_return_type(ast.unparse(method.returns)), mode="eval").body
         if self.flavour == "sync" and method.name in SYNC_DUNDERS:
             name = SYNC_DUNDERS[method.name]
             return ast.FunctionDef(name, method.args, body, method.decorator_list, method.returns, lineno=0)
         if isinstance(method, ast.FunctionDef) or self.flavour == "aio":
             return method
-        if "timeout" not in [argument.arg for argument in method.args.kwonlyargs]:
-            method.args.kwonlyargs.append(ast.arg("timeout", ast.parse("float | None", mode="eval").body))
-            method.args.kw_defaults.append(ast.Constant(None))
+        add_timeout(method)
         return ast.FunctionDef(method.name, method.args, body, method.decorator_list, method.returns, lineno=0)
 
     def docstring(self, documented: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> ast.stmt:
         return ast.Expr(ast.Constant(self.adapt_docstring(ast.get_docstring(documented, clean=False) or "")))
 
 
-class AwaitRemover(ast.NodeTransformer):
-    """Replaces each awaited call with a plain call, and optionally passes *timeout* to it."""
+def add_timeout(method: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
+    """Give *method* the keyword parameter *timeout*, unless it has one."""
+    if "timeout" not in [argument.arg for argument in method.args.kwonlyargs]:
+        method.args.kwonlyargs.append(ast.arg("timeout", ast.parse("float | None", mode="eval").body))
+        method.args.kw_defaults.append(ast.Constant(None))
 
-    def __init__(self, *, pass_timeout: bool) -> None:
-        self._pass_timeout = pass_timeout
 
-    def visit_Await(self, node: ast.Await) -> ast.expr:
-        call = self.generic_visit(node.value)
-        assert isinstance(call, ast.Call)
-        if self._pass_timeout:
-            call.keywords.append(ast.keyword("timeout", ast.Name("timeout")))
-        return call
-
-    def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
-        node.attr = SYNC_DUNDERS.get(node.attr, node.attr)
-        return node
+def sync_return_type(annotation: str) -> str:
+    """Return the counterpart in ``huton.sync`` of the return type *annotation*."""
+    annotation = re.sub(r"^AsyncGenerator\[(.*)\]$", r"Generator[\1, None]", annotation)
+    return annotation.replace("AsyncIterator[", "Iterator[")
 
 
 def forwarded_arguments(method: ast.FunctionDef | ast.AsyncFunctionDef) -> list[str]:
@@ -398,8 +394,10 @@ def wrap(text: str, first_indent: str, indent: str) -> str:
     return lines.removeprefix(f'{indent}"""')
 
 
-def parse(source: str) -> list[ast.stmt]:
-    return ast.parse(source.strip()).body
+def trio_coded_source() -> str:
+    """Return the source of ``huton/api/coded_bucket.py``, not yet formatted."""
+    modules = [ast.parse((ROOT / f"huton/api/{CLASSES[name]}.py").read_text()) for name in CODED_CLASSES]
+    return coded_module({node.name: node for each in modules for node in each.body if isinstance(node, ast.ClassDef)})
 
 
 def output_path(flavour: str) -> Path:
@@ -407,9 +405,8 @@ def output_path(flavour: str) -> Path:
 
 
 if __name__ == "__main__":
-    for each in HEADERS:
-        output_path(each).write_text(Facade(each).source())
-        for command in ("check --fix-only", "format"):
-            subprocess.run(
-                [sys.executable, "-m", "ruff", *command.split(), "--quiet", str(output_path(each))], check=True
-            )
+    sources = {output_path(each): Facade(each).source() for each in HEADERS} | {CODED_PATH: trio_coded_source()}
+    for path, text in sources.items():
+        path.write_text(text)
+    for command in ("check --fix-only", "format"):
+        subprocess.run([sys.executable, "-m", "ruff", *command.split(), "--quiet", *map(str, sources)], check=True)

@@ -29,6 +29,16 @@ REPLACEMENTS: Final = (
     ),
     _sync_only("within one ``async with`` block.", "within one ``with`` block."),
     _sync_only("in an ``async with`` block", "in a ``with`` block"),
+    _sync_only(
+        "Enter it with ``async with``, which waits until the mirror has loaded all its keys.",
+        "This call waits until the mirror has loaded all its keys. The mirror stays open until you close it, leave its "
+        "``with`` block, or drop the last reference to it.",
+    ),
+    _sync_only(
+        "A bucket exists as long as it has at least one key.",
+        "A bucket exists as long as it has at least one key. It supports ``bucket[key]``, assignment, ``del``, ``in``, "
+        "``len`` and iteration, like a dict. Unlike a dict, it is always true, and it compares by identity.",
+    ),
     _sync_only("If the call is cancelled, no batch is lost.", "If the call times out, no batch is lost."),
     _sync_only("go through ``bucket``, without await.", "go through ``bucket``."),
     _sync_only(

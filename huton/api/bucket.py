@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping, Sequence
-from typing import TypeVar, overload
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
+from typing import TypeVar, cast, overload
 
 from huton.api.arguments import (
     ExpireWhen,
@@ -22,7 +22,9 @@ from huton.api.arguments import (
 )
 from huton.api.backend import put, submit
 from huton.api.fencing import FencingToken
-from huton.api.interface import Backend
+from huton.api.interface import Backend, NodeBackend
+from huton.api.iteration import AsyncPageIterator, item_of, key_of, page_query, read_page, value_of
+from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.watch import Watch, check_cluster_id
 from huton.base.declined import DECLINED, Declined
 from huton.errors import CompareFailed
@@ -44,7 +46,7 @@ from huton.kv.commands import (
 )
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.machine import KeyValue
-from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, TtlQuery, ValueQuery
+from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, ValueQuery
 
 __all__ = ["Bucket"]
 
@@ -305,8 +307,8 @@ class Bucket:
     ) -> list[KeyValue]:
         """Return the entries whose keys start with *prefix* and satisfy ``start <= key < stop``, in byte order.
 
-        A scan is atomic, and blocks all other work on this node while it runs. Read large ranges in pages: pass
-        *limit*, and continue with ``start=last_key + b"\\0"``.
+        A scan is atomic, and blocks all other work on this node while it runs. Use ``items`` for a large range.
+        To read its entries in pages, pass *limit*, and continue with ``start=last_key + b"\\0"``.
 
         Args:
             prefix: matches all keys by default.
@@ -321,6 +323,40 @@ class Bucket:
     async def count(self, *, min_revision: int | None = None) -> int:
         """Return the number of keys in the bucket."""
         return await self._backend.query(CountQuery(self._name), min_revision)
+
+    # ------------------------------------------------------------------ iteration
+
+    def keys(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> AsyncIterator[bytes]:
+        """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``.
+
+        The iterator reads one page of keys at a time, without their values. It is not a snapshot: each page is a
+        separate linearizable read. A key that exists throughout appears exactly once, and a key that is added or
+        deleted meanwhile may or may not appear. After an error, the iterator can continue.
+        """
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
+        return AsyncPageIterator(self._read_page, query, key_of)
+
+    def values(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> AsyncIterator[bytes]:
+        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return AsyncPageIterator(self._read_page, query, value_of)
+
+    def items(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> AsyncIterator[tuple[bytes, bytes]]:
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return AsyncPageIterator(self._read_page, query, item_of)
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self.keys()
+
+    async def _read_page(self, query: PageQuery) -> Page:
+        return await read_page(self._backend, query)
 
     # ------------------------------------------------------------------ changes
 
@@ -342,6 +378,21 @@ class Bucket:
         since, previous = check_revision(since), check_flag("previous", previous)
         cluster_id = check_cluster_id(cluster_id)
         return Watch(self._backend.new_cursor(self._name, checked, since, previous=previous, cluster_id=cluster_id))
+
+    def mirror(self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX) -> Mirror[bytes, bytes]:
+        """Return a ``Mirror``: a read-only mapping of the keys with *prefix*, which a watch keeps current.
+
+        Enter it with ``async with``, which waits until the mirror has loaded all its keys.
+
+        Args:
+            prefix: mirror only the keys with this prefix; all keys by default. The mirror's keys do not include it.
+            max_bytes: the limit on the mirror's size; 64 MiB by default. Each key counts as its own bytes, its value's
+                bytes and 200 more.
+        """
+        checked = key_bytes(prefix)
+        # Only the backend of a node can open a watch, and the mirror starts its task after that.
+        backend = cast("NodeBackend", self._backend)
+        return Mirror(self.watch(checked), checked, max_bytes, backend)
 
     # ------------------------------------------------------------------ local reads
 

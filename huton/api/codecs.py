@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import lru_cache
 from math import inf
 from typing import Any, Final, Generic, Literal, TypeVar, cast
@@ -62,8 +61,10 @@ class Coder(Generic[V, K]):
     def encode_key(self, key: Key) -> bytes:
         """Return *key* as bytes; see ``key_bytes``."""
         if self.text_keys and type(key) is str:
-            with suppress(UnicodeEncodeError):
+            try:
                 return key.encode(errors="surrogateescape")
+            except UnicodeEncodeError:
+                pass  # ``key_bytes`` reports the error.
         return key if type(key) is bytes else key_bytes(key)
 
     def encode_bound(self, bound: Key | None) -> bytes | None:

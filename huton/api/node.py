@@ -10,7 +10,8 @@ import trio
 
 from huton.api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout, ttl_ns
 from huton.api.bucket import Bucket
-from huton.api.codecs import Codec, make_coder
+from huton.api.changes import K
+from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedBucket
 from huton.api.fencing import FencingToken
 from huton.api.interface import NodeBackend
@@ -71,26 +72,57 @@ class Node:
     def bucket(self, name: str | bytes) -> Bucket: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Literal["json"]) -> CodedBucket[Any]: ...
+    def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedBucket[bytes, K]: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Codec[V]) -> CodedBucket[V]: ...
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["text"], key_type: type[K] | None = None
+    ) -> CodedBucket[str, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["json", "msgpack", "pickle"], key_type: type[K] | None = None
+    ) -> CodedBucket[Any, K]: ...
+
+    @overload
+    def bucket(self, name: str | bytes, *, codec: Codec[V], key_type: type[K] | None = None) -> CodedBucket[V, K]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        key_type: type[K] | None = None,
+    ) -> CodedBucket[V, K]: ...
 
     def bucket(
-        self, name: str | bytes, *, codec: Literal["json"] | Codec[Any] | None = None
-    ) -> Bucket | CodedBucket[Any]:
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> Bucket | CodedBucket[Any, Any]:
         """Return the bucket *name*. This does not write anything.
 
         Args:
             name: 1 to 64 bytes; a str is encoded as UTF-8. The bucket need not exist yet.
-            codec: how to convert values to and from bytes: "json", or a pair of functions ``(encode, decode)``. By
-                default values are bytes.
+            codec: how to convert values to and from bytes: "text", "json", "msgpack", "pickle", or a pair of functions
+                ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can write to the bucket can
+                run code in the processes that read it.
+            type: the type of the values: a dataclass, an attrs class, a ``msgspec.Struct``, or a type such as
+                ``list[int]``. Values are checked against it, and stored as JSON unless *codec* is "msgpack".
+            key_type: ``str`` to get keys back as text. By default they are bytes.
 
         Raises:
-            InvalidRequest: *name* or *codec* is invalid.
+            InvalidRequest: an argument is invalid.
         """
         bucket = Bucket(self._backend, check_bucket_name(name))
-        return bucket if codec is None else CodedBucket(bucket, make_coder(codec))
+        if codec is None and type is None and key_type is None:
+            return bucket
+        return CodedBucket(bucket, make_coder(codec, type, key_type))
 
     async def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order. This is a linearizable read.

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from math import inf
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, TypeVar, overload
+from typing import Any, Final, Literal, TypeVar, overload
 
 import trio
 
@@ -21,7 +21,9 @@ from huton.api.arguments import (
     parse_write_ttl,
     ttl_ns,
 )
-from huton.api.codecs import Codec, Coder, Entry, make_coder
+from huton.api.changes import K
+from huton.api.codecs import Codec, CodecName, make_coder
+from huton.api.coded_bucket import CodedTransactionBucket
 from huton.api.fencing import FencingToken, fencing_condition
 from huton.api.interface import TransactionBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
@@ -39,13 +41,11 @@ from huton.kv.commands import (
     check_only_if,
     check_revision,
 )
-from huton.kv.machine import KeyValue
 from huton.kv.values.strings import add_integer
 
-__all__ = ["CodedTransactionBucket", "RetryPolicy", "Transaction", "TransactionBucket", "run_with_retries"]
+__all__ = ["RetryPolicy", "Transaction", "TransactionBucket", "run_with_retries"]
 
 V = TypeVar("V")
-D = TypeVar("D")
 
 ATTEMPTS_MAX: Final = 50
 """The maximum number of attempts that ``transact`` makes when a transaction conflicts."""
@@ -84,17 +84,46 @@ class Transaction:
     def bucket(self, name: str | bytes) -> TransactionBucket: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Literal["json"]) -> CodedTransactionBucket[Any]: ...
+    def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedTransactionBucket[bytes, K]: ...
 
     @overload
-    def bucket(self, name: str | bytes, *, codec: Codec[V]) -> CodedTransactionBucket[V]: ...
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["text"], key_type: type[K] | None = None
+    ) -> CodedTransactionBucket[str, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["json", "msgpack", "pickle"], key_type: type[K] | None = None
+    ) -> CodedTransactionBucket[Any, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Codec[V], key_type: type[K] | None = None
+    ) -> CodedTransactionBucket[V, K]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        key_type: type[K] | None = None,
+    ) -> CodedTransactionBucket[V, K]: ...
 
     def bucket(
-        self, name: str | bytes, *, codec: Literal["json"] | Codec[Any] | None = None
-    ) -> TransactionBucket | CodedTransactionBucket[Any]:
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> TransactionBucket | CodedTransactionBucket[Any, Any]:
         """Return the bucket *name* within this transaction; the arguments are those of ``Node.bucket``."""
         bucket = TransactionBucket(self._buffer, check_bucket_name(name))
-        return bucket if codec is None else CodedTransactionBucket(bucket, make_coder(codec))
+        if codec is None and type is None and key_type is None:
+            return bucket
+        return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
 
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
@@ -263,59 +292,3 @@ class TransactionBucket(BucketView):
         if remaining is not None:
             self._buffer().expire(self._name, checked, None)
         return remaining not in (None, inf)
-
-
-class CodedTransactionBucket(Generic[V]):
-    """A ``TransactionBucket`` that encodes and decodes its values. From ``Transaction.bucket`` with *codec*."""
-
-    def __init__(self, bucket: TransactionBucket, coder: Coder[V]) -> None:
-        self._bucket = bucket
-        self._coder = coder
-
-    @property
-    def name(self) -> bytes:
-        """The bucket's name."""
-        return self._bucket.name
-
-    @overload
-    def get(self, key: Key) -> V | None: ...
-
-    @overload
-    def get(self, key: Key, default: D) -> V | D: ...
-
-    def get(self, key: Key, default: D | None = None) -> V | D | None:
-        """Return the decoded value of *key*, or *default* if there is no such key; see ``TransactionBucket.get``."""
-        raw = self._bucket.get(key)
-        return default if raw is None else self._coder.decode(key_bytes(key), raw)
-
-    def get_entry(self, key: Key) -> Entry[V] | None:
-        """Return the entry for *key* with its value decoded; see ``TransactionBucket.get_entry``."""
-        return self._decode_entry(self._bucket.get_entry(key))
-
-    def get_many(self, keys: Sequence[Key]) -> list[Entry[V] | None]:
-        """Return the entries for *keys* with their values decoded; see ``TransactionBucket.get_many``."""
-        return [self._decode_entry(raw) for raw in self._bucket.get_many(keys)]
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[Entry[V]]:
-        """Return the entries in a key range with their values decoded; see ``TransactionBucket.scan``."""
-        raw = self._bucket.scan(prefix, start=start, stop=stop, limit=limit, reverse=reverse)
-        return [self._coder.decode_entry(entry) for entry in raw]
-
-    def set(self, key: Key, value: V, *, ttl: Ttl | None = None) -> None:
-        """Encode *value*, and store it at *key* when the transaction commits; see ``TransactionBucket.set``."""
-        self._bucket.set(key, self._coder.encode(value), ttl=ttl)
-
-    def delete(self, *keys: Key) -> None:
-        """Delete *keys* when the transaction commits; see ``TransactionBucket.delete``."""
-        self._bucket.delete(*keys)
-
-    def _decode_entry(self, raw: KeyValue | None) -> Entry[V] | None:
-        return None if raw is None else self._coder.decode_entry(raw)

@@ -5,22 +5,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from types import TracebackType
-from typing import Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 from weakref import finalize
 
 from huton.api.arguments import Key, check_batch, check_error, key_bytes, scan_query
+from huton.api.changes import K
+from huton.api.codecs import Codec, CodecName, make_coder
+from huton.api.coded_bucket import CodedBucketView
 from huton.api.interface import Reader, Snapshot
 from huton.api.interrupt_cleanup import closes_on_interrupt
+from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, value_of
 from huton.api.simulation_hook import simulated_process
 from huton.kv.commands import check_bucket_name, check_key
 from huton.kv.machine import KeyValue
-from huton.kv.queries import BucketsQuery, CountQuery, EntriesQuery, EntryQuery, TtlQuery, ValueQuery
+from huton.kv.queries import BucketsQuery, CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, ValueQuery
 from huton.statemachine import StateReader
 
 __all__ = ["BucketView", "View"]
 
+V = TypeVar("V")
 D = TypeVar("D")
 
 
@@ -53,9 +58,50 @@ class View:
         """The revision of the last write in the view. No key in the view has a higher ``mod_revision``."""
         return self._snapshot.revision
 
-    def bucket(self, name: str | bytes) -> BucketView:
-        """Return the bucket *name*, as ``Node.bucket`` does."""
-        return BucketView(_ViewReader(self), check_bucket_name(name))
+    @overload
+    def bucket(self, name: str | bytes) -> BucketView: ...
+
+    @overload
+    def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedBucketView[bytes, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["text"], key_type: type[K] | None = None
+    ) -> CodedBucketView[str, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Literal["json", "msgpack", "pickle"], key_type: type[K] | None = None
+    ) -> CodedBucketView[Any, K]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: Codec[V], key_type: type[K] | None = None
+    ) -> CodedBucketView[V, K]: ...
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        key_type: type[K] | None = None,
+    ) -> CodedBucketView[V, K]: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> BucketView | CodedBucketView[Any, Any]:
+        """Return the bucket *name* in this view; the arguments are those of ``Node.bucket``."""
+        bucket = BucketView(_ViewReader(self), check_bucket_name(name))
+        if codec is None and type is None and key_type is None:
+            return bucket
+        return CodedBucketView(bucket, make_coder(codec, type, key_type))
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order."""
@@ -151,3 +197,30 @@ class BucketView:
     def ttl(self, key: Key) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
         return self._reader.query_local(TtlQuery(self._name, check_key(key_bytes(key))))
+
+    def keys(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[bytes]:
+        """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``."""
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
+        return PageIterator(self._read_page, query, key_of)
+
+    def values(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[bytes]:
+        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return PageIterator(self._read_page, query, value_of)
+
+    def items(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return PageIterator(self._read_page, query, item_of)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.keys()
+
+    def _read_page(self, query: PageQuery) -> Page:
+        return read_page_local(self._reader, query)

@@ -6,20 +6,17 @@ import os
 import re
 from collections.abc import Callable
 from types import TracebackType
-from typing import Generic, Literal, TypeVar
+from typing import Literal
 
 import trio
 
 from huton.api.changes import Batch
-from huton.api.codecs import Coder
 from huton.api.interface import Cursor
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.errors import InvalidRequest
 from huton.eventloop.thread_guard import Closed
 
-__all__ = ["CodedWatch", "ThreadConsumer", "Watch", "check_cluster_id"]
-
-V = TypeVar("V")
+__all__ = ["ThreadConsumer", "Watch", "check_cluster_id"]
 
 
 def check_cluster_id(cluster_id: object) -> str | None:
@@ -200,50 +197,3 @@ class Watch:
             if not self.is_finished:
                 raise
             raise StopAsyncIteration from None
-
-
-@closes_on_interrupt
-class CodedWatch(Generic[V]):
-    """A ``Watch`` that decodes values with the bucket's codec. Returned by ``CodedBucket.watch``.
-
-    A value that cannot be decoded does not affect other changes. Accessing that ``change.value`` raises
-    ``InvalidRequest``, and ``batch.update`` raises it after applying all other changes.
-    """
-
-    def __init__(self, watch: Watch, coder: Coder[V]) -> None:
-        self._watch = watch
-        self._coder = coder
-
-    @property
-    def in_contact(self) -> bool:
-        """Whether the member that serves this watch is in contact with its cluster; see ``Watch.in_contact``."""
-        return self._watch.in_contact
-
-    @property
-    def cluster_id(self) -> str | None:
-        """The id of the cluster that sent the last batch of changes; see ``Watch.cluster_id``."""
-        return self._watch.cluster_id
-
-    async def next(self) -> Batch[V]:
-        """Wait for the next batch of changes, and return it with its values decoded; see ``Watch.next``."""
-        return self._coder.decode_batch(await self._watch.next())
-
-    def close(self) -> None:
-        """Close the watch, and stop any iteration over it; see ``Watch.close``."""
-        self._watch.close()
-
-    async def __aenter__(self) -> CodedWatch[V]:
-        await self._watch.__aenter__()
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> Literal[False]:
-        await self._watch.__aexit__(kind, error, traceback)
-        return False
-
-    def __aiter__(self) -> CodedWatch[V]:
-        return self
-
-    async def __anext__(self) -> Batch[V]:
-        return self._coder.decode_batch(await self._watch.__anext__())

@@ -111,6 +111,7 @@ VALID_ARGUMENTS: dict[str, object] = {
     "key": "k",
     "keys": ["k"],
     "name": "unknown",
+    "revision": 0,
     "ttl": 60,
     "value": b"1",
 }
@@ -132,6 +133,8 @@ def open_target(node: huton.sync.Node, kind: str) -> Iterator[Any]:
         elif kind == "Lock":
             found = node.lock("l")
             stack.callback(found.release)
+        elif kind == "Mirror":
+            found = stack.enter_context(node.bucket("b").mirror())
         if "Bucket" in kind or "Watch" in kind:
             found = found.bucket("b") if codec is None else found.bucket("b", codec=codec)
         yield stack.enter_context(found.watch()) if "Watch" in kind else found
@@ -154,7 +157,7 @@ def consume(result: Any) -> None:
     """Use a method's *result*, because some arguments reach the node only then."""
     if isinstance(result, (huton.sync.Bucket, huton.sync.CodedBucket)):
         result.set("k", b"1")
-    elif isinstance(result, huton.sync.BucketView):
+    elif isinstance(result, (huton.sync.BucketView, huton.sync.CodedBucketView)):
         result.count()
     elif isinstance(result, (huton.sync.TransactionBucket, huton.sync.CodedTransactionBucket)):
         result.get("k")
@@ -162,9 +165,11 @@ def consume(result: Any) -> None:
     elif isinstance(result, Generator):
         next(result)
         result.close()
-    elif isinstance(result, (huton.sync.Lock, huton.sync.Watch, huton.sync.CodedWatch)):
+    elif isinstance(result, (huton.sync.Lock, huton.sync.Watch, huton.sync.CodedWatch, huton.sync.Mirror)):
         with result:
             pass
+    elif isinstance(result, Iterator):
+        next(result, None)
     elif isinstance(result, huton.sync.Transaction):
         with result:
             result.bucket("b").set("k", b"1")
@@ -185,6 +190,8 @@ def call(node: huton.sync.Node, kind: str, method: str, odd: dict[str, object]) 
             kwargs[name] = odd.get(name, VALID_ARGUMENTS.get(name))
     if method == "transact" and callable(args[0]) and "function" in odd:
         return  # An exception from the caller's own function would propagate.
+    if (kind, method) == ("Mirror", "wait"):  # The revision may lie in the future.
+        odd = {"timeout": kwargs.setdefault("timeout", 0.01)}
     timeouts = (TimeoutError, huton.NoLeader, huton.OutcomeUnknown) if "timeout" in odd else ()
     with suppress(*EXPECTED_ERRORS, *timeouts), open_target(node, kind) as owner:
         consume(getattr(owner, method)(*args, **kwargs))
