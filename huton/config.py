@@ -343,9 +343,11 @@ class DirectoryConfig(Config):
 
     Attributes:
         given: the names of the settings that the caller passed.
+        cluster_id: the cluster that the directory must already hold; "" accepts any cluster, or creates one.
     """
 
     given: tuple[str, ...] = attrs.field(converter=tuple[str, ...])
+    cluster_id: str = ""
 
     @property
     def listens(self) -> bool:

@@ -16,6 +16,7 @@ import trio
 from huton.api.arguments import TIMEOUT_S_MAX
 from huton.api.local import LocalBackend
 from huton.api.node import Node
+from huton.api.pickling import allow_pickling
 from huton.api.remote.backend import RpcBackend
 from huton.api.remote.handlers import install_rpc_handler, serve_inspection_socket
 from huton.api.remote.open import open_cluster, open_shared, release_directory
@@ -31,7 +32,7 @@ from huton.config import (
     make_directory_config,
     parse_addresses,
 )
-from huton.errors import ConfigError, RequestError, StorageError
+from huton.errors import ConfigError, RequestError, StorageError, WrongCluster
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import check_trio
 from huton.kv.limits import describe_value, to_builtin
@@ -86,15 +87,21 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
         check_directory(config)
     try:
         async with open_node(config, env=env) as node:
-            with trio.move_on_after(NOT_READY_WARNING_S) as first_wait:
-                await node.wait_ready()
-            if first_wait.cancelled_caught:
-                log.warning("%s: still waiting for a leader; is a majority of the members running?", config.data_dir)
-                await node.wait_ready()
+            if not config.cluster_id:
+                await _wait_ready(node, config)
+            elif (found := node.status().cluster_id) != config.cluster_id:
+                raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
             yield node
     finally:
         if is_real and config.shared:
             await release_directory(config)
+
+
+async def _wait_ready(node: Node, config: Config) -> None:
+    with trio.move_on_after(NOT_READY_WARNING_S):
+        return await node.wait_ready()
+    log.warning("%s: still waiting for a leader; is a majority of the members running?", config.data_dir)
+    return await node.wait_ready()
 
 
 @asynccontextmanager
@@ -135,6 +142,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
                     f"name: {config.data_dir} belongs to the node {shared.name!r}, not to {config.name!r}"
                 )
             await _warn_on_different_settings(config, shared)
+            allow_pickling(shared, config)
             yield Node(shared)
         return
     if env is None:
@@ -154,6 +162,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             port = env.network.bound_port(listeners[0]) if listeners else 0
             core = NodeCore(config, env, storage, config.advertise or Address(config.bind.host, port))
             backend = LocalBackend(core)
+            allow_pickling(backend, config)
             node = Node(backend)
             install_rpc_handler(core, node, backend.warning_log)
             async with backend.run(wrap_tls(config, listeners)):
@@ -232,10 +241,17 @@ async def connect(
         NotCertified: the token is wrong, or the members do not accept remote clients.
         WrongThread: trio is not running in this thread; the message names the function to use instead.
     """
+    async with _connect(make_client_config(addresses, token, tls, request_timeout)) as node:
+        yield node
+
+
+@asynccontextmanager
+async def _connect(config: ClientConfig) -> AsyncIterator[Node]:
     process = simulated_process.get()
     if process is not None:
         process.refuse("huton.connect")
-    async with open_cluster(make_client_config(addresses, token, tls, request_timeout)) as backend:
+    async with open_cluster(config) as backend:
+        allow_pickling(backend, config)
         yield Node(backend)
 
 
@@ -273,7 +289,7 @@ def _check_type(argument: str, value: object, kinds: type | tuple[type, ...], ex
 def open_or_connect(config: Config | ClientConfig, env: Env) -> AbstractAsyncContextManager[Node]:
     """Open a node or a remote client, depending on the type of *config*."""
     if isinstance(config, ClientConfig):
-        return connect(config.addresses, token=config.token, tls=config.tls, request_timeout=config.request_timeout)
+        return _connect(config)
     if isinstance(config, DirectoryConfig):
         return _open_directory(config, env)
     return open_node(config, env=env)

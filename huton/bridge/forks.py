@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Final, ParamSpec, TypeVar
+from typing import Final, ParamSpec, Protocol, TypeVar
 
 from huton.api.bucket import Bucket
 from huton.api.node import Node
@@ -23,7 +23,7 @@ from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.endpoints import ClientConfig
 
-__all__ = ["NodeAttachment", "NodeLoop", "pin_to_process"]
+__all__ = ["Attachment", "NodeAttachment", "NodeLoop", "open_runner", "pin_to_process"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -35,11 +35,25 @@ These methods then run in the calling thread, so that they do not block the trio
 """
 
 
+class Attachment(Protocol):
+    """Connects a ``NodeLoop`` to the event loop that serves its node. ``NodeAttachment`` documents the members."""
+
+    @property
+    def is_shared(self) -> bool: ...
+
+    def loop(self) -> TrioLoop: ...
+
+    def last_loop(self) -> TrioLoop | None: ...
+
+    def detach(self) -> NodeRunner | None: ...
+
+
 class NodeAttachment:
     """Tracks which ``NodeRunner`` serves an open node in the current process. The runner changes after a fork.
 
     Attributes:
         runner: the node's most recent runner. A forked child keeps the parent's runner until the child's first call.
+        is_shared: whether the node runs in another process, so that a forked child can connect to it.
     """
 
     _lock = threading.Lock()
@@ -47,9 +61,13 @@ class NodeAttachment:
     def __init__(self, node: Node, config: Config | ClientConfig, runner: NodeRunner) -> None:
         self.runner = runner
         self.is_shared: Final = config.shared
-        self._node: Final = node
+        self._backend: Final = node._backend
         self._config: Final = config
         self._detached = False
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Pickle only the backend. It arrives as a ``ReceivedBackend``, which is also an ``Attachment``.
+        return _identity, (self._backend,)
 
     def loop(self) -> TrioLoop:
         """Return the node's event loop. For a shared node in a forked child, first open the child's own connection.
@@ -65,6 +83,10 @@ class NodeAttachment:
                     self._connect()
         return self.runner.loop
 
+    def last_loop(self) -> TrioLoop:
+        """Return the most recent event loop, without connecting."""
+        return self.runner.loop
+
     def detach(self) -> NodeRunner | None:
         """Hand over the ``NodeRunner`` that keeps the node open. The caller must then close it.
 
@@ -75,21 +97,9 @@ class NodeAttachment:
 
     def _connect(self) -> None:
         """Connect to the node from this forked child, and make existing buckets use the new connection."""
-        runner = NodeRunner(self._config, TrioLoop.enter())
-        opened = threading.Event()
-        pending = LoopCall(runner.open, opened.set)
-        try:
-            runner.loop.submit(pending)
-            opened.wait()
-            child_node = pending.result()
-        except BaseException:
-            runner.loop.cancel(pending)
-            runner.release()
-            raise
-        backend, child_backend = self._node._backend, child_node._backend
-        assert isinstance(backend, RpcBackend), "a shared node runs in another process"
-        assert isinstance(child_backend, RpcBackend)
-        backend.connection = child_backend.connection
+        assert isinstance(self._backend, RpcBackend), "a shared node runs in another process"
+        runner, child_backend = open_runner(self._config)
+        self._backend.connection = child_backend.connection
         self.runner = runner
 
     @classmethod
@@ -98,13 +108,34 @@ class NodeAttachment:
         cls._lock = threading.Lock()
 
 
+def _identity(value: T) -> T:
+    return value
+
+
+def open_runner(config: Config | ClientConfig) -> tuple[NodeRunner, RpcBackend]:
+    """Connect to the node in another process that *config* describes, and block until the connection is open."""
+    runner = NodeRunner(config, TrioLoop.enter())
+    opened = threading.Event()
+    pending = LoopCall(runner.open, opened.set)
+    try:
+        runner.loop.submit(pending)
+        opened.wait()
+        backend = pending.result()._backend
+    except BaseException:
+        runner.loop.cancel(pending)
+        runner.release()
+        raise
+    assert isinstance(backend, RpcBackend), "the node runs in another process"
+    return runner, backend
+
+
 class NodeLoop:
     """A fork-aware proxy for ``TrioLoop``, used by a node and by its buckets, locks and other objects.
 
     The node stays open as long as a proxy is referenced.
     """
 
-    def __init__(self, attachment: NodeAttachment) -> None:
+    def __init__(self, attachment: Attachment) -> None:
         self.attachment: Final = attachment
 
     def new_waiter(self) -> ThreadWaiter:
@@ -124,11 +155,13 @@ class NodeLoop:
 
     def call_soon(self, function: Callable[[], None]) -> None:
         """Schedule *function* like ``TrioLoop.call_soon``, without connecting to the node after a fork."""
-        self.attachment.runner.loop.call_soon(function)
+        if (loop := self.attachment.last_loop()) is not None:
+            loop.call_soon(function)
 
     def cancel(self, call: LoopCall[T]) -> None:
         """Cancel *call* like ``TrioLoop.cancel``, without connecting to the node after a fork."""
-        self.attachment.runner.loop.cancel(call)
+        if (loop := self.attachment.last_loop()) is not None:
+            loop.cancel(call)
 
     def _loop(self) -> TrioLoop:
         return self.attachment.loop()

@@ -11,9 +11,9 @@ from typing import Any, Final
 import click
 
 from huton.base.cli_output import exit_with_error
+from huton.base.secret_files import read_secret, warn_if_readable_by_others
 from huton.base.text import EscapingFormatter, clean_setting
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, HTTP_DEFAULT, AddressType, PathType, env_option
-from huton.cli.secrets import read_secret, warn_if_readable_by_others
 from huton.config import Address, Config
 from huton.errors import ConfigError, CorruptRecord, MemberRemoved, RemoteError, StorageError
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 import click
 
 from huton.base.cli_output import exit_with_error
+from huton.base.secret_files import read_secret
 from huton.base.text import escape_controls
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType, env_option
-from huton.cli.secrets import read_secret
 from huton.config import Config, load_tls
 from huton.errors import ConfigError, StorageError
 

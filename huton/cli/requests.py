@@ -11,6 +11,7 @@ from typing import Any, Final
 import click
 
 from huton.base.cli_output import exit_with_error
+from huton.base.secret_files import read_secret
 from huton.cli.http_client import HttpClient
 from huton.cli.options import (
     EXIT_OUTCOME_UNKNOWN,
@@ -21,7 +22,6 @@ from huton.cli.options import (
     PathType,
     env_option,
 )
-from huton.cli.secrets import read_secret
 from huton.config import Address, load_client_tls
 from huton.errors import ConfigError, HutonError, InvalidRequest, OutcomeUnknown
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from huton.bootstrap.protocol import decode_promise
 from huton.config import Config, DirectoryConfig
-from huton.errors import ConfigError, StorageError, WrongIdentity
+from huton.errors import ConfigError, StorageError, WrongCluster, WrongIdentity
 from huton.eventloop.env import Env
 from huton.peers import AddressBook
 from huton.storage.directory import is_claimed, is_data_directory
@@ -26,8 +26,14 @@ def check_directory(config: DirectoryConfig) -> None:
     Raises:
         ConfigError: the directory contains other files, or a new member of a larger cluster has no name.
         StorageError: the path is not a readable directory.
+        WrongCluster: the directory should already hold a cluster, but holds none.
     """
     path = config.data_dir
+    if config.cluster_id and not is_data_directory(path):
+        raise WrongCluster(
+            f"expected cluster {config.cluster_id} in {path}, but found no data directory there. Only processes on "
+            "the same machine can use a shared node: send a node from connect() to other machines"
+        )
     if config.adopts_name and (config.join or (config.expect or 1) > 1) and not is_data_directory(path):
         raise ConfigError(f"name: {path} is new, and each member of a cluster needs a name of its own: pass name=")
     if not config.bootstraps_implicitly:

@@ -42,6 +42,7 @@ class ClientConfig:
         tls: the certificates with which the client and the members authenticate each other.
         request_timeout: seconds after which a call without a reply fails.
         shared: whether forked children may use the client, each with its own connections.
+        cluster_id: the only cluster that the client accepts; "" accepts the cluster that it finds.
     """
 
     addresses: tuple[Address, ...]
@@ -49,6 +50,7 @@ class ClientConfig:
     tls: Tls | None
     request_timeout: float
     shared: bool = True
+    cluster_id: str = ""
 
 
 def make_clients(cluster: ClientConfig, network: Network, clock: Clock) -> tuple[RpcClient, BlockingClient]:
@@ -71,7 +73,7 @@ class ClusterClient(RpcClient):
 
     def __init__(self, cluster: ClientConfig, network: Network, clock: Clock) -> None:
         super().__init__(clock, cluster.request_timeout)
-        self.members: Final = KnownMembers([str(address) for address in cluster.addresses])
+        self.members: Final = KnownMembers([str(address) for address in cluster.addresses], cluster.cluster_id)
         self.calls.describe_target = lambda: f"no reply from {self.members.describe()}"
         self._tls = cluster.tls
         self._network = network

@@ -134,7 +134,8 @@ class Failover:
     Attributes:
         current: the connection on which calls are sent, or None.
         welcome: the status that the current member last reported; None before the first connection.
-        refusal: the error with which a member refused the client's credentials, if any.
+        refusal: the error with which a member refused the client's credentials, or with which the client refused
+            every member, if any.
     """
 
     def __init__(
@@ -147,7 +148,7 @@ class Failover:
     ) -> None:
         self.current: MemberLink | None = None
         self.welcome: ClientWelcome | None = None
-        self.refusal: NotCertified | None = None
+        self.refusal: HutonError | None = None
         self._calls = calls
         self._members = members
         self._transport = transport
@@ -318,7 +319,7 @@ class Failover:
             while self._is_live(link) and (frame := link.reader.next_frame()) is not None:
                 self._handle_message(now, link, decode_client_frame(frame.kind, frame.payload))
         except HutonError as error:
-            if isinstance(error, NotCertified):
+            if isinstance(error, NotCertified) or self._members.found_only_other_clusters():
                 self.refusal = error
             self.on_failed(now, link, str(error))
         self.flush()

@@ -18,13 +18,20 @@ class KnownMembers:
     Threads that make blocking reads share this object with the event loop. To make that safe, methods replace the
     object's collections instead of mutating them.
 
+    Args:
+        configured: the addresses that the user gave.
+        required_id: the id of the only cluster that the client may use, or "".
+
     Attributes:
         cluster_id: the id of the cluster that the client uses; "" until a member has reported it.
         current: the address of the member that the client uses, or used last; "" before the first connection.
     """
 
-    def __init__(self, configured: Iterable[str]) -> None:
-        self.cluster_id = ""
+    def __init__(self, configured: Iterable[str], required_id: str = "") -> None:
+        self.cluster_id = required_id
+        self._is_required: Final = bool(required_id)
+        # The addresses at which a node of another cluster has replied.
+        self._foreign: tuple[str, ...] = ()
         self.current = ""
         self._configured: Final = tuple(configured)
         self._learned: tuple[str, ...] = ()
@@ -66,9 +73,15 @@ class KnownMembers:
         """
         if not self.cluster_id or welcome.cluster_id == self.cluster_id:
             return
-        if not (may_change and welcome.cluster_id and address in self._configured):
+        if self._is_required and welcome.cluster_id and address not in self._foreign:
+            self._foreign = (*self._foreign, address)
+        if self._is_required or not (may_change and welcome.cluster_id and address in self._configured):
             actual = f"cluster {welcome.cluster_id}" if welcome.cluster_id else "no cluster"
             raise WrongCluster(f"expected a member of cluster {self.cluster_id}, got a node of {actual}")
+
+    def found_only_other_clusters(self) -> bool:
+        """Return whether one cluster is required, and a node of another cluster has replied at every given address."""
+        return self._is_required and all(address in self._foreign for address in self._configured)
 
     def set_current(self, address: str, welcome: ClientWelcome) -> None:
         """Record that the client now uses the member at *address*."""

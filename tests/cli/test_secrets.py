@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from huton.base.secret_files import read_secret, warn_if_readable_by_others
 from huton.cli.agent_process import make_agents, wait_for
-from huton.cli.secrets import read_secret, warn_if_readable_by_others
 from huton.errors import ConfigError
 from tests.support.command import TIMEOUT, huton
 

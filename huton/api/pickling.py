@@ -1,0 +1,151 @@
+"""How nodes and buckets are pickled, so that they can be sent to other processes.
+
+A node or bucket is pickled attribute by attribute, and its backend is replaced by a ``NodeHandle``. The receiving
+process connects on first use: see ``huton.bridge.received``. A handle contains no token or key, because schedulers
+store and log the tasks that they receive.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import time  # noqa: TID251  # only real nodes are pickled, never simulated ones
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any, Final, NoReturn
+from weakref import WeakKeyDictionary
+
+import attrs
+
+from huton.api.interface import NodeBackend
+from huton.api.locks import Lock
+from huton.api.remote.backend import RpcBackend
+from huton.api.transactions import Transaction, TransactionBucket
+from huton.api.views import BucketView, View
+from huton.api.watch import Watch
+from huton.config import NO_ADDRESS, Config
+from huton.errors import NoLeader
+from huton.rpc.endpoints import ClientConfig
+
+__all__ = ["NodeHandle", "allow_pickling", "receive_backend"]
+
+BOOTSTRAP_POLL_S: Final = 0.02
+"""How often pickling checks whether a new node has formed or joined its cluster."""
+
+LIMITS: Final = (
+    "election_timeout",
+    "heartbeat_interval",
+    "view_age_max",
+    "max_value_bytes",
+    "map_size_bytes",
+    "disk_reserve_bytes",
+    "checkpoint_bytes",
+    "log_entries_kept",
+    "log_bytes_kept",
+)
+"""The settings that travel with a shared node. They apply if the receiver has to start the node's process."""
+
+REFUSALS: Final[dict[type, tuple[str, str]]] = {
+    Lock: ("a lock", "send the node and the lock's name, and call node.lock(name) in the other process"),
+    Transaction: ("a transaction", "send the node, and call node.transact() in the other process"),
+    TransactionBucket: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
+    View: ("a view", "send the values that you read, or send the node and call node.view() in the other process"),
+    BucketView: ("a view's bucket", "send the values that you read, or send node.bucket(name)"),
+    Watch: ("a watch", "send the bucket and a revision, and call bucket.watch(since=revision) in the other process"),
+}
+"""The classes whose state belongs to one process, each with a description and the advice for its error message."""
+
+_configs: Final[WeakKeyDictionary[NodeBackend, Config | ClientConfig]] = WeakKeyDictionary()
+"""The settings with which each backend was opened."""
+
+
+@attrs.frozen
+class NodeHandle:
+    """Everything that another process needs in order to reach a node's cluster, except the credentials.
+
+    Attributes:
+        cluster_id: the receiver refuses any other cluster, because an address or path can mean something else there.
+        request_timeout: see ``Config``.
+        directory: the absolute path of a shared data directory; None if the receiver connects to ``addresses``.
+        limits: the directory's values of ``LIMITS``.
+        addresses: the peer addresses of the members.
+        needs_token, needs_tls: which credentials the receiver must take from its environment.
+    """
+
+    cluster_id: str
+    request_timeout: float
+    directory: str | None = None
+    limits: tuple[tuple[str, float], ...] = ()
+    addresses: tuple[str, ...] = ()
+    needs_token: bool = False
+    needs_tls: bool = False
+
+
+def allow_pickling(backend: NodeBackend, config: Config | ClientConfig) -> None:
+    """Let *backend*, which was opened with *config*, be pickled as a ``NodeHandle``."""
+    if isinstance(config, Config) and config.shared:
+        config = attrs.evolve(config, data_dir=config.data_dir.absolute())
+    _configs[backend] = config
+    copyreg.pickle(type(backend), _reduce_backend)
+
+
+def receive_backend(handle: NodeHandle) -> object:
+    """Return the backend for an unpickled node or bucket. Do not connect yet: schedulers unpickle tasks too."""
+    # The backend needs the background thread of huton.bridge, which is a higher layer.
+    return import_module("huton.bridge.received").ReceivedBackend(handle)
+
+
+def _reduce_backend(backend: NodeBackend) -> tuple[Callable[..., Any], tuple[NodeHandle]]:  # Any: a stand-in
+    return receive_backend, (_make_handle(backend, _configs[backend]),)
+
+
+def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHandle:
+    """Return the handle of *backend*.
+
+    Raises:
+        TypeError: no other process can reach the node.
+        NoLeader: the node does not belong to a cluster yet.
+    """
+    if isinstance(config, Config) and not config.shared and backend.address == NO_ADDRESS:
+        raise TypeError(
+            "cannot pickle a node that runs in this process and listens on no port, or its buckets: "
+            "open it with shared=True, or pass bind="
+        )
+    timeout_s = config.request_timeout
+    cluster_id, addresses = _describe_cluster(backend, timeout_s)
+    if isinstance(config, ClientConfig):
+        # The members' own addresses may be unreachable from here, for example behind a proxy.
+        addresses, token = (*map(str, config.addresses), *addresses), config.token
+    elif config.shared:
+        limits = tuple((name, getattr(config, name)) for name in LIMITS)
+        return NodeHandle(cluster_id, timeout_s, directory=str(config.data_dir), limits=limits)
+    else:
+        token = config.client_token
+    return NodeHandle(
+        cluster_id,
+        timeout_s,
+        addresses=tuple(dict.fromkeys(addresses)),
+        needs_token=token is not None,
+        needs_tls=config.tls is not None,
+    )
+
+
+def _describe_cluster(backend: NodeBackend, timeout_s: float) -> tuple[str, tuple[str, ...]]:
+    """Return the cluster's id and its members' addresses. Wait up to *timeout_s* for a node that is bootstrapping."""
+    if isinstance(backend, RpcBackend) and (welcome := backend.connection.client.welcome).cluster_id:
+        return welcome.cluster_id, welcome.members
+    deadline_ns = backend.clock.now() + timeout_s * 1e9
+    while not ((status := backend.status()).cluster_id and status.members):
+        # Waiting in the node's own event loop would stop the node.
+        if backend.guard.in_loop_thread or backend.clock.now() >= deadline_ns:
+            raise NoLeader("cannot pickle a node that does not belong to a cluster yet: call wait_ready() first")
+        time.sleep(BOOTSTRAP_POLL_S)  # only a real node is pickled, never a simulated one
+    return status.cluster_id, tuple(member.address for member in status.members)
+
+
+def _refuse(unsendable: object) -> NoReturn:
+    description, advice = REFUSALS[type(unsendable)]
+    raise TypeError(f"cannot pickle {description}, which belongs to this process: {advice}")
+
+
+for _kind in REFUSALS:
+    copyreg.pickle(_kind, _refuse)

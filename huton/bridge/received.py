@@ -1,0 +1,141 @@
+"""Connect the nodes and buckets that this process has unpickled; see ``huton.api.pickling``.
+
+All objects with the same ``NodeHandle`` share one connection, which runs in the background trio thread. It opens on
+first use and closes when the process exits.
+"""
+
+from __future__ import annotations
+
+import multiprocessing.util
+import os
+import threading
+from pathlib import Path
+from typing import Any, Final
+
+import attrs
+
+from huton.api.pickling import NodeHandle, receive_backend
+from huton.api.remote.backend import RpcBackend
+from huton.base.secret_files import read_secret
+from huton.bridge.foreign_trio import backend_for_caller
+from huton.bridge.forks import open_runner
+from huton.bridge.lifecycle import NodeRunner
+from huton.bridge.trio_thread import TrioLoop
+from huton.config import Config, Tls, load_tls, make_directory_config, parse_addresses
+from huton.errors import ConfigError
+from huton.rpc.endpoints import ClientConfig
+
+__all__ = ["ReceivedBackend"]
+
+TOKEN_VARIABLE: Final = "HUTON_TOKEN_FILE"  # noqa: S105  # the name of a variable
+TLS_VARIABLES: Final = ("HUTON_TLS_CERT", "HUTON_TLS_KEY", "HUTON_TLS_CA")
+"""The environment variables that name the files with the credentials. The ``huton`` command reads the same ones."""
+
+
+class ReceivedBackend:
+    """The backend of an unpickled node or bucket. It forwards everything to this process's ``RpcBackend``.
+
+    It is also the ``Attachment`` of the unpickled objects of ``huton.sync`` and ``huton.aio``.
+    """
+
+    is_remote: Final = True
+    is_shared: Final = True
+
+    def __init__(self, handle: NodeHandle) -> None:
+        self._handle = handle
+        self._connection = _Connection.of(handle)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return receive_backend, (self._handle,)
+
+    def __getattr__(self, name: str) -> Any:  # Any: any attribute of RpcBackend
+        if name.startswith("_"):
+            raise AttributeError(name)  # Do not connect when a library probes for special methods.
+        runner, backend = self._connection.open()
+        return getattr(backend_for_caller(backend, runner.loop), name)
+
+    def loop(self) -> TrioLoop:
+        """Return the event loop of the connection. Connect first if necessary."""
+        return self._connection.open()[0].loop
+
+    def last_loop(self) -> TrioLoop | None:
+        """Return the event loop of the connection, or None if there has been no connection yet."""
+        opened = self._connection.opened
+        return None if opened is None else opened[0].loop
+
+    def detach(self) -> None:
+        """Keep the connection open, because other objects in this process share it."""
+
+
+class _Connection:
+    """This process's connection for one handle.
+
+    Attributes:
+        opened: the latest runner and its backend. A forked child keeps the parent's until the child's first call.
+    """
+
+    _by_handle: Final[dict[NodeHandle, _Connection]] = {}
+
+    def __init__(self, handle: NodeHandle) -> None:
+        self.opened: tuple[NodeRunner, RpcBackend] | None = None
+        self._handle = handle
+        self._lock = threading.Lock()
+
+    @classmethod
+    def of(cls, handle: NodeHandle) -> _Connection:
+        return cls._by_handle.setdefault(handle, cls(handle))
+
+    def open(self) -> tuple[NodeRunner, RpcBackend]:
+        """Return the runner and its backend. Connect first if this process has no connection yet.
+
+        Raises:
+            HutonError: connecting failed; the next call tries again.
+        """
+        if self.opened is None or self.opened[0].loop.guard.is_forked:
+            with self._lock:
+                if self.opened is None or self.opened[0].loop.guard.is_forked:
+                    self.opened = open_runner(_make_config(self._handle))
+                    if multiprocessing.parent_process() is not None:
+                        # A forked worker of multiprocessing skips the handlers of atexit.
+                        multiprocessing.util.Finalize(None, TrioLoop._at_exit, exitpriority=0)
+        return self.opened
+
+    @classmethod
+    def _after_fork(cls) -> None:
+        """In a forked child, replace the threading locks, because a thread of the parent may have held them."""
+        for connection in cls._by_handle.values():
+            connection._lock = threading.Lock()
+
+
+def _make_config(handle: NodeHandle) -> Config | ClientConfig:
+    """Return the settings for *handle*, with the credentials from this process's environment.
+
+    Raises:
+        ConfigError: a credential is missing or unreadable.
+    """
+    if handle.directory is not None:
+        settings = {**dict(handle.limits), "request_timeout": handle.request_timeout}
+        return attrs.evolve(
+            make_directory_config(handle.directory, settings), expect=None, cluster_id=handle.cluster_id
+        )
+    token = read_secret(TOKEN_VARIABLE, _credential_path(TOKEN_VARIABLE)) if handle.needs_token else None
+    addresses, tls = parse_addresses(handle.addresses, "addresses"), _load_tls() if handle.needs_tls else None
+    return ClientConfig(addresses, token, tls, handle.request_timeout, cluster_id=handle.cluster_id)
+
+
+def _load_tls() -> Tls:
+    cert, key, ca = map(_credential_path, TLS_VARIABLES)
+    return load_tls(cert, key, ca)
+
+
+def _credential_path(variable: str) -> Path:
+    if not (path := os.environ.get(variable)):
+        raise ConfigError(
+            f"{variable} is not set: a pickled node or bucket contains no credentials, so the process that receives "
+            "it reads them from the file that this environment variable names"
+        )
+    return Path(path)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_Connection._after_fork)

@@ -1,0 +1,225 @@
+"""Nodes and buckets can be sent to other processes, without their credentials."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import inspect
+import multiprocessing
+import os
+import pickle
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trustme
+
+import huton
+from huton.bridge.received import _Connection
+from huton.config import load_tls
+
+pytestmark = pytest.mark.real_time
+
+TOKEN = "correct horse battery staple"
+
+
+@dataclass
+class User:
+    """A value for a typed bucket."""
+
+    year: int
+
+
+@pytest.fixture(autouse=True)
+def close_received_connections() -> Iterator[None]:
+    """Close the connections that would otherwise stay open until the test process exits."""
+    yield
+    while _Connection._by_handle:
+        if (opened := _Connection._by_handle.popitem()[1].opened) is not None:
+            opened[0].release()
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[huton.sync.Node]:
+    with huton.sync.open(tmp_path / "data", shared=False, bind="127.0.0.1:0") as node:
+        yield node
+
+
+def send(value: Any) -> Any:
+    return pickle.loads(pickle.dumps(value))
+
+
+def count(counters: huton.sync.Bucket) -> int:
+    return counters.increment("count")
+
+
+def use_everything(node: huton.sync.Node, users: Any) -> tuple[int, User]:
+    with node, node.lock("lock") as lock:
+        node.transact(lambda transaction: transaction.bucket("counters").increment("count"), holding=lock)
+    return os.getpid(), users.get("ada")
+
+
+def test_embedded_node_and_typed_bucket_reach_a_worker_process(node: huton.sync.Node) -> None:
+    users = node.bucket("users", type=User)
+    users.set("ada", User(1815))
+
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        results = list(pool.map(use_everything, [node] * 3, [users] * 3))
+        with pytest.raises(huton.NotAnInteger, match="integer"):
+            pool.submit(node.bucket("users").increment, "ada").result()
+
+    assert {(pid == os.getpid(), user.year) for pid, user in results} == {(False, 1815)}
+    assert node.bucket("counters").get("count") == b"3"
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_shared_bucket_reaches_a_pool(method: str, tmp_path: Path) -> None:
+    with huton.sync.open(tmp_path) as db:
+        counters = send(db.bucket("counters"))
+        assert count(counters) == 1  # A forked worker inherits this connection, and must not use it.
+        with multiprocessing.get_context(method).Pool(2) as pool:
+            assert sorted(pool.map(count, [counters] * 20)) == list(range(2, 22))
+
+
+def test_unpickling_does_not_connect_and_objects_share_one_connection(node: huton.sync.Node) -> None:
+    with huton.sync.connect(node.address) as client:
+        first, second = send(send(client.bucket("a", codec="json"))), send(client)
+    assert [connection.opened for connection in _Connection._by_handle.values()] == [None]
+
+    first.set("k", [1])
+
+    assert second.bucket("a").get("k") == b"[1]"
+    assert len(_Connection._by_handle) == 1
+    assert (type(second), copy.copy(first).get("k")) == (huton.sync.Node, [1])
+
+
+def test_asyncio_objects_arrive_as_asyncio_objects(node: huton.sync.Node) -> None:
+    async def pack() -> bytes:
+        async with huton.aio.connect(node.address) as client:
+            return pickle.dumps(client.bucket("b", codec="text"))
+
+    bucket = pickle.loads(asyncio.run(pack()))
+
+    asyncio.run(bucket.set("k", "v"))
+    assert asyncio.run(bucket.get("k")) == "v"
+
+
+def test_trio_objects_work_in_any_trio_run(node: huton.sync.Node) -> None:
+    async def pack() -> bytes:
+        async with huton.connect(node.address) as client:
+            return pickle.dumps(client)
+
+    async def use(received: huton.Node) -> bytes | None:
+        bucket = received.bucket("b")
+        async with received.lock("lock", timeout=5) as lock, bucket.watch() as changes:
+            await changes.next()
+            await received.transact(lambda transaction: transaction.bucket("b").increment("k"), holding=lock)
+            with trio.move_on_after(0):
+                await bucket.get("k")
+            return (await changes.next()).changes[0].value
+
+    received = pickle.loads(trio.run(pack))
+
+    assert [trio.run(use, received), trio.run(use, received)] == [b"1", b"2"]
+
+
+def test_credentials_come_from_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    authority = trustme.CA()
+    issued = authority.issue_cert("main")
+    files = {
+        "HUTON_TOKEN_FILE": TOKEN.encode(),
+        "HUTON_TLS_CERT": issued.cert_chain_pems[0].bytes(),
+        "HUTON_TLS_KEY": issued.private_key_pem.bytes(),
+        "HUTON_TLS_CA": authority.cert_pem.bytes(),
+    }
+    for variable, data in files.items():
+        (tmp_path / variable).write_bytes(data)
+        monkeypatch.delenv(variable, raising=False)
+    tls = load_tls(*[tmp_path / variable for variable in list(files)[1:]])
+    settings = {"tls": tls, "client_token": TOKEN, "peer_secret": TOKEN[::-1]}
+    with (
+        huton.sync.open(tmp_path / "data", shared=False, bind="127.0.0.1:0", **settings) as node,
+        huton.sync.connect(node.address, token=TOKEN, tls=tls) as client,
+    ):
+        data = pickle.dumps([node.bucket("b"), client.bucket("b")])
+        assert not [secret for secret in (TOKEN, TOKEN[::-1], "PRIVATE", str(tmp_path)) if secret.encode() in data]
+        buckets = pickle.loads(data)
+        for variable in files:
+            with pytest.raises(huton.ConfigError, match=f"{variable} is not set"):
+                count(buckets[0])
+            monkeypatch.setenv(variable, str(tmp_path / variable))
+
+        assert [count(bucket) for bucket in buckets] == [1, 2]
+
+
+def test_another_cluster_at_the_same_address_is_refused(tmp_path: Path) -> None:
+    with huton.sync.open(tmp_path / "one", shared=False, bind="127.0.0.1:0") as node:
+        bucket, address = send(node.bucket("b")), node.address
+    with huton.sync.open(tmp_path / "two", shared=False, bind=address, take_over=True) as other:
+        with pytest.raises(huton.WrongCluster, match=other.status().cluster_id):
+            count(bucket)
+        assert other.buckets() == []
+
+
+@pytest.mark.slow
+def test_shared_handle_neither_creates_nor_uses_another_database(tmp_path: Path) -> None:
+    path = tmp_path / "data"
+    with huton.sync.open(path, client_token=TOKEN) as db:
+        data = pickle.dumps(db.bucket("b"))
+    assert TOKEN.encode() not in data
+    shutil.rmtree(path)
+
+    with pytest.raises(huton.WrongCluster, match="no data directory"):
+        count(pickle.loads(data))
+    assert not path.exists()
+    with huton.sync.open(path) as other, pytest.raises(huton.WrongCluster, match=other.status().cluster_id):
+        count(pickle.loads(data))
+
+
+def test_node_that_no_process_can_reach_is_refused(tmp_path: Path) -> None:
+    with huton.sync.open(tmp_path, shared=False) as db, pytest.raises(TypeError, match="shared=True, or pass bind="):
+        pickle.dumps(db.bucket("b"))
+
+
+def test_pickling_waits_for_the_bootstrap(tmp_path: Path) -> None:
+    with huton.sync.open_node(huton.Config(name="a", data_dir=tmp_path, bind="127.0.0.1:0", expect=1)) as node:
+        assert count(send(node.bucket("b"))) == 1
+
+
+def test_objects_of_one_process_say_what_to_send_instead(node: huton.sync.Node) -> None:
+    with node.view() as view, node.transaction() as transaction, node.bucket("b", codec="json").watch() as watch:
+        for unsendable, advice in (
+            (node.lock("lock"), r"a lock.*node\.lock\(name\)"),
+            (transaction, r"a transaction,.*node\.transact"),
+            (transaction.bucket("b", codec="json"), r"a transaction's bucket.*node\.transact"),
+            (view, r"a view,.*node\.view"),
+            (view.bucket("b"), r"a view's bucket.*node\.bucket"),
+            (watch, r"a watch.*bucket\.watch"),
+        ):
+            with pytest.raises(TypeError, match=f"cannot pickle {advice}"):
+                pickle.dumps(unsendable)
+
+
+def subclasses(kind: type) -> list[type]:
+    return [kind, *[descendant for child in kind.__subclasses__() for descendant in subclasses(child)]]
+
+
+def test_every_error_survives_pickling() -> None:
+    kinds = {*subclasses(huton.HutonError), huton.Closed, huton.testing.NotSimulated}
+    assert len(kinds) > 35
+    for kind in kinds:
+        takes_code = inspect.isfunction(kind.__init__) and "code" in inspect.signature(kind).parameters
+        error = kind("code", "message") if takes_code else kind("message")
+        error.attempts = 7
+        error.add_note("note")
+
+        restored = send(error)
+
+        assert (type(restored), str(restored), vars(restored)) == (kind, str(error), vars(error))
