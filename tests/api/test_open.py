@@ -124,6 +124,11 @@ def test_member_of_a_larger_cluster_needs_a_port(tmp_path: Path) -> None:
         huton.sync.open(tmp_path / "three" / "a", shared=False)
 
 
+def test_node_without_a_port_refuses_new_members(tmp_path: Path) -> None:
+    with huton.sync.open(tmp_path, shared=False) as db, pytest.raises(huton.AdminRequestRefused, match="bind="):
+        db.add_member(str(free_address()))
+
+
 def test_directory_that_waits_for_its_cluster_is_not_bootstrapped(tmp_path: Path) -> None:
     address = free_address()
     with huton.sync.open_node(huton.Config(name="a", data_dir=tmp_path, bind=address, peers=address, expect=3)):
