@@ -49,7 +49,7 @@ class Cache:
                     self._rows.pop(change.key.decode(), None)
 
 
-with huton.sync.open_node(huton.Config(name="one", data_dir="data/cache", bind="127.0.0.1:0", expect=1)) as node:
+with huton.sync.open("data/cache") as node:
     node.wait_ready()
     with sqlite3.connect(DATABASE) as database:
         database.execute("CREATE TABLE IF NOT EXISTS people (name TEXT PRIMARY KEY, birthday TEXT)")

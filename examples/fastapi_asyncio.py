@@ -6,13 +6,13 @@ uvicorn --app-dir examples --workers 4 fastapi_asyncio:app
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import huton
 from fastapi import FastAPI, HTTPException, Request
-from huton import Config, aio
 
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, object]]:
-    async with aio.open_node(Config(name="a", data_dir="data/api", bind="127.0.0.1:0", expect=1, shared=True)) as node:
+    async with huton.aio.open("data/api") as node:
         yield {"notes": node.bucket("notes", codec="json")}
 
 

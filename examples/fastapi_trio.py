@@ -1,4 +1,4 @@
-"""A FastAPI notes service with an embedded node, running on trio.
+"""A FastAPI notes service that runs on trio.
 
 hypercorn --worker-class trio examples.fastapi_trio:app
 """
@@ -12,7 +12,7 @@ from fastapi import FastAPI, HTTPException, Request
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, object]]:
-    async with huton.open_node(huton.Config(name="a", data_dir="data/notes", bind="127.0.0.1:0", expect=1)) as node:
+    async with huton.open("data/notes") as node:
         yield {"notes": node.bucket("notes", codec="json")}
 
 

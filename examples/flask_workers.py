@@ -3,14 +3,10 @@
 gunicorn --pythonpath examples --workers 3 flask_workers:app
 """
 
-from contextlib import ExitStack
-
 import huton
 from flask import Flask, abort, request
 
-config = huton.Config(name="a", data_dir="data/workers", bind="127.0.0.1:0", expect=1, shared=True)
-stack = ExitStack()
-notes = stack.enter_context(huton.sync.open_node(config)).bucket("notes")
+notes = huton.sync.open("data/workers").bucket("notes")
 app = Flask(__name__)
 
 

@@ -29,7 +29,7 @@ PAGE = """
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, object]]:
-    async with huton.aio.open_node(huton.Config(name="a", data_dir="data/votes", bind="127.0.0.1:0", expect=1)) as node:
+    async with huton.aio.open("data/votes") as node:
         yield {"votes": node.bucket("votes", codec="json")}
 
 

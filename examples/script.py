@@ -7,7 +7,7 @@ import sys
 
 import huton
 
-with huton.sync.open_node(huton.Config(name="one", data_dir="data/words", bind="127.0.0.1:0", expect=1)) as node:
+with huton.sync.open("data/words") as node:
     words = node.bucket("words", codec="json")
     for word in sys.stdin.read().split():
         words.increment(word)

@@ -1,0 +1,49 @@
+"""The Dask example's tasks take effect exactly once while processes are killed. Run it with ``nox -s dask``."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import huton
+from huton.cli.agent_process import make_agents, stop_on_exit, wait_for
+
+EXAMPLE = Path(__file__).parents[2] / "examples" / "dask_tasks.py"
+
+TIMEOUT_S = 90.0
+
+
+def test_orders_count_once_while_a_worker_and_the_leader_are_killed(tmp_path: Path) -> None:
+    """The killed worker's results are lost, so Dask runs tasks again whose effects were already committed."""
+    agents = make_agents(["a", "b", "c"], tmp_path)
+    with stop_on_exit(agents):
+        for agent in agents:
+            agent.start()
+        for agent in agents:
+            agent.wait_ready(TIMEOUT_S)
+        with huton.sync.connect([agent.peer for agent in agents]) as node:
+            # The example knows only the leader's address.
+            (leader,) = [agent for agent in agents if agent.name == node.status().leader]
+            command = [sys.executable, EXAMPLE, str(leader.peer)]
+            example = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
+            try:
+                assert wait_for(lambda: node.bucket("done").count() >= 30, TIMEOUT_S)
+                worker = int(max(node.bucket("runs").scan(), key=lambda entry: int(entry.value)).key)
+                assert os.getpgid(worker) == example.pid
+                leader.kill()
+                os.kill(worker, signal.SIGKILL)
+                output = example.communicate(timeout=TIMEOUT_S)[0]
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(example.pid, signal.SIGKILL)
+                example.wait()
+
+    print(output)
+    match = re.fullmatch(r"120 orders, (\d+) runs, total 1200\n", output)
+    assert match is not None
+    assert int(match[1]) > 120
