@@ -337,6 +337,13 @@ def workers(session: nox.Session) -> None:
 
 
 @nox.session
+def dask(session: nox.Session) -> None:
+    """Run the Dask example against three agents, and kill a Dask worker and the leader."""
+    session.install("-e", ".", *group("quick"), *group("dask"))
+    session.run("pytest", "-s", "tests/examples/dask_check.py", *session.posargs)
+
+
+@nox.session
 def libraries(session: nox.Session) -> None:
     """Run Redis client libraries against three agents, and update ``docs/redis-libraries.md``.
 
@@ -431,7 +438,7 @@ def _install_tlc(session: nox.Session) -> None:
 @nox.session
 def build(session: nox.Session) -> None:
     """Build the sdist and the wheel, and type-check the examples against the installed wheel."""
-    session.install("build[uv]", "mypy", "hypothesis", "pytest", *group("examples"))
+    session.install("build[uv]", "mypy", "hypothesis", "pytest", *group("examples"), *group("dask"))
     shutil.rmtree("dist", ignore_errors=True)
     session.run("python", "-m", "build", "--quiet", "--installer", "uv")
     (wheel,) = Path("dist").glob("*.whl")
