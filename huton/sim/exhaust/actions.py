@@ -47,7 +47,10 @@ class Write:
 
 @attrs.frozen
 class Read:
-    """A client starts a linearizable read. A follower forwards the read to its leader."""
+    """A client starts a linearizable read. A follower forwards the read to its leader.
+
+    A scope must allow each ``id`` only once.
+    """
 
     id: int
 

@@ -14,7 +14,7 @@ import click
 from huton.sim.campaign import create_pool
 from huton.sim.cli.arguments import EPILOG, EXIT_CODES, EXIT_MISSED, EXIT_OK, jobs_option
 from huton.sim.exhaust.refutations import RECORD, Refutation, read_record, refute, run_mutated, write_record
-from huton.sim.exhaust.report import format_bounds, format_counterexample
+from huton.sim.exhaust.report import COMMON_BOUNDS, format_bounds, format_counterexample
 from huton.sim.exhaust.scopes import SCOPES
 from huton.sim.exhaust.search import STATES_MAX, Search
 from huton.sim.mutants import Mutant, NoCheckout, find_mutants
@@ -61,6 +61,7 @@ def exhaust(
     if full:
         names = tuple(name for name in SCOPES if name not in QUICK)
     if list_only:
+        click.echo(COMMON_BOUNDS)
         click.echo("\n\n".join(_format_scope(name) for name in names or SCOPES))
     elif mutant is not None:
         sys.exit(_search_mutant(_find_mutant(mutant), names, states_max, jobs))
@@ -76,6 +77,7 @@ def _format_scope(name: str) -> str:
 def _search_scopes(names: Sequence[str], states_max: int, jobs: int) -> int:
     """Search the scopes, print each result, and return the exit code."""
     unfinished = []
+    click.echo(COMMON_BOUNDS)
     for name, (failure, text) in zip(names, _results(names, states_max, jobs), strict=True):
         click.echo(f"{_format_scope(name)}\n{text}\n")
         if failure == "safety":

@@ -198,18 +198,18 @@ class Process:
         Raises:
             Violation: the core failed, or broke a rule that concerns this member alone.
         """
+        before = self.view()
         if isinstance(action, Crash):
-            before = self.view()
             self._restart()
             check_restart(before, self.view())
         event = self._begin(action, outcome)
         if event is not None:
-            self._run(event, outcome, action)
+            self._run(event, before, outcome, action)
         if action is Timer.ELECTION and not self.scope.pre_votes:
             grant = PreVoteReply(term=Term(self.raft.current_term + 1), granted=True)
             for voter in self.raft.other_voters:
                 if self.raft.role is Role.PRE_CANDIDATE:
-                    self._run(Receive(voter, grant), outcome, action)
+                    self._run(Receive(voter, grant), self.view(), outcome, action)
 
     def _restart(self) -> None:
         self.boot, self._raft = self.disk, None
@@ -272,9 +272,9 @@ class Process:
         (seq, self.disk), self.pending = self.pending[count - 1], self.pending[count:]
         return Persisted(seq)
 
-    def _run(self, first: Event | Timer, outcome: Outcome, action: Action) -> None:
+    def _run(self, first: Event | Timer, before: View, outcome: Outcome, action: Action) -> None:
         """Pass *first* to the core, and then the results of its effects, until the core has nothing more to do."""
-        raft, before = self.raft, outcome.steps[-1].after if outcome.steps else self.view()
+        raft = self.raft
         is_slow = self.config.id in self.scope.slow_disks.split()
         todo = deque([first])
         while todo or (self.pending and not is_slow):

@@ -131,7 +131,7 @@ UNSYNCED_ENTRIES: Final = Scope(
 SNAPSHOTS: Final = Scope(
     name="snapshots",
     about="a lagging follower receives a snapshot",
-    start="n1 leads term 1, and has compacted entry 2, which n3 lacks",
+    start="n1 leads term 1, has compacted entry 2, which n3 lacks, and has sent n3 entry 3",
     setup=(
         *STABLE,
         Do("n1", Write()),
