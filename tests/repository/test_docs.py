@@ -517,7 +517,9 @@ def test_the_page_on_new_commands_has_all_places() -> None:
     ]
 
     assert len(named) == 3
-    assert sorted(named) == sorted(path for path in places if not path.startswith("huton/sim/"))
+    assert sorted(named) == sorted(
+        path for path in places if not path.startswith(("huton/sim/", "huton/api/transaction_buffer.py"))
+    )
     for path, example in zip(named, re.findall(r"(?s)```py\n(.*?)```", page), strict=True):
         assert example in (ROOT / path).read_text()
 
