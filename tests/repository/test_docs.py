@@ -50,6 +50,7 @@ SLOW: Final = {
     for name in (
         "backup",
         "disaster-recovery",
+        "exhaustive-search",
         "membership",
         "simulator-inside",
         "tutorial",
