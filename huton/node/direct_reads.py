@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from huton.base.declined import DECLINED, Declined
 from huton.eventloop.thread_guard import ThreadGuard
-from huton.kv.keyspace import NO_TTL_PREFIX, bucket_key, bucket_prefix, is_expired, record_value
+from huton.kv.keyspace import NO_TTL_PREFIX, bucket_key, bucket_prefix, is_expired, numbered_prefix, record_value
 from huton.replica import Replica
-from huton.storage.mapped.publisher import ChangePublisher
+
+if TYPE_CHECKING:
+    from huton.storage.mapped.publisher import ChangePublisher
 
 __all__ = ["DirectReads"]
 
 CACHED_BUCKETS_MAX: Final = 1024
 """The maximum number of key prefixes that are cached for one state."""
+
+_MISSING_BUCKET_PREFIX: Final = numbered_prefix(0)
+"""No key has this prefix, because bucket numbers start at 1."""
 
 _NO_TTL_HEADER_BYTES: Final = NO_TTL_PREFIX[0]
 
@@ -24,17 +29,30 @@ class _Grant:
 
     Attributes:
         version: differs between two grants whenever a reader could tell their states apart.
+        active, sealed, base: the layers of *overlay*, as of the grant.
         prefixes: the key prefixes of the buckets that have been read so far.
     """
 
-    __slots__ = ("cluster_time", "get", "is_linearizable", "prefixes", "revision", "version")
+    __slots__ = (
+        "active",
+        "base",
+        "cluster_time",
+        "is_linearizable",
+        "overlay",
+        "prefixes",
+        "revision",
+        "sealed",
+        "version",
+    )
 
     def __init__(self, replica: Replica, version: tuple[int, int, bool]) -> None:
         self.version = version
         self.is_linearizable = version[2]
         self.revision = replica.revision
         self.cluster_time = replica.overlay.cluster_time
-        self.get = replica.overlay.get
+        self.overlay = replica.overlay
+        self.sealed, self.active = self.overlay.layers()
+        self.base = self.overlay.base
         self.prefixes: dict[bytes, bytes] = {}
 
 
@@ -73,20 +91,36 @@ class DirectReads:
             or not self._thread_id[0]  # The id is 0 in a forked child.
         ):
             return DECLINED
-        with self._read_lock:
-            if self.grant is not grant:
-                return DECLINED  # The storage may have been closed while this thread waited for the lock.
-            prefix = grant.prefixes.get(bucket)
-            if prefix is None:
-                prefix = _find_prefix(grant, bucket)
-            record = grant.get(prefix + key) if prefix else None
+        prefix = grant.prefixes.get(bucket)
+        if prefix is None and (prefix := self._find_prefix(grant, bucket)) is None:
+            return DECLINED
+        key = prefix + key
+        # This is ``Overlay.get``, except that only a read from LMDB takes the lock.
+        if key in grant.active:
+            record = grant.active[key]
+        elif key in grant.sealed:
+            record = grant.sealed[key]
+        else:
+            with self._read_lock:
+                if self.grant is not grant:
+                    return DECLINED  # The storage may have been closed while this thread waited for the lock.
+                record = grant.base.get(key)
         if self.grant is not grant:
             return DECLINED  # The read may have seen half of a write.
-        if record is None:
-            return None
-        if record[0] == _NO_TTL_HEADER_BYTES:
+        if record is not None and record[0] == _NO_TTL_HEADER_BYTES:
             return record[_NO_TTL_HEADER_BYTES:]
-        return None if is_expired(record, grant.cluster_time) else record_value(record)
+        return None if record is None or is_expired(record, grant.cluster_time) else record_value(record)
+
+    def _find_prefix(self, grant: _Grant, bucket: bytes) -> bytes | None:
+        """Return the prefix of the keys in *bucket*, or None if *grant* is not current."""
+        with self._read_lock:
+            if self.grant is not grant:
+                return None
+            record = grant.overlay.get(bucket_key(bucket))
+        prefix = _MISSING_BUCKET_PREFIX if record is None else bucket_prefix(record, bucket)
+        if len(grant.prefixes) < CACHED_BUCKETS_MAX:
+            grant.prefixes[bucket] = prefix
+        return prefix
 
     def update(self, replica: Replica) -> None:
         """Permit reads of the current state of *replica*, and publish that state if other processes may read it."""
@@ -99,6 +133,8 @@ class DirectReads:
             grant = self._last_grant = _Grant(replica, version)
             if self._directory is not None:
                 if self._publisher is None:
+                    from huton.storage.mapped.publisher import ChangePublisher  # Imports lmdb.
+
                     self._publisher = ChangePublisher(self._directory, replica.overlay)
                 self._publisher.publish(
                     grant.revision, replica.revisions.version, is_linearizable=grant.is_linearizable
@@ -130,12 +166,3 @@ class DirectReads:
             self._publisher = None
         if self._replica is not None:
             self.update(self._replica)
-
-
-def _find_prefix(grant: _Grant, bucket: bytes) -> bytes:
-    """Return the prefix of the keys in *bucket*, or empty bytes if the bucket does not exist."""
-    record = grant.get(bucket_key(bucket))
-    prefix = b"" if record is None else bucket_prefix(record, bucket)
-    if len(grant.prefixes) < CACHED_BUCKETS_MAX:
-        grant.prefixes[bucket] = prefix
-    return prefix

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
+from struct import Struct
 from typing import Final
+from zlib import crc32
 
 import lmdb
 
@@ -13,8 +15,10 @@ from huton.errors import CorruptRecord, NoRoom
 from huton.raft.types import LogSummary, Snapshot
 from huton.storage import layout
 from huton.storage.interface import PinnedState
+from huton.storage.layout import STATE_PREFIX
 from huton.storage.lmdb_env import LmdbEnvironment
 from huton.storage.log_summary import read_summary, write_summary
+from huton.storage.records import PAYLOAD_OFFSET, VERSION
 
 __all__ = ["LmdbState", "LmdbStateReader", "open_state"]
 
@@ -32,6 +36,8 @@ HEADROOM_DIVISOR: Final = 8
 Without that headroom, a checkpoint might find no contiguous free pages. That checkpoint could never finish, because any
 deletion that would free pages can only be written after it.
 """
+
+_unpack_head: Final = Struct(">BI").unpack_from  # a record's version and checksum
 
 
 class LmdbState:
@@ -184,12 +190,18 @@ class LmdbStateReader:
         self.checksum_seed = layout.DEFAULT_SALT
 
     def get(self, key: bytes) -> bytes | None:
+        # This method takes most of the time of a local read, so it avoids a ``with`` block and, for a valid record, the
+        # call of ``decode_value``. The transaction ends when its only reference is dropped.
         try:
-            with self.environment.lmdb.begin() as transaction:
-                record = transaction.get(layout.STATE_PREFIX + key)
+            record = self.environment.lmdb.begin().get(STATE_PREFIX + key)
         except lmdb.Error as error:
             raise self.environment.translate_error(error) from error
-        return None if record is None else layout.decode_value(self.checksum_seed, key, record)
+        if record is None:
+            return None
+        value = record[PAYLOAD_OFFSET:]
+        if value and _unpack_head(record) == (VERSION, crc32(value, crc32(key, self.checksum_seed))):
+            return value
+        return layout.decode_value(self.checksum_seed, key, record)
 
     get_cached = get
 

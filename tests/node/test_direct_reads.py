@@ -6,6 +6,7 @@ import subprocess
 import sys
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -98,9 +99,9 @@ async def test_permission_is_checked_again_after_the_read(tmp_path: Path) -> Non
     async with huton.open_node(single_node_config(tmp_path)) as node:
         await node.bucket("b").set("a", b"1")
         direct_reads = core_of(node).direct_reads
-        direct_reads.grant.get = lambda key: direct_reads.set_paused(True)
+        direct_reads.grant.base = SimpleNamespace(get=lambda key: direct_reads.set_paused(True))
 
-        assert try_get(node) is DECLINED
+        assert direct_reads.try_get(b"b", b"not in memory", None) is DECLINED
 
 
 async def test_node_that_refuses_requests_grants_no_permission(tmp_path: Path) -> None:
