@@ -2395,13 +2395,16 @@ class CodedTransactionBucket(Generic[V, K]):
     ) -> list[Entry[V, K]]:
         """See ``TransactionBucket.scan``."""
         try:
-            return self._coder.decode_entries(
-                self._raw.scan(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
+            return list(
+                map(
+                    self._coder.decode_entry,
+                    self._raw.scan(
+                        self._coder.encode_key(prefix),
+                        start=self._coder.encode_bound(start),
+                        stop=self._coder.encode_bound(stop),
+                        limit=limit,
+                        reverse=reverse,
+                    ),
                 )
             )
         except InvalidRequest as invalid:

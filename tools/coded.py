@@ -197,5 +197,7 @@ def coded_body(owner: str, method: Function, arguments: list[str]) -> tuple[str,
         target, item, decoder = ITERATORS.get(name, (name, "K", "decode_key"))
         mapper = "AsyncMap" if match[1] else "map"
         return f"{match[0]}{item}]", f"return {mapper}(self._coder.{decoder}, {call(target, *arguments)})"
+    if (owner, name) == ("TransactionBucket", "scan"):  # Unlike other scans, it does not defer decoding errors.
+        return RESULTS[returns][0], f"return list(map(self._coder.decode_entry, {call(name, *arguments)}))"
     returns, template = RESULTS.get(returns, (returns, "{}"))
     return returns, f"{'return ' * (returns != 'None')}{template.format(call(name, *arguments))}"

@@ -239,7 +239,11 @@ async def put(
         CompareFailed: *only_if* or *expected_revision* is not met.
         RequestError: see ``submit``.
     """
-    checked = check_items(items, backend.value_bytes_max)
+    try:
+        checked = check_items(items, backend.value_bytes_max)
+    except InvalidRequest as invalid:
+        invalid.__traceback__ = None  # The frames of the validation would only hide the caller's line.
+        raise
     # Data format version 1 has no TTLs, so *keep_ttl* has no effect in that version.
     has_ttl = ttl_ns is not None or (keep_ttl and backend.data_version != 1)
     is_single = len(checked) == 1

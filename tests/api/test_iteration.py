@@ -91,6 +91,7 @@ def test_pages_are_read_on_demand(bucket: huton.sync.Bucket, pages: list[queries
     assert {value for items, _ in pages for _, value in items} == {b""}
 
 
+@pytest.mark.slow
 def test_large_values_make_short_pages(bucket: huton.sync.Bucket, pages: list[queries.Page]) -> None:
     """The values together exceed what one reply to a remote client may hold."""
     value = bytes(1 << 20)
@@ -143,6 +144,15 @@ def test_a_view_keeps_its_snapshot_and_a_transaction_sees_its_writes(node: huton
             assert dict(numbers.items()) == {"b": 2, "c": 3}
         assert dict(view.bucket("numbers", **arguments).items()) == {"a": 1, "b": 2}
     node.bucket("numbers").clear()
+
+
+def test_only_a_transaction_scan_decodes_at_once(node: huton.sync.Node, bucket: huton.sync.Bucket) -> None:
+    """A view defers the error until the value is accessed, as a bucket does."""
+    bucket.set("k", b"{")
+    with node.view() as view, node.transaction() as transaction:
+        assert [entry.key for entry in view.bucket("b", codec="json").scan()] == [b"k"]
+        with pytest.raises(huton.InvalidRequest, match="cannot decode"):
+            transaction.bucket("b", codec="json").scan()
 
 
 def test_an_iterator_continues_after_an_undecodable_value(node: huton.sync.Node, bucket: huton.sync.Bucket) -> None:

@@ -118,6 +118,16 @@ def test_tracebacks_are_short_on_asyncio(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.anyio
+async def test_tracebacks_are_short_on_trio(tmp_path: Path) -> None:
+    """No wrapper stands between the caller and the method, so a few frames of the validation remain."""
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        for wrong in WRONG_CALLS:
+            with pytest.raises(huton.InvalidRequest) as caught:
+                await wrong(node)
+            assert len(huton_frames(caught.value)) <= 4
+
+
 def test_tracebacks_keep_the_frames_of_the_application(node: huton.sync.Node) -> None:
     """A transaction function and a codec are the caller's own code."""
 

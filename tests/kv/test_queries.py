@@ -35,6 +35,12 @@ RELEASED: list[tuple[Query[Any], int, list[object], object]] = [
         [2, 0, 0, [KEPT]],
     ),
     (queries.ChangesQuery(1, 0, 9), 2, [8, 1, 0, 9], [2, 0, None]),
+    (
+        queries.PageQuery(b"b", b"", b"c", None, False, False),
+        1,
+        [9, b"b", b"", b"c", None, False, False],
+        [[[b"kept", b"1"]], False],
+    ),
 ]
 
 
