@@ -353,8 +353,8 @@ class Node(AsyncClosable):
     ) -> Any:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
-        On a conflict the function is called again with exponential backoff, up to 50 times in all. So it should have no
-        side effects outside the transaction.
+        On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
+        transaction. Callers that keep conflicting on a key take turns, across all processes.
 
         Args:
             function: may be async.
@@ -362,18 +362,22 @@ class Node(AsyncClosable):
             holding: commit only if this lock is still held.
 
         Raises:
-            Conflict: every attempt conflicted with another write.
+            Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
             InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
             LockLost: the lock is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
         retry_policy = self._inner.tries()
-        while True:
-            try:
-                async with self.transaction(holding=holding) as transaction:
-                    return await call_async(function, transaction, *args)
-            except Conflict as conflict:
-                await call(self._loop, retry_policy.wait_before_retry, conflict)
+        try:
+            while True:
+                loop = pin_to_process(self._loop)
+                try:
+                    async with Transaction(retry_policy.new_attempt(holding), loop) as transaction:
+                        return await call_async(function, transaction, *args)
+                except Conflict as conflict:
+                    await call(self._loop, retry_policy.wait_before_retry, conflict)
+        finally:
+            retry_policy.finish(self._loop.call_soon)
 
     async def wait_ready(self) -> None:
         """Wait until the node belongs to a cluster that has a leader, and has caught up with that leader.

@@ -339,8 +339,8 @@ class Node(Closable):
     ) -> V:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
-        On a conflict the function is called again with exponential backoff, up to 50 times in all. So it should have no
-        side effects outside the transaction.
+        On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
+        transaction. Callers that keep conflicting on a key take turns, across all processes.
 
         Args:
             function: called in this thread; it must not return an awaitable or a generator.
@@ -348,18 +348,22 @@ class Node(Closable):
             holding: commit only if this lock is still held.
 
         Raises:
-            Conflict: every attempt conflicted with another write.
+            Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
             InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
             LockLost: the lock is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
         retry_policy = self._inner.tries(timeout)
-        while True:
-            try:
-                with self.transaction(holding=holding) as transaction:
-                    return cast("V", call_blocking(function, transaction, *args))
-            except Conflict as conflict:
-                call(self._loop, None, retry_policy.wait_before_retry, conflict)
+        try:
+            while True:
+                loop = pin_to_process(self._loop)
+                try:
+                    with Transaction(retry_policy.new_attempt(holding), loop) as transaction:
+                        return cast("V", call_blocking(function, transaction, *args))
+                except Conflict as conflict:
+                    call(self._loop, None, retry_policy.wait_before_retry, conflict)
+        finally:
+            retry_policy.finish(self._loop.call_soon)
 
     def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until the node belongs to a cluster that has a leader, and has caught up with that leader.

@@ -93,12 +93,16 @@ return default if value is None else value
         "Mirror.__aenter__": "await call(self._loop, enter_block, self._inner)\nreturn self",
         "Node.transact": """
 retry_policy = self._inner.tries()
-while True:
-    try:
-        async with self.transaction(holding=holding) as transaction:
-            return await call_async(function, transaction, *args)
-    except Conflict as conflict:
-        await call(self._loop, retry_policy.wait_before_retry, conflict)
+try:
+    while True:
+        loop = pin_to_process(self._loop)
+        try:
+            async with Transaction(retry_policy.new_attempt(holding), loop) as transaction:
+                return await call_async(function, transaction, *args)
+        except Conflict as conflict:
+            await call(self._loop, retry_policy.wait_before_retry, conflict)
+finally:
+    retry_policy.finish(self._loop.call_soon)
 """,
         "Transaction.__aenter__": "await call(self._loop, enter_block, self._inner)\nreturn self",
         "Transaction.__aexit__": """
@@ -172,12 +176,16 @@ except BaseException:
         "Mirror.__aenter__": "return self",
         "Node.transact": """
 retry_policy = self._inner.tries(timeout)
-while True:
-    try:
-        with self.transaction(holding=holding) as transaction:
-            return cast("V", call_blocking(function, transaction, *args))
-    except Conflict as conflict:
-        call(self._loop, None, retry_policy.wait_before_retry, conflict)
+try:
+    while True:
+        loop = pin_to_process(self._loop)
+        try:
+            with Transaction(retry_policy.new_attempt(holding), loop) as transaction:
+                return cast("V", call_blocking(function, transaction, *args))
+        except Conflict as conflict:
+            call(self._loop, None, retry_policy.wait_before_retry, conflict)
+finally:
+    retry_policy.finish(self._loop.call_soon)
 """,
         "Transaction.__aenter__": "call(self._loop, None, enter_block, self._inner)\nreturn self",
         "Transaction.__aexit__": """

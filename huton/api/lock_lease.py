@@ -126,10 +126,14 @@ class LockLease:
         """Wait in the lock's queue until the lock is acquired. Keep waiting even while the cluster has no quorum."""
         while not self.fence:
             try:
-                await self._wait_for_lock(self._command.name, self._command.token)
+                await self.wait_until_available()
                 await self._try_acquire()
             except TRANSIENT_ERRORS:
                 await self._sleeper.wake_at(self._sleeper.now() + RETRY_NS)
+
+    async def wait_until_available(self) -> None:
+        """Wait until another request for the lock may succeed. The lease must be in the lock's queue."""
+        await self._wait_for_lock(self._command.name, self._command.token)
 
     async def _try_acquire(self) -> bool:
         """Request the lock once, and return whether it was acquired."""

@@ -20,12 +20,14 @@ from huton.api.locks import ClientLockService, Lock, as_leadership_term, leaders
 from huton.api.metrics import Metrics
 from huton.api.metrics_history import MetricsHistory
 from huton.api.remote.handlers import serve_rpc_client, serve_unix_socket
+from huton.api.retries import RetryPolicy, run_with_retries
 from huton.api.server_context import ServerContext
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.status_builder import (
     build_status_details,
 )
-from huton.api.transactions import RetryPolicy, Transaction, run_with_retries
+from huton.api.transactions import Transaction
+from huton.api.turns import Turns
 from huton.api.views import View
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
@@ -53,6 +55,7 @@ class Node:
 
     def __init__(self, backend: NodeBackend) -> None:
         self._backend = backend
+        self._turns = Turns(backend)
 
     def __repr__(self) -> str:
         where = ", in another process" if self._backend.is_remote else ""
@@ -220,8 +223,8 @@ class Node:
     ) -> Any:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
-        On a conflict the function is called again with exponential backoff, up to 50 times in all. So it should have no
-        side effects outside the transaction.
+        On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
+        transaction. Callers that keep conflicting on a key take turns, across all processes.
 
         Args:
             function: may be async.
@@ -229,16 +232,16 @@ class Node:
             holding: commit only if this lock is still held.
 
         Raises:
-            Conflict: every attempt conflicted with another write.
+            Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
             InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
             LockLost: the lock is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
-        return await run_with_retries(partial(self.transaction, holding=holding), self.tries(), function, *args)
+        return await run_with_retries(self.tries(), holding, function, *args)
 
     def tries(self, timeout: float | None = None) -> RetryPolicy:
         """Return the retry policy for ``transact``. It gives up after *timeout* seconds."""
-        return RetryPolicy(self._backend.clock, self._backend.random.uniform, timeout)
+        return RetryPolicy(self._backend, self._turns, timeout)
 
     async def wait_ready(self) -> None:
         """Wait until the node belongs to a cluster that has a leader, and has caught up with that leader.

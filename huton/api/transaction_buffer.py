@@ -8,6 +8,7 @@ writes.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 from typing import Any, Final, TypeVar
@@ -19,7 +20,6 @@ from huton.api.fencing import lock_lost_error
 from huton.api.interface import TransactionBackend
 from huton.api.read_set import ReadSet
 from huton.errors import Conflict, InvalidRequest, NotUpgraded
-from huton.eventloop.thread_guard import Closed
 from huton.kv.commands import (
     KEYS_MAX,
     Clear,
@@ -44,6 +44,7 @@ from huton.kv.queries import (
     TtlQuery,
     ValueQuery,
 )
+from huton.kv.turns import Subject
 
 __all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
 
@@ -76,6 +77,7 @@ class TransactionBuffer:
     Attributes:
         revision: the commit revision; None before the commit, or if nothing was written.
         is_open: whether reads and writes are allowed. The caller checks this.
+        changed: the key or range whose change caused a ``Conflict``, if any.
     """
 
     def __init__(self, backend: TransactionBackend, fence_condition: LockHeld | None) -> None:
@@ -83,11 +85,14 @@ class TransactionBuffer:
         self._backend = backend
         self._fence_condition = fence_condition
         self.is_open = False
+        self.changed: Subject | None = None
         # A point at which all reads so far were valid.
         self._read_point: ReadPoint = (0, 0)
         self._conditions: list[AtRevision | RangeUnchanged] = []
         # The conditions on single keys, by bucket and key.
         self._key_conditions: dict[tuple[bytes, bytes], AtRevision] = {}
+        # For each condition on a range, the range that the scan asked for. A limit makes the condition narrower.
+        self._scans: dict[RangeUnchanged, tuple[bytes, bytes, bytes | None]] = {}
         self._read_count = 0
         # An index of the keys and ranges read. It is updated only when earlier reads must be revalidated.
         self._read_set = ReadSet()
@@ -121,6 +126,9 @@ class TransactionBuffer:
     def check_open(self) -> None:
         """Raise ``Closed`` unless reads and writes are allowed."""
         if not self.is_open:
+            # Imported here, because the simulator runs this module without trio.
+            from huton.eventloop.thread_guard import Closed
+
             raise Closed("this transaction is not open: use it within its block")
 
     async def commit(self) -> None:
@@ -145,7 +153,7 @@ class TransactionBuffer:
             raise (
                 lock_lost_error(*fence_condition)
                 if result.unmet == len(conditions)
-                else _conflict_error(conditions[result.unmet])
+                else self._conflict(conditions[result.unmet])
             )
         self.revision = result.revision
 
@@ -156,6 +164,25 @@ class TransactionBuffer:
             *build_operations(self._writes),
             *[Expire(bucket, key, ttl) for (bucket, key), ttl in self._new_ttls.items()],
         )
+
+    def overwritten(self) -> list[Subject]:
+        """Return the keys and ranges that the transaction has read and also writes. Call this after the last read."""
+        self._read_set.add(self._conditions[self._read_set.size :])
+        written = {bucket: sorted(keys) for bucket, keys in self._writes.items()}
+        subjects: list[Subject] = [
+            (bucket, key) for bucket, keys in written.items() for key in keys if self._read_set.contains(bucket, key)
+        ]
+        for bucket, low, high in self._scans.values():
+            keys = written.get(bucket, [])
+            first = bisect_left(keys, low)
+            if first < len(keys) and _in_range(keys[first], low, high):
+                subjects.append((bucket, low, high))
+        return subjects
+
+    def _conflict(self, unmet: AtRevision | RangeUnchanged) -> Conflict:
+        """Record that the condition *unmet* no longer holds, and return the error to raise."""
+        self.changed = self._scans[unmet] if isinstance(unmet, RangeUnchanged) else (unmet.bucket, unmet.key)
+        return _conflict_error(unmet)
 
     # ------------------------------------------------------------------ reads
 
@@ -204,7 +231,7 @@ class TransactionBuffer:
                 self._add_condition(condition, 1)
             elif earlier.revisions != revisions:
                 # Revalidation can miss this change: a key that was absent at first may be deleted again by then.
-                raise _conflict_error(earlier)
+                raise self._conflict(earlier)
             self._stored_ttls[bucket, key] = inf if entry is None else entry.ttl
         # A key that has not been modified since the read point needs no revalidation.
         if [key for key, entry in found.items() if entry is None or entry.mod_revision > self._read_point[0]]:
@@ -263,14 +290,15 @@ class TransactionBuffer:
         entries, now = self._read(ScanQuery(bucket, b"", low, high, fetch_limit, reverse))
         found = [entry for entry in entries if entry is not None]
         result = self._merge(bucket, found, writes, reverse=reverse)[:limit]
+        requested = bucket, low, high
         if len(result) == limit:
             # Keys beyond the last result were not read.
             low, high = (result[-1].key, high) if reverse else (low, result[-1].key + b"\0")
         revisions = [entry.mod_revision for entry in found if _in_range(entry.key, low, high)]
         earlier_count = len(self._conditions)
-        self._add_condition(
-            RangeUnchanged(bucket, low, high, len(revisions), max(revisions, default=0)), len(revisions)
-        )
+        condition = RangeUnchanged(bucket, low, high, len(revisions), max(revisions, default=0))
+        self._scans[condition] = requested
+        self._add_condition(condition, len(revisions))
         self._advance_read_point(now, earlier_count)
         return result
 
@@ -305,7 +333,7 @@ class TransactionBuffer:
         if now != self._read_point and earlier_count and self._may_have_changed(now, earlier_count):
             now, unmet, _ = self._query_at(TransactionQuery(tuple(self._conditions)), now)
             if unmet is not None:
-                raise _conflict_error(self._conditions[unmet])
+                raise self._conflict(self._conditions[unmet])
         self._read_point = now
 
     def _may_have_changed(self, now: ReadPoint, earlier_count: int) -> bool:

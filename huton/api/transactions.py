@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 from types import TracebackType
-from typing import Any, Final, Literal, TypeVar, overload
-
-import trio
+from typing import Any, Literal, TypeVar, overload
 
 from huton.api.arguments import (
     Items,
@@ -15,7 +13,6 @@ from huton.api.arguments import (
     Seconds,
     Ttl,
     check_batch,
-    check_timeout,
     item_bytes,
     key_bytes,
     parse_write_ttl,
@@ -27,11 +24,9 @@ from huton.api.coded_bucket import CodedTransactionBucket
 from huton.api.fencing import FencingToken, fencing_condition
 from huton.api.interface import TransactionBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
-from huton.api.transact import call_async
 from huton.api.transaction_buffer import TransactionBuffer
 from huton.api.views import BucketView
-from huton.errors import CompareFailed, Conflict
-from huton.eventloop.env import Clock
+from huton.errors import CompareFailed
 from huton.kv.commands import (
     OnlyIf,
     check_amount,
@@ -41,22 +36,12 @@ from huton.kv.commands import (
     check_only_if,
     check_revision,
 )
+from huton.kv.conditions import LockHeld
 from huton.kv.values.strings import add_integer
 
-__all__ = ["RetryPolicy", "Transaction", "TransactionBucket", "run_with_retries"]
+__all__ = ["Transaction", "TransactionBucket"]
 
 V = TypeVar("V")
-
-ATTEMPTS_MAX: Final = 50
-"""The maximum number of attempts that ``transact`` makes when a transaction conflicts."""
-
-BACKOFF_S: Final = 0.001
-BACKOFF_S_MAX: Final = 0.25
-"""The cap on the backoff between a transaction's attempts, in seconds.
-
-Each delay is random. Its upper bound starts from ``BACKOFF_S``, and doubles after each attempt until it reaches this
-cap.
-"""
 
 
 @closes_on_interrupt
@@ -72,8 +57,13 @@ class Transaction:
     version. Leaving it can raise the errors of a write.
     """
 
-    def __init__(self, backend: TransactionBackend, holding: FencingToken | None = None) -> None:
-        self._buffer = TransactionBuffer(backend, None if holding is None else fencing_condition(holding))
+    def __init__(
+        self,
+        backend: TransactionBackend,
+        holding: FencingToken | None = None,
+        new_buffer: Callable[[TransactionBackend, LockHeld | None], TransactionBuffer] = TransactionBuffer,
+    ) -> None:
+        self._buffer = new_buffer(backend, None if holding is None else fencing_condition(holding))
 
     @property
     def revision(self) -> int | None:
@@ -140,49 +130,6 @@ class Transaction:
             await self._buffer.commit()
         self._buffer.close()
         return False
-
-
-async def run_with_retries(
-    new_transaction: Callable[[], Transaction], retry_policy: RetryPolicy, function: Callable[..., Any], *args: Any
-) -> Any:
-    """Implement ``Node.transact``. Each attempt calls *new_transaction* to get a fresh transaction."""
-    while True:
-        try:
-            async with new_transaction() as transaction:
-                return await call_async(function, transaction, *args)
-        except Conflict as conflict:
-            await retry_policy.wait_before_retry(conflict)
-
-
-class RetryPolicy:
-    """The attempt limit and the exponential backoff for retrying a transaction after a conflict.
-
-    Args:
-        clock: the time source.
-        uniform: returns a random number between two bounds.
-        timeout: seconds after which no further attempt is made.
-    """
-
-    def __init__(self, clock: Clock, uniform: Callable[[float, float], float], timeout: float | None = None) -> None:
-        self._clock = clock
-        self._uniform = uniform
-        timeout = check_timeout(timeout)
-        self._deadline = None if timeout is None else clock.now() + round(timeout * 1e9)
-        self._attempts = 1
-
-    async def wait_before_retry(self, conflict: Conflict) -> None:
-        """Wait before the next attempt, or raise *conflict* if no attempts are left.
-
-        Raises:
-            TimeoutError: the timeout has expired.
-        """
-        if self._deadline is not None and self._clock.now() >= self._deadline:
-            raise TimeoutError("the transaction kept conflicting with other writes until the timeout") from conflict
-        if self._attempts >= ATTEMPTS_MAX:
-            raise conflict
-        # Jitter keeps the conflicting transactions from colliding again.
-        await trio.sleep(self._uniform(0, min(BACKOFF_S * 2**self._attempts, BACKOFF_S_MAX)))
-        self._attempts += 1
 
 
 class TransactionBucket(BucketView):

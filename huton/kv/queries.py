@@ -32,6 +32,7 @@ from huton.kv.keyspace import (
     scan_range,
 )
 from huton.kv.transactions import first_unmet, is_too_large
+from huton.kv.turns import contended_locks
 from huton.statemachine import StateReader
 
 __all__ = [
@@ -50,6 +51,7 @@ __all__ = [
     "ScanQuery",
     "TransactionQuery",
     "TtlQuery",
+    "TurnsQuery",
     "ValueQuery",
     "encode_query",
     "evaluate_query",
@@ -340,6 +342,20 @@ class PageQuery(Query[Page], frozen=True, tag=9):
                 return items, True
             items.append((key, b"" if self.keys_only else record_value(record)))
         return items, False
+
+
+class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
+    """Query the names of the turn locks (``huton.kv.turns``) that a requester other than *token* holds or waits for.
+
+    Members too old to support this query reply with ``InvalidRequest``.
+    """
+
+    since: ClassVar[int] = 2
+
+    token: Annotated[bytes, msgspec.Meta(max_length=64)]
+
+    def evaluate(self, context: ReadContext) -> list[bytes]:
+        return contended_locks(context.state, context.now, self.token)
 
 
 # ---------------------------------------------------------------------- remote clients

@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 
 from huton.api.bucket import Bucket
 from huton.api.replica_backend import ReplicaBackend
-from huton.api.transactions import ATTEMPTS_MAX, Transaction
+from huton.api.retries import ATTEMPTS_MAX
+from huton.api.transactions import Transaction
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown
 from huton.eventloop.thread_guard import Closed
 from huton.kv.machine import KeyValue, scan
@@ -233,7 +234,7 @@ async def test_transact_retries_only_conflicts_and_up_to_a_limit(
     async with local_cluster(tmp_path, 1) as cluster:
         await cluster.ready()
         node = cluster.node(cluster.names[0])
-        monkeypatch.setattr("huton.api.transactions.BACKOFF_S_MAX", 0)
+        monkeypatch.setattr("huton.api.retries.BACKOFF_S_MAX", 0)
         calls = 0
 
         async def disturbed(transaction: Transaction) -> None:

@@ -15,6 +15,7 @@ from huton.kv.commands import COMMAND_SINCE, Acquire, ForceRelease, Release, Ren
 from huton.kv.limits import check_label, check_lock_name, check_revision
 from huton.kv.locks import LockRecord, LockRequester, get_lock, is_abandoned, scan_locks
 from huton.kv.results import ChangeResult, LockResult
+from huton.kv.turns import TURN_PREFIX
 from huton.server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 from huton.statemachine import StateReader
 
@@ -146,11 +147,15 @@ async def list_locks(context: ServerContext, request: Request) -> Response:
 def locks_json(state: StateReader, cluster_time: int, start: bytes, maximum: int) -> list[dict[str, object]]:
     """Return the JSON form of up to *maximum* locks, starting at the lock name *start*.
 
-    Only locks that have a holder or waiters are included.
+    Only locks that have a holder or waiters are included. The locks behind the turns of transactions are not.
     """
     now = max(cluster_time, state.cluster_time)
     # Expired locks are removed quickly, so the scan skips only a few.
-    active = (_lock_json(name, lock, now) for name, lock in scan_locks(state, start) if not is_abandoned(lock, now))
+    active = (
+        _lock_json(name, lock, now)
+        for name, lock in scan_locks(state, start)
+        if not name.startswith(TURN_PREFIX) and not is_abandoned(lock, now)
+    )
     return list(islice(active, maximum))
 
 

@@ -1,0 +1,230 @@
+"""Turns, which keep ``transact`` fair when many callers contend for one key.
+
+With optimistic retries alone, the caller that is closest to the leader wins every race. So contenders queue instead:
+
+- Within a process, they wait in a FIFO queue for each contended key.
+- Between processes, each of those queues waits for a replicated lock (``huton.kv.turns``). While it holds the lock, it
+  gives one turn to every caller that was waiting when it got the lock. Each caller therefore has one turn per round,
+  however the callers are spread over processes.
+- A caller that wins every race never sees a conflict. So each process also polls for the locks that other processes
+  have requested, and ``huton.api.retries`` makes its callers join those queues.
+
+Turns only schedule attempts; a commit's conditions alone decide whether it succeeds. If anything fails, the waiting
+callers proceed without a turn.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import trio
+
+from huton.api.interface import NodeBackend
+from huton.api.lock_lease import LockLease
+from huton.errors import HutonError, InvalidRequest
+from huton.kv.commands import Acquire
+from huton.kv.queries import TurnsQuery
+from huton.node.error_log import ErrorLog
+
+__all__ = ["POLL_INTERVAL_NS", "Turn", "Turns"]
+
+LEASE_NS: Final = 1_000_000_000
+"""The TTL of a turn lock, which is how long a process that dies during its turn delays the others."""
+
+POLL_INTERVAL_NS: Final = 10_000_000
+"""The minimum time between two polls for the turn locks of other processes. Only transactions trigger polls."""
+
+LINGER_NS: Final = 200_000_000
+"""How long a lock still counts as contended after the last poll that showed it.
+
+A busy process leaves the lock's queue briefly between two of its calls. That must not end the turns.
+"""
+
+POLL_VALID_NS: Final = 1_000_000_000
+"""How long a poll's result is used if the process runs no transactions."""
+
+UPGRADE_POLL_INTERVAL_NS: Final = 5_000_000_000
+"""How often a process checks whether a node that is too old for turns has been upgraded."""
+
+TOKEN_BYTES: Final = 8
+
+LABEL: Final = "transact"
+"""Explains a turn lock in the lock listings of older members, which do not hide it."""
+
+_error_log: Final = ErrorLog(logging.getLogger("huton.node"))
+
+
+class Turn:
+    """One caller's place in *queue*, from its request until the turn ends.
+
+    Attributes:
+        granted: set when the caller may proceed.
+        scope: the scope in which the queue waits for this turn to end.
+    """
+
+    def __init__(self, queue: dict[Turn, None]) -> None:
+        self.granted: Final = trio.Event()
+        self.scope: Final = trio.CancelScope()
+        self._queue = queue
+        queue[self] = None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the turn has ended or was given up."""
+        return self not in self._queue
+
+    def limit(self, seconds: float) -> None:
+        """End the turn after *seconds*, in case the caller hangs."""
+        self.scope.relative_deadline = seconds
+
+    def end(self) -> None:
+        """End the turn, or leave the queue. Idempotent."""
+        self._queue.pop(self, None)
+        self.granted.set()
+        self.scope.cancel()
+
+
+class Turns:
+    """The turns of all callers that use *backend*. Use it only in the backend's event loop.
+
+    Attributes:
+        are_supported: whether the node has answered a poll. A node that is too old for turns does not.
+    """
+
+    def __init__(self, backend: NodeBackend) -> None:
+        self.are_supported = False
+        self._backend = backend
+        self._reset()
+
+    def _reset(self) -> None:
+        self._held_locks = self._backend.held_locks
+        # Identifies this process in the locks' queues; empty until its first request.
+        self._token = b""
+        # By lock name, the turns that are running or waiting, oldest first. Each queue has a task that serves it.
+        self._queues: dict[bytes, dict[Turn, None]] = {}
+        # The locks that other processes have recently held or waited for, and when a poll last showed that.
+        self._contended_elsewhere: dict[bytes, int] = {}
+        # None while a poll is in progress.
+        self._next_poll_at: int | None = 0
+
+    @property
+    def are_in_use(self) -> bool:
+        """Whether callers may be taking turns on any key."""
+        return bool(self._queues or self._contended_elsewhere)
+
+    def is_contended(self, name: bytes) -> bool:
+        """Return whether any caller is known to have or await a turn on the lock *name*."""
+        return bool(self._queues.get(name)) or name in self._contended_elsewhere
+
+    def request(self, name: bytes) -> Turn:
+        """Join the queue for the lock *name*. The caller must end the returned turn."""
+        if name not in self._queues:
+            self._token = self._token or self._backend.random.randbytes(TOKEN_BYTES)
+            self._queues[name] = {}
+            self._backend.start_soon(self._serve, name)
+        return Turn(self._queues[name])
+
+    def poll_soon(self) -> None:
+        """Find out in the background which locks other processes have requested, unless a recent poll has."""
+        if self._held_locks is not self._backend.held_locks:
+            self._reset()  # This process is a forked child, and the queues belong to its parent.
+        now = self._backend.clock.now()
+        if self._next_poll_at is not None and now >= self._next_poll_at:
+            if now >= self._next_poll_at + POLL_VALID_NS:
+                self._contended_elsewhere = {}
+            self._next_poll_at = None
+            self._backend.start_soon(self._poll)
+
+    # ------------------------------------------------------------------ in the background
+
+    async def _poll(self) -> None:
+        names, interval_ns = [], POLL_INTERVAL_NS
+        with _ignore_errors():
+            try:
+                names = await self._backend.query(TurnsQuery(self._token), 0)
+                self.are_supported = True
+            except InvalidRequest:  # The node runs an older version, which does not know this query.
+                self.are_supported, interval_ns = False, UPGRADE_POLL_INTERVAL_NS
+        now = self._backend.clock.now()
+        recent = {name: seen_at for name, seen_at in self._contended_elsewhere.items() if now < seen_at + LINGER_NS}
+        self._contended_elsewhere = recent | dict.fromkeys(names, now)
+        self._next_poll_at = now + interval_ns
+
+    async def _serve(self, name: bytes) -> None:
+        """Give turns to the callers that wait for the lock *name*, until none is left."""
+        queue = self._queues[name]
+        try:
+            while queue:
+                await self._serve_with_lock(name, queue)
+        finally:
+            del self._queues[name]
+            _end_all(queue)
+
+    async def _serve_with_lock(self, name: bytes, queue: dict[Turn, None]) -> None:
+        """Acquire the lock *name*, give turns, and release the lock. After a failure, let all callers proceed."""
+        scope, is_served = trio.CancelScope(), False
+        # All requests name the same node, so that several dead waiters in a row delay the queue only once.
+        lease = self._backend.new_lease(Acquire(name, self._token, LEASE_NS, "", LABEL, waits=True), scope.cancel)
+        try:
+            with _ignore_errors(), scope:
+                self._held_locks.add(lease, scope)
+                await self._acquire(lease, queue)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(lease.keep_alive)
+                    nursery.start_soon(lease.wait_for_expiry)
+                    await self._give_turns(name, queue)
+                    nursery.cancel_scope.cancel()
+                is_served = True
+            if not is_served:
+                _end_all(queue)
+            with _ignore_errors(), trio.move_on_after(LEASE_NS / 1e9) as releasing:
+                await lease.release()
+            if releasing.cancelled_caught:
+                _end_all(queue)
+        finally:
+            self._held_locks.remove(lease)
+
+    async def _acquire(self, lease: LockLease, queue: dict[Turn, None]) -> None:
+        """Acquire the lock. Once it looks free, the first caller in *queue* starts, while the request is in flight."""
+        backend, first = self._backend, None
+        while not await lease.acquire(wait=False):
+            if first is not None:
+                first.end()  # The lock was not free after all.
+            began_at = backend.clock.now()
+            await lease.wait_until_available()
+            # A remote client's wait also ends when its long poll times out.
+            may_be_timeout = backend.is_remote and backend.clock.now() - began_at >= LEASE_NS
+            first = None if may_be_timeout else next(iter(queue), None)
+            if first is not None:
+                first.granted.set()
+
+    async def _give_turns(self, name: bytes, queue: dict[Turn, None]) -> None:
+        """Give one turn to each caller in *queue*. Repeat for newer callers while no other process is waiting."""
+        while queue:
+            for turn in tuple(queue):
+                if not turn.is_over:
+                    turn.granted.set()
+                    with turn.scope:
+                        await trio.sleep_forever()
+                    turn.end()
+            if name in self._contended_elsewhere:
+                return
+
+
+def _end_all(queue: dict[Turn, None]) -> None:
+    for turn in tuple(queue):
+        turn.end()
+
+
+@contextmanager
+def _ignore_errors() -> Iterator[None]:
+    """Keep an error from ending the node. The callers' own requests report any problem with the cluster."""
+    try:
+        yield
+    except* (HutonError, trio.ClosedResourceError):
+        pass
+    except* Exception as errors:
+        _error_log.report("scheduling transactions", errors)

@@ -1,0 +1,46 @@
+"""The locks through which ``transact`` callers take turns on a contended key; see ``huton.api.turns``.
+
+They are ordinary replicated locks with a reserved name prefix. No command checks them, and lock listings omit them.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from huton.kv.locks import is_abandoned, scan_locks
+from huton.statemachine import StateReader
+
+__all__ = ["TURN_PREFIX", "Subject", "contended_locks", "turn_lock_name"]
+
+TURN_PREFIX: Final = b"\xff\x00huton turn"
+"""The start of every turn lock's name. It is not valid UTF-8, so no lock that is named with a ``str`` has it."""
+
+CONTENDED_MAX: Final = 256
+"""The maximum number of turn locks that one query examines. Callers notice the other locks only through conflicts."""
+
+Subject = tuple[bytes, bytes] | tuple[bytes, bytes, bytes | None]
+"""What transactions contend for: a key as (bucket, key), or the range of a scan as (bucket, start, stop)."""
+
+
+def turn_lock_name(subject: Subject) -> bytes:
+    """Return the name of the lock for *subject*. The name has a digest, because the subject may be too long."""
+    return TURN_PREFIX + blake2b(msgspec.msgpack.encode(subject), digest_size=12).digest()
+
+
+def contended_locks(state: StateReader, now: int, token: bytes) -> list[bytes]:
+    """Return the names of the turn locks that a requester other than *token* holds or waits for.
+
+    *now* is the current time on the cluster's replicated clock.
+    """
+    names = []
+    for name, lock in islice(scan_locks(state, TURN_PREFIX), CONTENDED_MAX):
+        if not name.startswith(TURN_PREFIX):
+            break
+        requesters = (lock.holder, *lock.queue) if now < lock.until else lock.queue
+        if not is_abandoned(lock, now) and any(requester.token != token for requester in requesters):
+            names.append(name)
+    return names
