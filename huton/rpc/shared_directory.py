@@ -35,7 +35,7 @@ from huton.rpc.child_reaper import reap_launched, reap_peer
 from huton.rpc.shared_config import encode_settings
 from huton.storage.permissions import SHARED_MARKER_FILE, inherit_access, set_mode
 
-__all__ = ["AGENT_FILE", "RELEASE_FILE", "SOCKET_FILE", "SharedDirectory", "inspection_socket_location"]
+__all__ = ["AGENT_FILE", "LOG_FILE", "RELEASE_FILE", "SOCKET_FILE", "SharedDirectory", "inspection_socket_location"]
 
 SOCKET_FILE: Final = "shared.socket"
 RELEASE_FILE: Final = "shared.release"

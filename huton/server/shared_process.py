@@ -30,7 +30,7 @@ from huton.config import Config
 from huton.errors import ConfigError, DirectoryLocked, HutonError, RemoteError
 from huton.node.system import accept_with_retry, stream_from_socket, system_env
 from huton.rpc.shared_config import decode_settings
-from huton.rpc.shared_directory import RELEASE_FILE, SOCKET_FILE, SharedDirectory
+from huton.rpc.shared_directory import LOG_FILE, RELEASE_FILE, SOCKET_FILE, SharedDirectory
 from huton.server.agent import GC_THRESHOLDS, GIL_SWITCH_INTERVAL_S
 from huton.wire.rpc import ClientKeepAlive, ClientRefusal, encode_client_frame
 
@@ -127,12 +127,19 @@ class _SharedNodeProcess:
                     # Later clients start a new process, which waits for this one to exit.
                     accepting.cancel()
                     self._stop_standby()
-            except HutonError as error:
+            except Exception as error:
                 if self._node is None and _is_transient(error) and trio.current_time() < deadline:
                     await trio.sleep(RETRY_DELAY_S)
                     continue
-                log.error("%s: %s", type(error).__name__, error)
-                self._startup_error = error
+                if isinstance(error, HutonError):
+                    log.error("%s: %s", type(error).__name__, error)
+                    self._startup_error = error
+                else:
+                    # Without a refusal, a client that is opening the directory would start new processes forever.
+                    log.exception("the node failed")
+                    self._startup_error = HutonError(
+                        f"the node failed with {error!r}: see {self._directory.path / LOG_FILE}"
+                    )
                 self._startup_done.set()
                 await trio.sleep(REFUSAL_PERIOD_S)
                 self._stop_standby()
@@ -247,7 +254,7 @@ class _SharedNodeProcess:
                 self._shutdown_requested = True
 
 
-def _is_transient(error: HutonError) -> bool:
+def _is_transient(error: Exception) -> bool:
     """Return whether *error* may mean that an exiting process still holds the directory's lock or the port."""
     port_is_taken = isinstance(error, ConfigError) and isinstance(error.__cause__, OSError)
     return port_is_taken or isinstance(error, DirectoryLocked)

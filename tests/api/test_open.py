@@ -173,6 +173,16 @@ def test_path_of_a_file_is_refused(tmp_path: Path) -> None:
         huton.sync.open(tmp_path / "file")
 
 
+@pytest.mark.slow
+def test_crash_of_the_node_process_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """``open`` does not keep starting processes that fail in the same way."""
+    crashing = "import huton.server.shared_process as module; module.system_env = None; module.main()"
+    monkeypatch.setattr("huton.rpc.shared_directory.NODE_PROCESS_CODE", crashing)
+
+    with pytest.raises(huton.HutonError, match=r"failed with TypeError.*shared\.log"):
+        huton.sync.open(tmp_path, timeout=DEADLINE_S)
+
+
 def test_every_setting_is_a_typed_keyword() -> None:
     assert {*Settings.__annotations__, "data_dir"} == set(attrs.fields_dict(huton.Config))
 
