@@ -125,7 +125,7 @@ class NodeBackend(Backend, Protocol):
         ...
 
     def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
-        """Return a lease that requests a lock with *command*, and calls *on_lost* if it loses the lock."""
+        """Return an object that acquires a lock with *command*, renews it, and calls *on_lost* if the lock is lost."""
         ...
 
     def new_snapshot(self) -> Snapshot:

@@ -1,4 +1,4 @@
-"""Support for the trio tasks that run lock leases: their timer, and their release when the node closes."""
+"""Helpers for the trio tasks that acquire and renew locks: a timer, and the release of locks when the node closes."""
 
 from __future__ import annotations
 

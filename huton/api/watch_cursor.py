@@ -250,9 +250,10 @@ class WatchCursor:
         return Batch(self._revision, tuple(page), reset=is_first_page)
 
     def _track_dirty_keys(self) -> bool:
-        """Record which keys have changed since the watch sent them as part of the bucket's contents.
+        """Record the keys that have changed after the watch sent their values, so that the watch sends them again.
 
-        Return False if the watch must send the contents again from the beginning.
+        This applies during a reset, in which the watch lists all current keys in pages before it streams changes.
+        Return False if that listing must start again from the first page.
         """
         watcher, next_key = self.watcher, self._next_key
         if next_key is None:

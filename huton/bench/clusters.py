@@ -65,7 +65,8 @@ class BenchCluster:
     """A running cluster to benchmark.
 
     Attributes:
-        kind: the load generator's name for its protocol: ``resp``, ``wait`` or ``etcd``.
+        kind: the protocol that the load generator must use: ``resp`` (Redis), ``wait`` (Redis, with a ``WAIT`` for one
+            replica after each write) or ``etcd``.
         endpoints: the nodes' client addresses.
         servers: the nodes' processes, in the same order.
         is_leader: returns whether the node with the given index is the leader.

@@ -90,7 +90,7 @@ def _restart(generator: Path, cluster: BenchCluster) -> None:
 
 
 def _measure_catch_up(name: str, generator: Path, cluster: BenchCluster) -> float:
-    """Delete a follower's data, and return the seconds from its restart to its first linearizable read."""
+    """Delete a follower's data, restart it, and return the seconds until it serves a linearizable read."""
     node = cluster.follower()
     cluster.wipe(node)
     cluster.servers[node].start()

@@ -73,7 +73,7 @@ class KnownNodes:
         return True
 
     def record_notice(self, now: int, node: NodeId, *, is_available: bool, data_version: int) -> None:
-        """Record a status message from *node*: whether it can be an initial member, and its data version."""
+        """Record what *node* has reported about itself: whether it can be an initial member, and its data version."""
         peer = self._peers.get(node)
         if peer is not None:
             peer.notice_at, peer.is_available, peer.data_version = now, is_available, data_version

@@ -35,7 +35,7 @@ class JoinProtocol:
     """The state machine of a joining node. It ends with ``Bootstrapped``.
 
     Args:
-        me: this node with the requested role: JOINING to become a voter, or LEARNER.
+        me: this node, with the role that it requests: JOINING to become a voter, or LEARNER.
     """
 
     has_promised: Final = False

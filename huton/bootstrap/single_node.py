@@ -126,7 +126,7 @@ class SingleNodeBootstrap:
         return self._listened_ns >= (PEER_TIMEOUT_NS if any(self._addresses.values()) else self._no_peers_wait_ns)
 
     def probe_peers(self) -> list[Effect]:
-        """Probe each address that has no probe in progress, to find out whether its node now belongs to a cluster."""
+        """Probe each address that has no probe in progress, to learn whether the node there is now in a cluster."""
         addresses = [address for address in self._addresses if address not in self._probing]
         self._probing.update(dict.fromkeys(addresses))
         return [ProbeAddress(address) for address in addresses]

@@ -1,4 +1,4 @@
-"""Detect that the members of another cluster mistake this node for one of them. No I/O.
+"""Detect that another cluster mistakes this node for one of its members. No I/O.
 
 This happens after a disk loss: the node starts empty with its old name and address, while the other members still dial
 its previous identity. If the node has bootstrapped its own cluster, the others never see its clients' writes.
@@ -48,7 +48,7 @@ class StaleIdentityCheck:
 
     @property
     def is_refusing(self) -> bool:
-        """Whether this node refuses client requests. It does so when another cluster mistakes it for a member."""
+        """Whether this node refuses client requests. It does while another cluster mistakes this node for a member."""
         return self._refusal is not None
 
     def on_dialed(self, now: int, event: DialedAs, cluster_id: bytes | None) -> None:

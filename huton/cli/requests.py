@@ -32,7 +32,7 @@ BUCKET_DEFAULT: Final = "0"
 
 
 def client_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the connection options to *command*, and pass it an ``HttpClient`` built from them."""
+    """Add the connection options to *command*, which then receives an ``HttpClient`` built from those options."""
 
     @env_option(
         "--address",

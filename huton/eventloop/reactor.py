@@ -164,7 +164,7 @@ class Reactor:
             self._run_yield_actions()
 
     def run_iteration(self, final_action: Action) -> None:
-        """Run one iteration now, and call *final_action* after its input has been processed."""
+        """Run one iteration now: read the sockets that have data, run their handlers, then call *final_action*."""
         self._iterate(final_action, 0.0)
         self._run_yield_actions()
 

@@ -410,7 +410,7 @@ class MembershipAdmin:
         await self._admin_requests.transfer(node)
 
     async def query_progress(self) -> AdminReply:
-        """Ask the leader how far it has replicated its log to each member, and return the reply."""
+        """Ask the leader how much of the leader's log each member has stored, and return the reply."""
         return await self._admin_requests.request(lambda number: AdminQueryProgress(id=number))
 
     async def _read_configuration(self) -> Configuration:

@@ -132,7 +132,7 @@ class ReadSnapshots:
         self._deadlines[snapshot] = self._clock.now() + self._age_max_ns
 
     async def run(self) -> NoReturn:
-        """Expire each snapshot at its deadline. When cancelled, close all of them."""
+        """Expire each snapshot at its deadline. When this task is cancelled, close all snapshots."""
         try:
             while True:
                 await self._wakeup.wait()

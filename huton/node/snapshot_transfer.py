@@ -76,7 +76,7 @@ class ResumableSnapshots(Generic[T]):
         self._stopped = False
 
     async def run(self) -> NoReturn:
-        """Discard expired snapshots periodically. When cancelled, discard all of them."""
+        """Discard expired snapshots periodically. When this task is cancelled, discard all snapshots."""
         try:
             while True:
                 before = list(self._snapshots.items())

@@ -2,8 +2,8 @@
 
 After a normal restart, the disk holds everything that the member ever acknowledged, and the previous process is gone.
 So there are two signs of a clone: its disk lacks something that peers saw the member acknowledge, or the previous
-process still responds. These checks catch mistakes but are no guarantee: the peers that could detect the clone may be
-unreachable or may have restarted.
+process still responds. These checks catch operator mistakes but are no guarantee: the peers that could detect the clone
+may be unreachable or may have restarted.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class CloneDetector:
         return observed
 
     def admit(self, hello: Hello) -> None:
-        """Remember that this node has accepted the process that sent *hello* as its member's current process."""
+        """Remember the process that sent the handshake *hello* as the current process of the sending member."""
         if hello.run is None:
             self._admitted.pop(hello.node, None)
             return

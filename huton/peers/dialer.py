@@ -95,8 +95,8 @@ class PeerLink:
         """Return the connection to the peer if it can carry messages of the cluster *cluster_id*, otherwise None.
 
         The peer must support protocol *version*, and both nodes must have announced *cluster_id* in their handshakes.
-        If this node dialled before it joined the cluster, the peer does not treat it as a member on that connection.
-        The result is then None until this node dials again.
+        If this node dialled before it joined the cluster, the peer does not treat this node as a member on that
+        connection. The result is then None until this node dials again.
         """
         hello, connection = self.hello, self.connection
         if hello is None or connection is None or cluster_id is None or hello.version_max < version:
@@ -129,7 +129,8 @@ class Seed:
         is_reachable: returns whether a peer is reachable without this seed.
 
     Attributes:
-        next_dial_at: when to probe next; None during a probe, and permanently if the seed is this node itself.
+        next_dial_at: when to probe next. It is None during a probe, and stays None if the seed is this node's own
+            address.
         failure: why the last attempt ended.
     """
 

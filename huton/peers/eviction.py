@@ -1,8 +1,8 @@
 """Decide when a listening port closes (evicts) connections that have not authenticated yet. No I/O.
 
 The limit on a port's unauthenticated connections equals the number of connections that the port could serve. When the
-port is full, it stops accepting until a connection authenticates or the oldest has been open for ``GRACE_NS``. A burst
-of clients therefore waits in the kernel's backlog, and none is disconnected.
+port has reached that limit, it stops accepting until a connection authenticates or the oldest connection has been open
+for ``GRACE_NS``. A burst of clients therefore waits in the kernel's backlog, and none is disconnected.
 
 A flood of silent connections would fill that backlog and keep real clients out. So after many recent evictions, the
 port stops waiting and evicts the oldest connection for each new one.

@@ -1,4 +1,4 @@
-"""Build this node's ``Hello``, and verify the identity of peers."""
+"""Build this node's handshake message (``Hello``), and verify the identity of peers."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class IdentityCheck:
         """Check the *hello* of an incoming connection.
 
         Raises:
-            RemoteError: the peer is rejected; the error is sent to it.
+            RemoteError: the peer is rejected. The error is sent to the peer.
         """
         common_version(hello)
         _check_address(hello)

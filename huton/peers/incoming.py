@@ -188,7 +188,7 @@ class IncomingConnections:
         return None
 
     def _send_handshake_reply(self, connection: PeerConnection, message: Hello | Refusal) -> None:
-        """Send this node's ``Hello`` or a refusal. It is signed only if the peer has authenticated."""
+        """Send this node's ``Hello`` or a refusal. The message is signed only if the peer has authenticated."""
         reply = self._auth.seal(connection, HandshakeSide.ACCEPTOR, message) if connection.is_authenticated else message
         self._connections.write(connection, FrameKind.HANDSHAKE, encode_handshake(reply))
 
@@ -230,7 +230,7 @@ class IncomingConnections:
         connection.frame_handler = partial(self._handle_first_frame, connection, hello)
 
     def _record_process(self, now: int, hello: Hello) -> None:
-        """Record the process that sent *hello* and its address. If the peer restarted, close its old connections."""
+        """Record the process and the address of the peer that sent *hello*. Close old connections after a restart."""
         is_new = self._clone_detector.is_new_process(hello)
         link = self._outgoing.links.get(hello.node)
         if link is None and not is_new:
@@ -277,7 +277,7 @@ class IncomingConnections:
         if frame.kind is FrameKind.BOOTSTRAP:
             self._callbacks.receive_bootstrap(hello.node, decode_bootstrap(frame.payload))
         elif hello.cluster_id is None:
-            raise RemoteError("received a message for members from a node that belongs to no cluster")
+            raise RemoteError("a node that belongs to no cluster sent a message that only members may send")
         elif self._callbacks.cluster_id != hello.cluster_id:
             if self._callbacks.cluster_id is not None:
                 raise WrongCluster("the peer does not belong to the cluster that this node bootstrapped")

@@ -165,7 +165,7 @@ class OutgoingConnections:
         self.admit_if_ready(now)
 
     def _record_no_objection(self, now: int, member: NodeId) -> None:
-        """Stop waiting for *member* to accept or refuse this restarted node: it has accepted it, or is unreachable."""
+        """Stop waiting for *member* to approve this node's restart, because *member* has approved or is unreachable."""
         self.startup_check.record_no_objection(member)
         self.admit_if_ready(now)
 
@@ -307,7 +307,7 @@ class OutgoingConnections:
             self.merge_addresses(now, hello.node, hello.located)
 
     def merge_addresses(self, now: int, sender: NodeId, entries: Iterable[MemberAddress]) -> None:
-        """Merge the addresses and start counts that *sender* gossips, if it is a known member."""
+        """If *sender* is a known member, merge the address *entries* that it has gossiped into the address book."""
         if not self._identity.trusted.record_gossip(sender, entries):
             return
         if not self._callbacks.knows_leader:
@@ -340,4 +340,4 @@ class OutgoingConnections:
 
 
 def _reject_frame(now: int, frame: Frame) -> None:
-    raise FrameError("the peer sent a frame on a connection that it should only read")
+    raise FrameError("the peer sent a frame on a one-way connection, on which only this node may send")

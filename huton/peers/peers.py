@@ -48,8 +48,8 @@ class Peers:
     """The entry point of the peer layer: manages all connections between this node and other nodes.
 
     This class performs no I/O. After each call, the caller must execute the actions ("effects") that ``pop_effects``
-    returns, and check ``deadline``. After ``send``, ``send_bootstrap`` and ``on_data``, the deadline can only have
-    changed if there are effects. All times are monotonic nanoseconds.
+    returns, and check ``deadline``. After ``send``, ``send_bootstrap`` and ``on_data``, the caller may skip that check
+    if there are no effects. All times are monotonic nanoseconds.
 
     Args:
         callbacks: the callbacks into the node.

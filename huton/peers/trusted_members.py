@@ -36,8 +36,8 @@ class TrustedMembers:
     def is_trusted(self, node: NodeId) -> bool:
         """Return whether this node accepts *node* as a member of its cluster.
 
-        The name of *node* must be allowed. In addition, *node* must be a known member, or a known member must have
-        listed it in its gossip.
+        The name of *node* must be allowed. In addition, *node* must be a known member, or must appear in the member
+        list that a known member has sent (gossip).
         """
         if not self._auth.allows(node):
             return False

@@ -272,7 +272,7 @@ class Raft:
 
     @property
     def leader_durable_index(self) -> Index:
-        """Follower: the highest entry that the current leader has announced as durable on its disk."""
+        """Follower: the highest entry that the current leader has announced as durable on the leader's disk."""
         return self.state.leader_durable_index
 
     @property

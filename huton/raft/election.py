@@ -79,8 +79,8 @@ def on_leader_unreachable(state: RaftState, now: int, event: PeerUnreachable | P
     """Follower: handle a broken connection to the leader, which may have crashed or restarted.
 
     The follower becomes willing to vote for other candidates, and schedules its own campaign soon. If the leader is
-    alive, its next message arrives before the campaign and undoes both changes. If only this follower has lost its
-    connection to the leader, the other voters reject its pre-vote.
+    alive, the leader's next message arrives before the campaign and undoes both changes. If only this follower has lost
+    its connection to the leader, the other voters reject the follower's pre-vote.
     """
     if event.peer != state.leader:
         return
@@ -278,7 +278,7 @@ def _vote_for(state: RaftState, now: int, candidate: NodeId) -> None:
 
 
 def tick_leader(state: RaftState, now: int, event: Timeout) -> None:
-    """Leader: send heartbeats when they are due, and step down if it can no longer make progress."""
+    """Leader: send heartbeats when they are due, and step down if this node can no longer make progress."""
     if now >= state.quorum_deadline:
         if _must_step_down(state, now) or is_commit_blocked_by_full_disks(state):
             state.become_follower(now, state.current_term, None)

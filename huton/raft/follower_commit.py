@@ -4,8 +4,8 @@
                               leader ── Stored ─────────► follower     once it is durable on the leader
 
 This takes one round trip to the leader, while waiting for the leader's commit index takes two. An entry of the leader's
-term is committed once it is durable on a majority (§5.4.2), no matter which node counts. A follower may therefore know
-of a commit before the leader does. Later reads must see that write, so ``huton.raft.reads`` waits for
+term is committed once it is durable on a majority (§5.4.2), whichever node counts the copies. A follower may therefore
+know of a commit before the leader does. Later reads must see that write, so ``huton.raft.reads`` waits for
 ``announced_durable_index``.
 
 Source: Paxos learners, which count acceptors themselves (Lamport, "Paxos Made Simple", §2.3).

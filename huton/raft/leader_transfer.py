@@ -1,8 +1,9 @@
 """Transfer leadership to another voter without waiting for an election timeout.
 
-A leader does this on request, when it is removed, or when its disk is full or slow. It first replicates its whole log
-to the target. New commands are held meanwhile, and then go to the node that leads afterwards. Membership cannot change
-during a transfer, and a transfer cannot start in a joint configuration.
+A leader does this in three cases: a caller requests it, the leader is removed from the cluster, or the leader's disk is
+full or slow. The leader first replicates its whole log to the target. New commands are held meanwhile, and then go to
+the node that leads afterwards. Membership cannot change during a transfer, and a transfer cannot start in a joint
+configuration.
 
 Source: Raft thesis §3.10.
 """

@@ -314,9 +314,9 @@ class RaftLog:
     def find_conflict_by_term(self, index: Index, term: Term) -> Index:
         """Return the last index up to *index* whose entry has a term not above *term*.
 
-        This is the last index at which two logs may match. A follower sends it when it rejects an AppendEntries, and
-        the leader repeats the search in its own log, so that a rejection skips whole terms on both sides. The result is
-        never below ``base_index``.
+        This is the last index at which two logs may match. A follower sends this index when it rejects an
+        AppendEntries, and the leader repeats the search in its own log, so that a rejection skips whole terms on both
+        sides. The result is never below ``base_index``.
 
         Source: Raft paper §5.3, the optimisation in its last paragraphs; etcd ``findConflictByTerm``.
         """

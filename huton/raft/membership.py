@@ -4,8 +4,9 @@ A configuration takes effect as soon as it is in a log (see ``configurations``),
 A change of more than one voter goes through a joint configuration, which needs majorities of both the old and the new
 voters. Any leader that sees the joint configuration committed appends the final one.
 
-A change of voters that cannot commit stops the cluster. So the leader first sends a new round of heartbeats, and
-appends the change only after majorities of the old and the new voters have replied. A member can still fail later.
+If a change of voters cannot be committed, the cluster becomes unavailable. So the leader first sends a new round of
+heartbeats, and appends the change only after majorities of the old and the new voters have replied. A member can still
+fail later.
 
 Source: Raft paper §6; thesis chapter 4; no change before the leader's own no-op is committed: "bug in single-server
 membership changes", raft-dev, 2015.

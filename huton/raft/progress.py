@@ -142,7 +142,7 @@ class Progress:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no entries are in flight to the follower. If so, no pending message brings it the commit index."""
+        """Whether no entries are in flight to the follower, so that a new commit index needs its own message."""
         return self.state is ProgressState.REPLICATE and not self.inflights
 
     def become_probe(self, next_index: Index, *, is_guess: bool = False) -> None:

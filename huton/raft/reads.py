@@ -3,8 +3,8 @@
 The leader records its commit index and opens a *round*. Its leadership is confirmed once a majority echoes this round
 or a later one. The round is the leader's own counter, never a caller's id, so an older reply cannot confirm it.
 
-A forwarded read counts as an echo from its sender, because it is sent after the read began and carries the sender's
-term. If the leader and the sender form a majority, as in a cluster of three, the read needs no round.
+A forwarded read counts as an echo from its sender, because the sender forwards it after the read began, and includes
+its own term. If the leader and the sender form a majority, as in a cluster of three, the read needs no round.
 
 A follower may have committed more than the leader knows of (``huton.raft.follower_commit``). Reads wait until the
 leader has committed those entries too.

@@ -210,9 +210,9 @@ def handle_append_reply(state: RaftState, now: int, event: Receive[Message]) -> 
 
 
 def handle_rejection(state: RaftState, progress: Progress, reply: AppendEntriesReply) -> None:
-    """Move the follower's next index back to the index suggested in its rejection, unless the rejection is stale.
+    """Move the follower's next index back to the index that the follower's rejection suggests, unless *reply* is stale.
 
-    A reordered or duplicated rejection is stale, because the follower may have received more entries since it was sent.
+    A reordered or duplicated rejection is stale, because the follower may have received more entries in the meantime.
     While probing, the leader normally accepts only a rejection of the latest probe.
 
     The exception is a follower that needs compacted entries. Probes to that follower start at the log's base index,
@@ -269,7 +269,7 @@ def handle_peer_unreachable(state: RaftState, now: int, event: PeerUnreachable) 
 
 
 def handle_peer_restarted(state: RaftState, now: int, event: PeerRestarted) -> None:
-    """Leader: reset a restarted follower's progress, so that only its new process's acknowledgements count.
+    """Leader: reset a restarted follower's progress, so that only acknowledgements from the new process count.
 
     Committed entries stay committed. Replies from the previous process may still arrive, relayed by another member. To
     recognize them, the leader starts a new heartbeat round here and ignores replies that carry an earlier round number.

@@ -313,7 +313,7 @@ class RaftState:
         self.reset_follower_state()
 
     def reset_follower_state(self) -> None:
-        """Clear this node's state about its leader, so that none of it ends up in a reply to a later leader."""
+        """Forget what this follower knows about its leader, so that replies to a later leader use no stale values."""
         self.matched = Index(0)
         self.ack_pending = False
         self.round_seen = 0

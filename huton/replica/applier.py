@@ -1,4 +1,4 @@
-"""Apply committed entries to the in-memory state, and decide when to checkpoint it."""
+"""Apply committed entries to the in-memory state, and decide when to save that state to disk (a checkpoint)."""
 
 from __future__ import annotations
 

@@ -3,8 +3,8 @@
 The history is kept only in memory. After a restart it starts at the checkpoint and fills as the log is replayed.
 Restoring a snapshot clears it, because a snapshot contains no history.
 
-Commands append to a ``ChangeBuffer``. An unwatched change costs nothing more: it is only read on request, and is
-discarded with the rest of its segment.
+Commands append to a ``ChangeBuffer``. A change that no watcher reads costs nothing beyond that append. The history
+stores changes in chunks, called segments, and discards a whole segment at a time.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ChangeHistory:
         self.newest.roll_back(revision)
 
     def start_segment(self) -> None:
-        """Start a new segment, and discard the oldest ones while the history exceeds its memory limit."""
+        """Start a new segment (a chunk of changes), and discard the oldest ones while the history is too large."""
         self._size += self.newest.size
         end = self.end
         self.newest = ChangeBuffer()

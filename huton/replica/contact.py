@@ -49,7 +49,7 @@ class ContactTracker:
         return now if silence is None else now - silence + self.timeout_ns
 
     def silence_ns(self, now: int) -> int | None:
-        """Return how long ago the member last heard from its cluster, or None if it has not since it started."""
+        """Return how long ago the member last heard from its cluster, or None if it has heard nothing since startup."""
         raft = self._raft
         if raft.role is LEADER and raft.quorums == ((raft.config.id,),):
             return 0

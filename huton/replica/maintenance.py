@@ -2,11 +2,11 @@
 
 An idle client session only expires when an entry is applied, so the leader writes an entry even if no client writes.
 
-The state machine reports when it needs a command (``huton.statemachine.Maintenance``), but not how many. If a command
-leaves a backlog, for example because keys expire faster than they are removed, the next entry holds several commands.
-The leader may write one command per ``INTERVAL_NS_MIN`` for free. Further commands cost *credit*, and each record that
-callers change earns credit. Maintenance thus keeps pace with the writes that cause it, and leaves at least half of the
-capacity to callers.
+The state machine reports when it needs a command (``huton.statemachine.Maintenance``), but not how many commands it
+needs. If a command leaves a backlog, for example because keys expire faster than they are removed, the next entry holds
+several commands. The leader may write one command per ``INTERVAL_NS_MIN`` for free. Further commands cost *credit*, and
+each record that callers change earns credit. Maintenance thus keeps pace with the writes that cause it, and leaves at
+least half of the capacity to callers.
 """
 
 from __future__ import annotations

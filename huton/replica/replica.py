@@ -147,10 +147,10 @@ class Replica:
 
     @property
     def may_read_alone(self) -> bool:
-        """Whether a read of ``state`` is linearizable without a read index, until the next step.
+        """Whether a read of ``state`` is linearizable without confirmation by a quorum. Valid until the next step.
 
         No other member can be elected or commit anything while this member is the only voter in every configuration in
-        its log. A new voter needs a configuration entry, which leaves this member only in the effects of a later step.
+        its log. Adding a voter takes a configuration entry, and only a later step can send that entry to other members.
         The state must also hold the writes of earlier terms, and every entry that a learner may have applied.
         """
         raft = self.raft

@@ -60,7 +60,7 @@ class Revisions:
             # The first checkpoint must store the counter, even if no command precedes it.
             self.last, self._changed = 0, True
         else:
-            raise CorruptRecord("state: the last revision is missing")
+            raise CorruptRecord("state: the record of the revision counter is missing")
 
     def change_version(self, index: int, version: int) -> None:
         """Switch to the data version *version* at entry *index*.

@@ -127,7 +127,7 @@ class BlockingClient:
     # ------------------------------------------------------------------ for subclasses that choose among nodes
 
     def _before_request(self, *, pinned: bool) -> None:
-        """Hook called before each request. A *pinned* request must use the current connection."""
+        """Hook called before each request. If *pinned*, the request uses a view and must stay on this connection."""
 
     def _attempt_timeout_s(self, *, connecting: bool) -> float:
         """Return how long to wait for one handshake, or for one reply."""

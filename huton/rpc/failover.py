@@ -1,4 +1,6 @@
-"""Client failover: choose which member to use, and when to switch. It has no I/O; trio and the simulator drive it.
+"""Client failover: choose which member to use, and when to switch.
+
+This module does no I/O; trio and the simulator drive it.
 
 A member *serves* if it completes a write or a linearizable read, since both need a quorum and an up-to-date copy. If
 calls are pending and no recent reply shows that the member serves, the client sends a *probe*: an empty linearizable
@@ -10,10 +12,10 @@ The client searches for another member in these cases:
 - The member reports that it has lost contact with its cluster.
 - The connection breaks.
 
-The client then dials all known addresses concurrently, starting each dial shortly after the previous one. It keeps an
-existing connection until another member has answered a probe. No member can answer during an election or without a
-quorum, so these events do not make clients switch. After a switch, ``PendingCalls`` resends each pending write with its
-original session and sequence number.
+The client then dials the known addresses in quick succession, without waiting for earlier dials to end. The client
+keeps an existing connection until another member has answered a probe. No member can answer during an election or
+without a quorum, so these events do not make clients switch. After a switch, ``PendingCalls`` resends each pending
+write with its original session and sequence number.
 """
 
 from __future__ import annotations

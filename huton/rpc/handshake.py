@@ -112,5 +112,5 @@ class ClientHandshake:
         elif isinstance(message, ClientReply) and self._incomplete is not None:
             self.welcome = merge_status(self._incomplete, message)
         elif not isinstance(message, ClientKeepAlive):
-            raise FrameError(f"expected a welcome, got a {type(message).__name__}")
+            raise FrameError(f"expected the member's handshake reply (ClientWelcome), got a {type(message).__name__}")
         return b""

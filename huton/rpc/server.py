@@ -156,7 +156,7 @@ async def authenticate_client(
     """
     hello = decode_client_frame(first_frame.kind, first_frame.payload)
     if not isinstance(hello, ClientHello):
-        raise FrameError("expected a hello as the client's first message")
+        raise FrameError("expected a handshake (ClientHello) as the client's first message")
     config = core.config
     if config.client_token is None:
         _check_access_without_token(core, stream)

@@ -212,8 +212,8 @@ def _init_worker() -> None:
 def _exit_with_parent() -> None:
     """Check every second that the parent process is alive, and exit once the parent has died.
 
-    A killed parent cannot stop its workers, and they would otherwise wait for work forever. They never see the shared
-    work pipe close, because each worker holds that pipe open.
+    A killed parent cannot stop its workers. Without this check, they would wait for work forever: they never see the
+    shared work pipe close, because each worker holds that pipe open.
     """
     parent = parent_process()
     assert parent is not None, "expected to run in a worker process"

@@ -1,4 +1,4 @@
-"""Assembles a run from its members, checks, workloads and faults, and drives it to the end."""
+"""Assemble a simulation run from members, checks, workloads and faults, and execute the run."""
 
 from __future__ import annotations
 

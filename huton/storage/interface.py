@@ -3,7 +3,7 @@
 A storage has two parts. The *log* (hard state, entries, identity, cluster info) is the source of truth and is synced
 after each batch. The *state* is written later, one synced checkpoint at a time. After a crash, the node starts from
 the last checkpoint and applies the later log entries again. A snapshot is a serialized checkpoint: one node reads it
-in chunks, and another node writes it and replaces its own state and log with it.
+in chunks, and another node stores the chunks and then replaces its own state and log with the snapshot.
 """
 
 from __future__ import annotations

@@ -326,7 +326,7 @@ def decode_checkpoint(salt: int, record: bytes) -> Snapshot:
 
 
 def value_checksum_seed(salt: int) -> int:
-    """Return the checksum seed for state values with this *salt*. Callers cache it to keep reads fast."""
+    """Derive the initial checksum value for state records from the cluster's *salt*. Callers cache the result."""
     return crc32(STATE_PREFIX, versioned_salt(salt))
 
 

@@ -383,7 +383,7 @@ class LmdbStorage:
 
 
 def _create_environments(path: Path, identity: Identity, map_size_bytes: int) -> None:
-    """Create and sync the log and state environments of a new directory. They contain only the node's identity."""
+    """Create and sync the LMDB environments for a new directory's log and state. Store only the node's identity."""
     records = {
         layout.IDENTITY_KEY: layout.encode_identity(identity),
         layout.GENERATION_KEY: layout.encode_generation(layout.checksum_salt(identity.incarnation), 0),

@@ -219,7 +219,8 @@ class LmdbLog:
     def flush_journal(self) -> None:
         """Move the log entries in the journal (the write-ahead file) to LMDB.
 
-        In LMDB, a corrupt entry is detected. At the end of the journal, it would be mistaken for a torn write.
+        Corruption of an entry can then be detected. In the journal, a corrupt last entry would be mistaken for a write
+        that a crash interrupted.
         """
         if self._journal.pending[1]:
             self._commit((), (), self.bounds)

@@ -7,8 +7,8 @@ reads the pages as bytes and checks three things for each page:
 - its keys are ascending and within the bounds that the parent page sets;
 - the sizes of its items (which LMDB calls nodes) add up to the recorded size.
 
-Records have their own checksums. A transaction's pages do not change while a read transaction is open on it, so they
-can be read from the file safely.
+Records have their own checksums. LMDB never changes the pages that an open read transaction uses, so those pages can be
+read from the file safely.
 """
 
 from __future__ import annotations

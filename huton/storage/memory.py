@@ -63,7 +63,8 @@ DIGEST_BYTES: Final = 32
 class MemoryState:
     """An in-memory ``LiveState``.
 
-    A checkpoint replaces the dict and the key list instead of modifying them, so scans and pinned views need no copy.
+    A checkpoint replaces the dict and the key list instead of modifying them, so scans and point-in-time views need no
+    copy.
     """
 
     def __init__(self, items: dict[bytes, bytes] | None = None, cluster_time: int = 0) -> None:
@@ -545,8 +546,8 @@ class MemoryStorage:
 
         Args:
             keep: how many of the ``unsynced`` writes survive anyway. The oldest writes survive, because each write is
-                an atomic transaction on top of the previous one. After a failed sync, the surviving writes are
-                readable but not durable: only the process crashed, and the page cache still has them.
+                an atomic transaction on top of the previous one. If ``fail_sync`` was called, the surviving writes are
+                readable but not durable, like data that a crashed process has left in the page cache.
             keep_checkpoint: whether an unsynced checkpoint reached the disk.
         """
         if not 0 <= keep <= len(self._unsynced):

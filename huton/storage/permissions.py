@@ -1,8 +1,8 @@
 """Make files in a data directory inherit the directory's owner and permissions.
 
 Files that root creates are given to the directory's owner, so one run under sudo does not lock a service out. In a
-shared directory, every user who may write to the directory may also use its files, because any of them may run the node
-next.
+shared directory, every user who may write to the directory may also use its files, because any of these users may run
+the node next.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class BaseCluster:
         """Run ``function(node, *args)`` as a simulated process on each of the members *on*.
 
         The program crashes and pauses together with its member. When the member restarts, the program restarts too,
-        unless it had already returned.
+        unless *function* had already returned.
 
         Like a supervised service, the program also restarts after 1 second if it raises ``NoLeader``, ``Overloaded``,
         ``StorageFull`` or ``OutcomeUnknown``. Any other exception fails the test.
@@ -256,7 +256,7 @@ def _make_test_bucket(process: UserProcess, thread: Any, name: bytes) -> Bucket:
 def _with_node(
     function: Callable[..., object], args: tuple[object, ...], loop_kind: LoopKind
 ) -> Callable[[UserProcess], Awaitable[None]]:
-    """Return a program that opens a node, waits until it is ready, and passes it to *function*."""
+    """Return a program that opens a node, waits until the node is ready, and calls *function* with the node."""
     config = Config(name="simulated", data_dir="simulated", expect=1)
 
     async def on_trio(process: UserProcess) -> None:

@@ -86,7 +86,7 @@ async def _drive_clock(thread: CooperativeThread, clock: trio.testing.MockClock,
 def trio_scheduler_rng() -> Random:
     """Return the random number generator that orders trio's runnable tasks, so that it can be seeded.
 
-    trio exposes it through its Hypothesis entry point.
+    trio exposes this generator through the plugin that it provides for Hypothesis.
     """
     registered: list[Random] = []
     stub = ModuleType("hypothesis")

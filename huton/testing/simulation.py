@@ -124,7 +124,7 @@ class UserProcess:
 
     @property
     def is_running(self) -> bool:
-        """Whether the simulated process may run. It may not while the cluster member that hosts it is paused."""
+        """Whether the simulated process may run. False while the cluster member that hosts the process is paused."""
         return self.member is None or self.member.paused_until <= self.simulation.world.now
 
     # ------------------------------------------------------------------ for open_node

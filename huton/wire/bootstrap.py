@@ -79,7 +79,7 @@ class BootstrapProposal:
 
 @attrs.frozen(kw_only=True)
 class BootstrapAborted:
-    """Sent by the node that proposed a new cluster: it has abandoned the proposal, which will never take effect."""
+    """Sent by the node that proposed a new cluster, to say that the abandoned proposal will never take effect."""
 
     cluster_id: ClusterId
 

@@ -100,7 +100,8 @@ class ForwardReads:
     Attributes:
         epoch: a random id of the sender's process.
         requests: one id per read.
-        term: the sender's term, which confirms that it still follows this leader. Older versions omit it.
+        term: the sender's term, which confirms that the sender still follows this leader. Older versions omit this
+            field.
     """
 
     epoch: int

@@ -1,9 +1,9 @@
 """Delay commit updates, the empty AppendEntries that only carry a new commit index, until other traffic replaces them.
 
-The leader produces a commit update after each commit. If a client writes sequentially, sending it at once would wake
-each follower once more per write, just as the next write arrives. The delay is safe, because the network may also delay
-messages (rule D5 in docs/disk.md). It only affects local reads on a follower: replies to linearizable reads and to
-forwarded writes carry the commit index themselves.
+The leader produces a commit update after each commit. If a client writes sequentially, sending each update at once
+would wake each follower once more per write, just as the next write arrives. The delay is safe, because the network may
+also delay messages (rule D5 in docs/disk.md). The delay only affects local reads on a follower: replies to linearizable
+reads and to forwarded writes carry the commit index themselves.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class CommitUpdates:
             self.deadline = None
 
     def flush_due(self, now: int) -> None:
-        """Send the held messages if their deadline has passed."""
+        """Send the delayed messages if their deadline has passed."""
         if self.deadline is not None and self.deadline <= now:
             self.deadline = None
             for to in tuple(self._held):

@@ -57,7 +57,7 @@ class Outbox:
         return second if first is None or (second is not None and second < first) else first
 
     def flush_due(self, now: int) -> None:
-        """Send the held messages whose deadline has passed."""
+        """Send the delayed messages whose deadline has passed."""
         self._now = now
         if self._commit_updates.deadline is not None and self._commit_updates.deadline <= now:
             self._commit_updates.flush_due(now)

@@ -2,9 +2,9 @@
 
 A commit or a round of leadership confirmation only needs the fastest majority. With sequential requests, the other
 followers would still wake and sync for each one, and the leader would process their replies. So a follower whose last
-reply arrived after the decision is marked as *delayed*. If a faster follower fails or slows down, one request takes up
-to ``FLUSH_INTERVAL_NS`` longer, and then the delayed follower takes its place. The delay is safe, because the network
-may also delay or lose messages (rule D5 in docs/disk.md).
+reply arrived after a majority had already replied is marked as *delayed*. If a faster follower fails or slows down, one
+request takes up to ``FLUSH_INTERVAL_NS`` longer, and then the delayed follower replaces that follower in the quorum.
+The delay is safe, because the network may also delay or lose messages (rule D5 in docs/disk.md).
 
 The term *thrifty* comes from the Paxos literature.
 """
@@ -155,7 +155,7 @@ class ThriftySender:
         return True
 
     def flush_due(self, now: int) -> None:
-        """Send the held messages if their deadline has passed."""
+        """Send the delayed messages if their deadline has passed."""
         if self.deadline is not None and self.deadline <= now:
             self._flush_all(now)
 

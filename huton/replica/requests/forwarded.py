@@ -58,7 +58,7 @@ class QueuedWrite:
     Attributes:
         id: its proposal id in the Raft core.
         size: the bytes that it counts towards the sender's queue limit.
-        deadline: when its caller has certainly timed out.
+        deadline: the time by which the write's caller has certainly timed out.
     """
 
     def __init__(self, id: RequestId, command: bytes, size: int, deadline: int) -> None:

@@ -1,7 +1,7 @@
 """The pending linearizable reads of this node's callers.
 
-Any member accepts any read. It asks the leader for a read index and waits until that index is applied locally. The
-read ends in exactly one ``LocalReadReady``, or in an error at its deadline.
+Any member accepts any read. The member asks the leader for a read index and waits until that index is applied locally.
+The read ends in exactly one ``LocalReadReady``, or in an error at its deadline.
 """
 
 from __future__ import annotations

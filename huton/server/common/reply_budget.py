@@ -1,6 +1,7 @@
 """Limit the memory of large replies that clients have not read yet, across all connections of an event loop.
 
-A handler that may build a large reply waits for its turn, reads, and checks the budget without yielding in between:
+A handler that may build a large reply first waits for its turn. It then reads the data and checks the budget, without
+yielding between these two steps:
 
     await budget.wait_turn()
     entries = bucket.get_many_local(keys)

@@ -9,8 +9,9 @@ A client can start a large request and then stall, so the server reserves the fu
     ...
     reservation.release()                               # the request has been answered
 
-A request with a reservation can always complete. While others are waiting, clients that hold a reservation and have
-sent nothing for ``IDLE_TIMEOUT_S`` are disconnected one at a time, longest idle first. No other client is evicted.
+A request with a reservation can always complete. While other requests are waiting for memory, clients that hold a
+reservation and have sent nothing for ``IDLE_TIMEOUT_S`` are disconnected one at a time, longest idle first. No other
+client is evicted.
 """
 
 from __future__ import annotations

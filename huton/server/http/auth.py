@@ -1,7 +1,7 @@
 """Check the bearer token and ``Host`` header of a request, without I/O.
 
 A node without a token must check ``Host`` to prevent DNS rebinding. The owner of ``evil.example`` can point that name
-to 127.0.0.1 after a browser has loaded a page from it. The page can then query the user's machine and read the
+to 127.0.0.1 after a browser has loaded a page from that site. The page can then query the user's machine and read the
 responses, because the origin is unchanged. However, the browser still sends ``evil.example`` in ``Host``. A
 cross-origin page can neither read nor write: the browser hides the responses, and the CORS preflight for ``PUT`` and
 ``DELETE`` fails.

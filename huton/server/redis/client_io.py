@@ -92,7 +92,7 @@ class StreamTransport:
         session: the client's session.
         polled_stream: the connection.
         pipeline_budget: the server's read-ahead budget.
-        slot: the connection's slot. It is admitted at the first reply after authentication.
+        slot: counts the connection against the client limit, from the first reply after authentication on.
     """
 
     def __init__(

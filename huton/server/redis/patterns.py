@@ -118,7 +118,7 @@ def _atoms(pattern: bytes) -> Iterator[tuple[bytes | None, bytes | None]]:
 
 
 def _parse_character_class(pattern: bytes, position: int) -> tuple[set[int], int]:
-    """Parse the character class that starts at *position*. Return its bytes and the position of its ``]``."""
+    """Parse the character class that starts at *position*. Return the bytes that it matches, and the index of ``]``."""
     negated = pattern[position : position + 1] == b"^"
     position += negated
     members: set[int] = set()

@@ -49,9 +49,9 @@ class LeaderClock:
 class ClusterTimeCheck(Check):
     """Cluster time never decreases along the log, and advances no faster than the leader's clock.
 
-    Cluster time is the timestamp that the leader puts on each log entry. A jump of the leader's clock advances it by at
-    most one election timeout. While the cluster has no leader, cluster time is paused, because a new leader resumes
-    from the last time that the previous leader wrote or sent. The cluster time that passes between two entries
+    Cluster time is the timestamp that the leader puts on each log entry. A jump of the leader's clock advances cluster
+    time by at most one election timeout. While the cluster has no leader, cluster time is paused, because a new leader
+    resumes from the last time that the previous leader wrote or sent. The cluster time that passes between two entries
     therefore never exceeds the real time between them.
     """
 

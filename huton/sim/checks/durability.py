@@ -301,7 +301,7 @@ class MatchDurable(Check):
 
 
 class CommitDurable(Check):
-    """A member commits an entry, or acknowledges its write, only once the entry is on the disks of a quorum."""
+    """A member commits an entry, or reports success to a client, only once the entry is on the disks of a quorum."""
 
     name = "commit-durable"
     source = "Raft paper §5.3; rule R6"

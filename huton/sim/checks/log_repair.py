@@ -19,7 +19,7 @@ __all__ = ["ConflictingEntriesTruncated", "SnapshotReplacesLog"]
 
 
 class ConflictingEntriesTruncated(Check):
-    """A follower deletes an entry that conflicts with the leader's, and all entries after it."""
+    """A follower deletes an entry that conflicts with the leader's log, and all later entries."""
 
     name = "tail-replaced"
     source = "Raft paper, Figure 2, AppendEntries RPC, receiver 3"

@@ -150,7 +150,7 @@ class SingleConfigurationChange(Check):
 
 
 class ChangeReportedAfterCommit(Check):
-    """A membership change is reported as done only after it commits, because a new leader could undo it until then."""
+    """A membership change is reported as done only once committed, because a new leader could undo it before that."""
 
     name = "change-told"
     source = "Raft thesis §4.1"
@@ -259,7 +259,7 @@ class RemovalJustified(Check):
 
 
 class RemovalNoticeFresh(Check):
-    """A member tells a node that it was removed only after catching up with the log, as the node may have rejoined."""
+    """A member catches up with the log before it sends a removal notice, because the removed node may have rejoined."""
 
     name = "removal-known"
     source = "huton/raft/membership.py, notify_non_members"

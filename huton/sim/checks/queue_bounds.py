@@ -64,7 +64,7 @@ class BoundedReadRetries(Check):
 
 
 class WritesRequeuedOnDisconnect(Check):
-    """When its connection to the leader breaks, a member queues its forwarded writes again, as the replies are lost."""
+    """A member that loses its connection to the leader queues its forwarded writes again, as the replies are lost."""
 
     name = "asks-again"
     source = "huton/replica/requests/router.py, on_peer_unreachable"

@@ -111,7 +111,7 @@ class NewerTermAdopted(Check):
 
 
 class StaleTermRejected(Check):
-    """A member answers a request from an older term with its own term, so that a stale leader steps down."""
+    """If a request has an older term, the member replies with the current term, so that a stale leader steps down."""
 
     name = "term-told"
     source = "Raft paper, Figure 2, both RPCs, receiver 1"

@@ -126,8 +126,8 @@ class VoteDecision(Check):
     """A member grants a vote or PreVote if and only if Raft requires it, given the messages that it has received.
 
     - A member that has not voted in a term must vote for a candidate with an up-to-date log.
-    - A member that has recently heard from a leader, and is still connected to that leader, denies PreVotes. It also
-      ignores a candidate's newer term, and does not campaign.
+    - A member that has recently heard from a leader, and is still connected to that leader, denies PreVotes. That
+      member also ignores a candidate's newer term, and does not campaign.
     - If two voters send each other PreVotes, only the voter with the longer log continues. If their logs are equal, the
       voter with the lower id continues.
     """

@@ -85,7 +85,7 @@ def save_failure(schedule: Schedule, report: RunReport, directory: Path) -> None
 
 
 def report_failure(config: CampaignConfig, report: RunReport, directory: Path) -> None:
-    """Print the failure and the command that reproduces it, and save its schedule in *directory*."""
+    """Print the failure and the command that reproduces it, and save the failed run's schedule in *directory*."""
     command = " ".join(rerun_arguments(config, report.seed))
     click.echo(f"seed {report.seed} {format_verdict(report)}\n  again: python -m huton.sim {command}")
     save_failure(config.schedule(report.seed), report, directory)

@@ -1,4 +1,4 @@
-"""Generate a pytest test that reproduces a failure and includes its explanation."""
+"""Generate a pytest test that reproduces a failure and includes an explanation of that failure."""
 
 from __future__ import annotations
 

@@ -258,7 +258,7 @@ def _draw_split_pair(rng: KeyedRandom, options: Options, healthy_quorum: tuple[s
 
 
 def draw_faults(rng: KeyedRandom, profile: Profile, options: Options) -> list[Fault]:
-    """Draw the faults of a run. All of them start before the time at which the cluster heals (its faults end)."""
+    """Draw the faults of a run. Each starts before the heal time, at which fault injection ends."""
     chosen = [
         template
         for template in profile.templates

@@ -221,7 +221,7 @@ class SimDisk(Generic[MemberT]):
         """Read entries from the log, and pass them to the member after a delay.
 
         If the entries are truncated from the log during the delay, the read gets no reply. The member no longer needs
-        them, because a truncation means that it is no longer the leader.
+        the entries, because a member that truncates its log is no longer the leader.
         """
         self._call_later(self._draw_latency_ns() // 4, lambda: self._finish_read(effect))
 

@@ -25,7 +25,7 @@ __all__ = ["Environment", "MemberProtocol", "MemberT"]
 
 
 class MemberProtocol(Protocol):
-    """The interface of a simulated member that its disk and its replica use. ``SimMember`` implements it."""
+    """The interface through which a simulated disk and replica call their member, a ``SimMember``."""
 
     replica: Replica | None
     incarnation: int

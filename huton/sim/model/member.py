@@ -92,7 +92,7 @@ class SimInbox:
         self._world.call_later(max(0, self._member.paused_until - self._world.now), lambda: self._wake(incarnation))
 
     def _wake(self, incarnation: int) -> None:
-        """Handle one queued input. Each input is a separate step, so that a fault can occur between two of them."""
+        """Handle one queued input. Each input is a separate step, so that a fault can occur between two inputs."""
         member, world = self._member, self._world
         if member.incarnation != incarnation or member.replica is None or not self._waiting:
             return
@@ -381,7 +381,7 @@ class SimMember:
         return None if transfer is None else transfer.term
 
     def on_snapshot_sent(self, transfer: SimSnapshotTransfer[SimMember], peer: str, *, accepted: bool) -> None:
-        """Notify the replica that its snapshot transfer to *peer* has ended, and whether the peer accepted it."""
+        """Tell the replica that a snapshot transfer to *peer* has ended, and whether *peer* accepted the snapshot."""
         if self._transfers_by_peer.get(peer) is transfer:
             del self._transfers_by_peer[peer]
         if self.replica is not None:

@@ -1,8 +1,8 @@
 """Benchmark ``shrink`` on the failures that mutants (deliberately injected bugs) cause.
 
 For each mutant that the simulator catches, the benchmark shrinks and explains the failure in a copy of the package that
-contains the mutant. The shrunk schedule must pass on the unmodified code. If it fails there too, it demonstrates some
-other problem than the mutant.
+contains the mutant. The shrunk schedule must pass on the unmodified code. A schedule that fails there too demonstrates
+some other problem than the mutant.
 """
 
 from __future__ import annotations

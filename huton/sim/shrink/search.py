@@ -83,7 +83,7 @@ def _drop_faults(schedule: Schedule, run: FailingRun, rng: ShrinkRandom) -> Sche
 
 
 def _cut_time(schedule: Schedule, run: FailingRun, rng: ShrinkRandom) -> Schedule:
-    """Remove a random time range and its operations. Faults within the range move to its start."""
+    """Remove a random time range, with the operations in that range. Faults in the range move to where it began."""
     heal_at = schedule.options.heal_at_ns
     start, end = sorted([rng.below(min(run.report.at, heal_at)) for _ in range(2)])
 

@@ -62,7 +62,7 @@ class TcpLinks(Links):
         )
 
     def start_process(self, member: SimMember) -> None:
-        """Start a process for *member*. The process starts its Raft replica once the peers have accepted it."""
+        """Start a process for *member*. The Raft replica starts once the peers have accepted the process."""
         name = member.name
         if name in self._network.processes:
             return  # The process is already waiting for admission.

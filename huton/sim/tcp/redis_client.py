@@ -1,9 +1,9 @@
 """Simulated Redis clients that send pipelines on one connection and match the replies in order.
 
-Operations on shared keys go into the linearizability check. Each client also has a private key, for which it knows the
-exact reply to every command, also within MULTI and EXEC. Clients disconnect mid-pipeline, lose connections, and
-sometimes connect to the peer port by mistake. Occasionally a client stops reading replies but keeps sending commands,
-which tests the server's backpressure.
+Operations on shared keys go into the linearizability check. Each client also has a key that no other client uses, for
+which it knows the exact reply to every command, also within MULTI and EXEC. Clients disconnect mid-pipeline, lose
+connections, and sometimes connect to the peer port by mistake. Occasionally a client stops reading replies but keeps
+sending commands, which tests the server's backpressure.
 """
 
 from __future__ import annotations
@@ -374,7 +374,7 @@ class RedisClient:
         return b"%s's %d" % (self.name.encode(), self._private_key_number)
 
     def _make_private_command(self, draw: int, unique: bytes) -> tuple[bytes, ...]:
-        """Create a random command on the key that only this client uses, record its expected reply, and return it."""
+        """Return a random command on the key that only this client uses, and record the reply to expect."""
         key = self._private_key
         if draw % 3 == 0:
             self._add_pending("get", key, expected=RespReply(b"$", self._private_value))

@@ -122,7 +122,8 @@ class SimRpcClient:
 
     Attributes:
         name: "p1", "p2" and so on.
-        history: the client's operations on shared keys. They have no log indexes, which a remote client cannot see.
+        history: the client's operations on shared keys. Log indexes are omitted, because a remote client cannot see
+            them.
         open: the number of calls in flight.
     """
 
@@ -306,7 +307,7 @@ class SimRpcClient:
         self._call(partial(self._calls.write, self._world.now, command), on_done)
 
     def _read_private(self) -> None:
-        """Read the key that only this client writes, and check that it has the value that the client wrote last.
+        """Read the key that only this client writes, and check that the result is the value that the client wrote last.
 
         The read uses the member's local state.
         """

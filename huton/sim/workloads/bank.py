@@ -1,8 +1,8 @@
 """The bank workload: clients use the production transaction code to move money between accounts in two buckets.
 
-A transfer moves no money while the source account is on hold, which an expiring key indicates. An audit transaction
-scans all accounts and writes their total, and every transfer reads that total. Transactions therefore conflict through
-single keys, scanned ranges and key expiry.
+A key with a TTL can put an account on hold. While that key exists, transfers from the account move no money. An audit
+transaction scans all accounts and writes their total, and every transfer reads that total. Transactions therefore
+conflict through single keys, scanned ranges and key expiry.
 """
 
 from __future__ import annotations

@@ -230,7 +230,7 @@ class _CommandRecorder:
         self._waiting.append((slice(first, len(self.operations)), is_transaction, resume))
 
     def deliver_results(self, result: TransactionResult) -> None:
-        """Resume each queued command that is waiting for the transaction, and pass it its own part of *result*."""
+        """Resume each queued command that is waiting for the transaction, with that command's part of *result*."""
         for span, is_transaction, resume in self._waiting:
             results = result.results[span]
             failed = next(

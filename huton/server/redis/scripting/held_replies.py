@@ -5,7 +5,7 @@ After ``-OUTCOMEUNKNOWN`` the fallback may increment twice, and after any other 
 increments. Only connection errors avoid the fallback, and redis-py reports both ``-LOADING`` and a closed connection as
 connection errors. So these scripts:
 
-- hold the reply while the outcome is unknown, and the node retries the write under the same session;
+- delay the reply while the outcome is unknown, and meanwhile retry the write so that it applies at most once;
 - answer ``-LOADING`` if nothing was written;
 - close the connection without a reply if the outcome can never be known.
 """
