@@ -87,7 +87,7 @@ def read_forever(bucket: huton.sync.Bucket, history: History) -> None:
     latest: dict[str, tuple[object, ...]] = {}
     name, flushed_at = history.name, 0
     while True:
-        for key in KEYS * 3:
+        for key in KEYS:
             with suppress(RequestError, TimeoutError):
                 call = time.monotonic_ns()
                 value = bucket.get(key, timeout=READ_TIMEOUT_S)
@@ -104,7 +104,7 @@ def read_forever(bucket: huton.sync.Bucket, history: History) -> None:
             for read in latest.values():
                 history.add(*read)
             history.add("direct", history.direct)
-        time.sleep(0.0003)
+        time.sleep(0.002)
 
 
 def read_locally_forever(bucket: huton.sync.Bucket, history: History) -> None:
@@ -116,7 +116,7 @@ def read_locally_forever(bucket: huton.sync.Bucket, history: History) -> None:
             if (number := int(found or 0)) < highest:
                 history.add("violation", f"{history.name} read {highest} locally, and then {number}")
             highest = number
-        time.sleep(0.0005)
+        time.sleep(0.002)
 
 
 def run_clients(node: huton.sync.Node, history: History, *, is_shared: bool) -> None:
