@@ -329,6 +329,18 @@ def soak(session: nox.Session) -> None:
         session.run("python", "-m", "tests.soak", *session.posargs)
 
 
+@nox.session(name="direct-reads")
+def direct_reads(session: nox.Session) -> None:
+    """Check direct reads for linearizability with real processes, and then with each safeguard broken.
+
+    Arguments go to ``tests.direct_reads`` instead.
+    """
+    session.install("-e", ".", *group("tests"))
+    session.run("python", "-m", "tests.direct_reads", *session.posargs)
+    if not session.posargs:
+        session.run("python", "-m", "tests.direct_reads", "--broken")
+
+
 @nox.session
 def workers(session: nox.Session) -> None:
     """Kill web workers that share a data directory, for one minute. Arguments go to ``tests.workers``."""
@@ -438,7 +450,7 @@ def _install_tlc(session: nox.Session) -> None:
 @nox.session
 def build(session: nox.Session) -> None:
     """Build the sdist and the wheel, and type-check the examples against the installed wheel."""
-    session.install("build[uv]", "mypy", "hypothesis", "pytest", *group("examples"), *group("dask"))
+    session.install("build[uv]", "mypy", "pyright", "hypothesis", "pytest", *group("examples"), *group("dask"))
     shutil.rmtree("dist", ignore_errors=True)
     session.run("python", "-m", "build", "--quiet", "--installer", "uv")
     (wheel,) = Path("dist").glob("*.whl")
@@ -448,4 +460,5 @@ def build(session: nox.Session) -> None:
     programs = [str(path.resolve()) for folder in folders for path in Path(folder).glob("*.py")]
     with session.chdir(session.create_tmp()):
         session.run("mypy", "--strict", "--config-file=", *programs)
+        session.run("pyright", *programs)
         session.run("huton", "--help", silent=True)
