@@ -12,7 +12,7 @@ from itertools import islice
 from threading import Event  # noqa: TID251  # starts no thread; only used to sleep in a worker thread
 from typing import Final
 
-__all__ = ["PacedChanges"]
+__all__ = ["PacedChanges", "yield_gil"]
 
 BATCH_CHANGES: Final = 512
 """The number of changes written between two pauses: 1 to 2 ms of work."""
@@ -21,12 +21,18 @@ PAUSE_S: Final = 0.01
 """The length of each pause."""
 
 YIELD_S: Final = 0.00001
-"""The wait between two batches when the checkpoint must not pause. It lets a waiting thread take the GIL.
-
-LMDB releases the GIL in each write, but usually takes it back before a waiting thread has woken up.
-"""
+"""A wait that is just long enough for a waiting thread to take the GIL."""
 
 Change = tuple[bytes, bytes | None]
+
+
+def yield_gil() -> None:
+    """Let a thread that waits for the GIL run.
+
+    Otherwise an event loop would wait 5 ms after each of its system calls, and longer behind compiled code, which is
+    never preempted. LMDB releases the GIL in each write, but usually takes it back before a waiting thread wakes up.
+    """
+    Event().wait(YIELD_S)
 
 
 class PacedChanges:

@@ -13,13 +13,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn
 
+import attrs
 import trio
 
 from huton.errors import CorruptRecord, NoRoom, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
 from huton.eventloop.wakeup import Wakeup
-from huton.node.checkpoint_pacing import PacedChanges
+from huton.node.checkpoint_pacing import PacedChanges, yield_gil
 from huton.node.histogram import LatencyHistogram
 from huton.node.timers import STALL_THRESHOLD_NS
 from huton.raft.effects import DropSnapshot, Persist, PersistSnapshot, ReadLog
@@ -390,6 +391,7 @@ class DiskDriver:
 
     def _write_checkpoint(self, effect: Checkpoint) -> FreeSpace | None:
         """Write the checkpoint; return the remaining free space, or None if the checkpoint does not fit."""
+        effect = attrs.evolve(effect, changes=attrs.evolve(effect.changes, between_chunks=yield_gil))
         if not checkpoint_fits(effect, self._storage.free_space()):
             return None
         try:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
-from time import sleep  # noqa: TID251  # reads no clock; only used to release the GIL
 from typing import Final
 
 import attrs
@@ -12,11 +11,7 @@ import attrs
 __all__ = ["CheckpointBatch"]
 
 CHUNK_KEYS: Final = 2048
-"""The number of keys that the checkpoint thread sorts or measures before it releases the GIL: about 1 ms of work.
-
-Without these releases, an event loop in another thread would wait 5 ms for the GIL after each of its system calls. In
-the compiled build, which is never preempted, the event loop would wait until the whole batch is done.
-"""
+"""The number of keys that are sorted or measured between two calls of ``between_chunks``: about 1 ms of work."""
 
 
 @attrs.frozen
@@ -26,10 +21,12 @@ class CheckpointBatch:
     Attributes:
         sorted_head: changes that are already sorted, with keys below all those in ``unsorted``.
         unsorted: the remaining changes. The mapping must not be modified.
+        between_chunks: called regularly while the keys are sorted or measured, so that other threads can run.
     """
 
     sorted_head: Sequence[tuple[bytes, bytes | None]]
     unsorted: Mapping[bytes, bytes | None]
+    between_chunks: Callable[[], object] | None = None
 
     def __len__(self) -> int:
         return len(self.sorted_head) + len(self.unsorted)
@@ -50,9 +47,8 @@ class CheckpointBatch:
                 yield len(key) + len(unsorted[key] or b"")
 
     def _key_chunks(self) -> Iterator[list[bytes]]:
-        """Yield the keys of ``unsorted`` in chunks, and let other threads run between the chunks."""
         keys = list(self.unsorted)
         for start in range(0, len(keys), CHUNK_KEYS):
-            if start:
-                sleep(0)
+            if start and self.between_chunks is not None:
+                self.between_chunks()
             yield keys[start : start + CHUNK_KEYS]

@@ -30,7 +30,7 @@ IO_MODULES: Final = (
     # The simulator has its own storage.
     *("storage/lmdb.py", "storage/directory.py"),
     # Configuration and system access: the simulator uses only their types.
-    *("config.py", "base/tls.py", "eventloop/env.py", "base/text.py", "base/cli_output.py"),
+    *("api/interface.py", "config.py", "base/tls.py", "eventloop/env.py", "base/text.py", "base/cli_output.py"),
     # The socket code for Redis and HTTP clients: again only the types are used.
     *(
         "server/common/lingering_close.py",
@@ -51,6 +51,8 @@ SIMULATED: Final = sorted(
             "statemachine/context.py",
             "statemachine/protocols.py",
             "base/address.py",
+            "base/declined.py",
+            "base/lazy_exports.py",
             "base/log_limiter.py",
             "errors.py",
             "api/changes.py",
@@ -536,11 +538,11 @@ HEAVY_IMPORTS: Final = ("trio", "lmdb", "h11", "click", "msgspec", "hypothesis")
     [
         ("import huton", ()),
         ("from huton import Config, OutcomeUnknown", ()),
-        ("import huton.raft", ()),
+        ("from huton.raft import Raft", ()),
         ("import huton.statemachine", ()),
         ("from huton.replica import Replica", ("msgspec",)),
         ("import huton.sim.world", ("msgspec",)),
-        ("from huton import open_node", ("trio", "lmdb", "msgspec")),
+        ("import huton.storage.lmdb", ("lmdb", "msgspec")),
     ],
 )
 def test_an_import_loads_no_more_than_it_needs(statement: str, loaded: Sequence[str]) -> None:

@@ -30,4 +30,12 @@ def test_sorted_chunks_are_merged() -> None:
     Random(1).shuffle(shuffled)
 
     assert [key for key, _ in CheckpointBatch((), dict.fromkeys(shuffled))] == keys
-    assert list(CheckpointBatch((), dict.fromkeys(shuffled, b"v")).sizes()) == [7] * len(keys)
+
+
+def test_other_threads_get_a_turn_between_chunks() -> None:
+    turns: list[None] = []
+    keys = [b"%06d" % number for number in range(2 * CHUNK_KEYS + 1)]
+    changes = CheckpointBatch((), dict.fromkeys(keys, b"v"), lambda: turns.append(None))
+
+    assert (list(changes.sizes()), len(turns)) == ([7] * len(keys), 2)
+    assert (len(list(changes)), len(turns)) == (len(keys), 4)
