@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final, TypeVar
 
 import trio
@@ -21,7 +22,7 @@ from huton.api.status_builder import add_storage_metrics, build_member_reports, 
 from huton.base.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
 from huton.errors import NoLeader, Overloaded
-from huton.kv.commands import Acquire
+from huton.kv.commands import Acquire, Command, encode_command
 from huton.kv.queries import Query, ReadContext
 from huton.node.admin import MembershipAdmin
 from huton.node.backend import TaskBackend
@@ -30,6 +31,7 @@ from huton.node.core import NodeCore
 from huton.node.interface import Core
 from huton.node.lifecycle import run_in_background
 from huton.node.read_snapshots import ReadSnapshot
+from huton.node.request_waiters import Result
 from huton.statemachine import StateReader
 
 __all__ = ["InProcessBackend", "LocalBackend"]
@@ -120,9 +122,30 @@ class LocalBackend(InProcessBackend):
     def __init__(self, core: NodeCore) -> None:
         super().__init__(core, TaskBackend(core))
         self.core: Final = core
+        self._token = trio.lowlevel.current_trio_token()
         self.warning_log: Final = RateLimitedLog(log.warning)
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
         self.try_get = core.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
+
+    def start_write_from_thread(self, command: Command, on_result: Callable[[Result | None], object]) -> None:
+        """Start to write *command* without a task. Any thread may call this method.
+
+        *on_result* is called exactly once, in any thread. Its argument is the result, the error, or None if the node is
+        not serving and the write has not started.
+        """
+
+        def start() -> None:
+            driver = self.core.driver
+            if driver is not None and driver.is_open and self.guard.is_open:
+                driver.start_write(partial(encode_command, command), on_result)
+            else:
+                on_result(None)
+
+        if self.guard.is_open:  # In a forked child, the token still accepts functions, but no thread runs them.
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(start)
+                return
+        on_result(None)
 
     async def metrics(self) -> Metrics:
         return await add_storage_metrics(self.core, self.collect_metrics())

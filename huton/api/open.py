@@ -6,19 +6,15 @@ import logging
 import os
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import partial
 from math import inf
 from typing import Final, Unpack
 
-import attrs
 import trio
 
 from huton.api.arguments import TIMEOUT_S_MAX
-from huton.api.local import LocalBackend
 from huton.api.node import Node
 from huton.api.pickling import allow_pickling
 from huton.api.remote.backend import RpcBackend
-from huton.api.remote.handlers import install_rpc_handler, serve_inspection_socket
 from huton.api.remote.open import open_cluster, open_shared, release_directory
 from huton.api.simulation_hook import simulated_process
 from huton.config import (
@@ -32,19 +28,13 @@ from huton.config import (
     make_directory_config,
     parse_addresses,
 )
-from huton.errors import ConfigError, RequestError, StorageError, WrongCluster
+from huton.errors import ConfigError, RequestError, WrongCluster
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import check_trio
 from huton.kv.limits import describe_value, to_builtin
-from huton.node.adoption import check_directory, check_stored_cluster, open_storage
-from huton.node.core import NodeCore
-from huton.node.restore import check_restore
-from huton.node.system import system_env
-from huton.node.transport.listener import listen, wrap_tls
+from huton.node.directory_check import check_directory
 from huton.rpc.endpoints import ClientConfig
 from huton.rpc.shared_config import describe_settings
-from huton.storage.interface import Storage
-from huton.wire.bootstrap import MEMBERS_MAX
 
 __all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
 
@@ -145,36 +135,10 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             allow_pickling(shared, config)
             yield Node(shared)
         return
-    if env is None:
-        env = system_env(config)
-    await env.offload.run_sync(partial(check_restore, config))
-    try:
-        storage = await env.offload.run_sync(partial(open_storage, config, env, env.random.randbytes(16)))
-    except OSError as error:
-        raise StorageError(f"{error.filename or config.data_dir}: {error.strerror or error}") from error
-    try:
-        if isinstance(config, DirectoryConfig):
-            check_stored_cluster(config, storage)
-            config = attrs.evolve(config, name=storage.identity.name)
-        _check_bootstrap_config(config, storage)
-        listeners = [] if isinstance(config, DirectoryConfig) and not config.listens else await listen(config, env)
-        try:
-            port = env.network.bound_port(listeners[0]) if listeners else 0
-            core = NodeCore(config, env, storage, config.advertise or Address(config.bind.host, port))
-            backend = LocalBackend(core)
-            allow_pickling(backend, config)
-            node = Node(backend)
-            install_rpc_handler(core, node, backend.warning_log)
-            async with backend.run(wrap_tls(config, listeners)):
-                core.start_soon(serve_inspection_socket, core, node)
-                yield node
-        finally:
-            for listener in listeners:
-                await trio.aclose_forcefully(listener)
-    finally:
-        # All worker threads have ended, so the storage is no longer in use.
-        with trio.CancelScope(shield=True):
-            await env.offload.run_sync(storage.close)
+    from huton.api.embedded import open_embedded  # Only here, because clients do not need Raft or the storage.
+
+    async with open_embedded(config, env) as node:
+        yield node
 
 
 async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> None:
@@ -193,23 +157,6 @@ async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> Non
                 "%s: ignoring %s, because the shared node in %s was already started with %s",
                 *(name, value, config.data_dir, node_settings[name]),
             )
-
-
-def _check_bootstrap_config(config: Config, storage: Storage) -> None:
-    if config.expect is not None and config.expect > MEMBERS_MAX:
-        raise ConfigError(
-            f"expect: a cluster can be bootstrapped with at most {MEMBERS_MAX} members, got {config.expect}"
-        )
-    if storage.cluster_info is None and config.expect is None and not config.join:
-        raise ConfigError(
-            f"expect: {config.data_dir} is not initialized: set expect=1 (or the number of initial "
-            "members) to create a cluster, or join= to join one"
-        )
-    if storage.cluster_info is None and storage.promise is not None and config.join:
-        raise ConfigError(
-            f"join: {config.data_dir} has already promised to bootstrap a cluster: start it with expect "
-            "as before, or join with a new data directory"
-        )
 
 
 # Remote clients: ``async with connect("h1:7420,h2:7420") as node``.

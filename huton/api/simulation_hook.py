@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import Any, Final, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
-from huton.api.local import InProcessBackend
 from huton.config import Config
+
+if TYPE_CHECKING:
+    from huton.api.local import InProcessBackend
 
 __all__ = ["SimulationHook", "simulated_process"]
 

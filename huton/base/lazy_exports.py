@@ -1,6 +1,6 @@
 """Let a package export names without importing their modules in advance.
 
-A remote client needs only a few modules of ``huton.wire`` and ``huton.replica``. The others import the Raft core, which
+A remote client needs only a few modules of ``huton.wire``, ``huton.replica`` and ``huton.raft``. Loading the others
 would lengthen the client's startup.
 """
 

@@ -6,16 +6,20 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import partial
 from math import inf
+from threading import Lock as Waiter
 from threading import current_thread
 from typing import Final, ParamSpec, Protocol, TypeVar
 
-from huton.api.arguments import check_timeout
+from huton.api.arguments import Key, check_timeout, key_bytes
+from huton.api.bucket import Bucket
 from huton.api.locks import Lock, LockBlock
 from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
-from huton.errors import WrongProcess
+from huton.errors import RequestError, WrongProcess
 from huton.eventloop.thread_guard import Closed
+from huton.kv.commands import RevisionResult, Set, check_key, check_value, decode_result
+from huton.replica import Overtaken
 
-__all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "leadership_terms"]
+__all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "leadership_terms", "set_key"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -60,6 +64,37 @@ def call(
         reason = pending.cancel_notes or "if this was a write, it may have happened, or may still happen"
         raise TimeoutError(f"timed out after {timeout:g} s; {reason}")
     return pending.result()
+
+
+def set_key(loop: Loop, bucket: Bucket, key: Key, value: bytes) -> int:
+    """Run ``bucket.set(key, value)`` like ``call``, but without a trio task if the node runs in this process.
+
+    Starting and finishing a task takes about a third of the CPU time of such a write. If the node is not serving or
+    asks for a retry, this function uses ``call``, which then waits or raises the appropriate error.
+    """
+    start_write = getattr(bucket._backend, "start_write_from_thread", None)
+    if start_write is None:
+        return call(loop, None, bucket.set, key, value)
+    command = Set(bucket._name, check_key(key_bytes(key)), check_value(value, bucket._backend.value_bytes_max))
+    results: list[bytes | RequestError | None] = []
+    waiter = Waiter()
+    waiter.acquire()
+
+    def finish(result: bytes | RequestError | None) -> None:
+        results.append(result)
+        waiter.release()
+
+    start_write(command, finish)
+    while not waiter.acquire(timeout=SIGNAL_POLL_S):
+        pass
+    [result] = results
+    if result is None or isinstance(result, Overtaken):
+        return call(loop, None, bucket.set, key, value)
+    if isinstance(result, RequestError):
+        raise result
+    decoded = decode_result(result)
+    assert isinstance(decoded, RevisionResult)
+    return decoded.revision
 
 
 def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:

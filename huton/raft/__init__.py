@@ -1,5 +1,12 @@
 """The Raft core: a pure state machine driven by events. It follows the Raft paper and thesis."""
 
-from huton.raft.core import Raft
+from typing import TYPE_CHECKING
+
+from huton.base.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from huton.raft.core import Raft
+else:
+    __getattr__ = lazy_exports(__name__, "core")
 
 __all__ = ["Raft"]

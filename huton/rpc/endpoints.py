@@ -14,7 +14,7 @@ import trio
 from huton.config import Address, Tls, parse_address
 from huton.errors import ConfigError, HutonError, NoLeader
 from huton.eventloop.env import Clock, Network
-from huton.node.transport.connections import connect_failure_reason
+from huton.node.error_log import connect_failure_reason
 from huton.rpc.blocking_client import BlockingClient, Connection
 from huton.rpc.client import RECEIVE_BYTES, RpcClient
 from huton.rpc.dial_race import DialRace

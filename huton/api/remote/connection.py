@@ -9,7 +9,7 @@ import msgspec
 import trio
 
 from huton.api.lock_tasks import HeldLocks
-from huton.api.remote.handlers import WAIT_NS_MAX
+from huton.api.remote.polling import WAIT_NS_MAX
 from huton.eventloop.thread_guard import Closed
 from huton.node.system import system_random
 from huton.rpc.blocking_client import BlockingClient

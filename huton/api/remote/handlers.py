@@ -21,6 +21,7 @@ from huton.api.backend import linearizable_state
 from huton.api.changes import Batch
 from huton.api.lock_lease import wait_until_available
 from huton.api.lock_tasks import TaskSleeper
+from huton.api.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
 from huton.api.server_context import NodeAdmin
 from huton.api.watch_cursor import KEEP_ALIVE_NS, WatchCursor
 from huton.base.fork_safety import close_in_children
@@ -52,9 +53,7 @@ from huton.wire.rpc import ClientHello, ClientRefusal, ClientWelcome, encode_cli
 
 __all__ = [
     "RpcConnectionState",
-    "WatchPosition",
     "install_rpc_handler",
-    "position_after",
     "serve_inspection_socket",
     "serve_rpc_client",
     "serve_unix_socket",
@@ -72,16 +71,7 @@ BATCH_BYTES_MAX: Final = 28 << 20
 A batch can exceed this size only if the watch includes the keys' previous values.
 """
 
-WAIT_NS_MAX: Final = 60_000_000_000
-
 HANDLE_LOST_MESSAGE: Final = "the view or backup ended because the connection to the node was lost: open a new one"
-
-WatchPosition = tuple[Revision, Annotated[int, msgspec.Meta(ge=0)]]
-"""The position of a watch, as the pair (revision, pages).
-
-*revision* is that of the last batch of changes delivered. *pages* counts the pages delivered while the watch is sending
-the bucket's full contents, and is 0 at all other times.
-"""
 
 _Handle = Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
 _WaitNs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_NS_MAX)]
@@ -92,11 +82,6 @@ _view_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Revision | None])
 _view_query_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, bytes])
 _backup_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Annotated[int, msgspec.Meta(ge=0)], bool])
 _handle_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle])
-
-
-def position_after(position: WatchPosition, batch: Batch[bytes]) -> WatchPosition:
-    """Return a watch's new position in its stream of changes, after it has delivered *batch* from *position*."""
-    return (batch.revision, 0) if batch.complete else (0, position[1] + 1)
 
 
 @attrs.define(eq=False)

@@ -12,7 +12,7 @@ import trio
 from huton.api.changes import Batch
 from huton.api.lock_lease import TRANSIENT_ERRORS
 from huton.api.remote.connection import RpcConnection
-from huton.api.remote.handlers import WatchPosition, position_after
+from huton.api.remote.polling import WatchPosition, position_after
 from huton.api.status import NodeStatus
 from huton.api.watch_cursor import KEEP_ALIVE_NS
 from huton.eventloop.thread_guard import Closed

@@ -32,7 +32,6 @@ __all__ = [
     "ReceiveSnapshot",
     "ServeRpcClient",
     "certificate_names",
-    "connect_failure_reason",
     "tls_failure_reason",
 ]
 

@@ -1,0 +1,83 @@
+"""Run a node in this process. ``open_node`` imports this module on demand, because it loads Raft and the storage."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+
+import attrs
+import trio
+
+from huton.api.local import LocalBackend
+from huton.api.node import Node
+from huton.api.pickling import allow_pickling
+from huton.api.remote.handlers import install_rpc_handler, serve_inspection_socket
+from huton.config import (
+    Address,
+    Config,
+    DirectoryConfig,
+)
+from huton.errors import ConfigError, StorageError
+from huton.eventloop.env import Env
+from huton.node.adoption import check_stored_cluster, open_storage
+from huton.node.core import NodeCore
+from huton.node.restore import check_restore
+from huton.node.system import system_env
+from huton.node.transport.listener import listen, wrap_tls
+from huton.storage.interface import Storage
+from huton.wire.bootstrap import MEMBERS_MAX
+
+__all__ = ["open_embedded"]
+
+
+@asynccontextmanager
+async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
+    """Run the node that *config* describes for the duration of the block. See ``open_node``."""
+    if env is None:
+        env = system_env(config)
+    await env.offload.run_sync(partial(check_restore, config))
+    try:
+        storage = await env.offload.run_sync(partial(open_storage, config, env, env.random.randbytes(16)))
+    except OSError as error:
+        raise StorageError(f"{error.filename or config.data_dir}: {error.strerror or error}") from error
+    try:
+        if isinstance(config, DirectoryConfig):
+            check_stored_cluster(config, storage)
+            config = attrs.evolve(config, name=storage.identity.name)
+        _check_bootstrap_config(config, storage)
+        listeners = [] if isinstance(config, DirectoryConfig) and not config.listens else await listen(config, env)
+        try:
+            port = env.network.bound_port(listeners[0]) if listeners else 0
+            core = NodeCore(config, env, storage, config.advertise or Address(config.bind.host, port))
+            backend = LocalBackend(core)
+            allow_pickling(backend, config)
+            node = Node(backend)
+            install_rpc_handler(core, node, backend.warning_log)
+            async with backend.run(wrap_tls(config, listeners)):
+                core.start_soon(serve_inspection_socket, core, node)
+                yield node
+        finally:
+            for listener in listeners:
+                await trio.aclose_forcefully(listener)
+    finally:
+        # All worker threads have ended, so the storage is no longer in use.
+        with trio.CancelScope(shield=True):
+            await env.offload.run_sync(storage.close)
+
+
+def _check_bootstrap_config(config: Config, storage: Storage) -> None:
+    if config.expect is not None and config.expect > MEMBERS_MAX:
+        raise ConfigError(
+            f"expect: a cluster can be bootstrapped with at most {MEMBERS_MAX} members, got {config.expect}"
+        )
+    if storage.cluster_info is None and config.expect is None and not config.join:
+        raise ConfigError(
+            f"expect: {config.data_dir} is not initialized: set expect=1 (or the number of initial "
+            "members) to create a cluster, or join= to join one"
+        )
+    if storage.cluster_info is None and storage.promise is not None and config.join:
+        raise ConfigError(
+            f"join: {config.data_dir} has already promised to bootstrap a cluster: start it with expect "
+            "as before, or join with a new data directory"
+        )
