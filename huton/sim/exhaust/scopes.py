@@ -268,7 +268,7 @@ LARGE: Final = (
     _large(READS, Allow(Read(3))),
     _large(TRANSFER, Allow(Crash())),
     _large(FOLLOWER_COMMIT, _campaigns("n3"), terms=2),
-    _large(MEMBERSHIP, Allow(Crash()), Allow(Write(), "n1")),
+    _large(MEMBERSHIP, Allow(Crash())),
     _large(JOINT_CONSENSUS, Allow(Crash())),
 )
 
