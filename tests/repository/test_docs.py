@@ -52,6 +52,7 @@ SLOW: Final = {
         "disaster-recovery",
         "exhaustive-search",
         "membership",
+        "processes",
         "simulator-inside",
         "tutorial",
         "tutorial-cluster",
