@@ -450,7 +450,7 @@ def _install_tlc(session: nox.Session) -> None:
 @nox.session
 def build(session: nox.Session) -> None:
     """Build the sdist and the wheel, and type-check the examples against the installed wheel."""
-    session.install("build[uv]", "mypy", "pyright", "hypothesis", "pytest", *group("examples"), *group("dask"))
+    session.install("build[uv]", "mypy", "pyright[nodejs]", "hypothesis", "pytest", *group("examples"), *group("dask"))
     shutil.rmtree("dist", ignore_errors=True)
     session.run("python", "-m", "build", "--quiet", "--installer", "uv")
     (wheel,) = Path("dist").glob("*.whl")

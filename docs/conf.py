@@ -14,14 +14,14 @@ from sphinx.application import Sphinx
 
 SECTIONS = {
     "Tutorials": "tutorial tutorial-cluster testing",
-    "How-to guides": "runtimes workers remote-clients transactions locks watch expiry redis-libraries"
-    " import-export project testing-elsewhere ../examples/README",
+    "How-to guides": "buckets runtimes workers processes remote-clients transactions locks watch expiry"
+    " redis-libraries import-export project testing-elsewhere ../examples/README",
     "Operations": "operating deploying membership backup disaster-recovery upgrading security monitoring"
-    " troubleshooting",
+    " troubleshooting scaling",
     "Reference": "reference reference-testing cli metrics redis http limits formats raft-reference glossary"
     " ../CHANGELOG README",
-    "Explanation": "guarantees architecture decisions raft disk driver members verification ../specs/README"
-    " performance",
+    "Explanation": "guarantees architecture decisions raft disk direct-reads driver members verification"
+    " ../specs/README performance",
     "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-inside ../SECURITY",
 }
 """The table of contents: the pages of each section, relative to ``docs/``. A page that is not listed is an error."""
