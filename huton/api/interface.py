@@ -62,7 +62,10 @@ class TransactionBackend(WriteBackend, Protocol):
         ...
 
     def query_at(self, query: Query[R], revision: int) -> R:
-        """Evaluate *query* without await, on a state at *revision* or later. An earlier query has seen *revision*."""
+        """Evaluate *query* synchronously, on a state at *revision* or later.
+
+        *revision* is a revision that an earlier query has already seen.
+        """
         ...
 
 

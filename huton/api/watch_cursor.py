@@ -219,7 +219,7 @@ class WatchCursor:
     # ------------------------------------------------------------------ resets
 
     def _next_reset_page(self) -> Batch[bytes]:
-        """Return the next page of the bucket's current contents, which the watch sends to replace the reader's copy."""
+        """Return the next page of a reset, in which the watch sends all current keys instead of individual changes."""
         self._watchers.catch_up()
         state = self._backend.state()
         is_first_page = not self._track_dirty_keys()

@@ -250,8 +250,8 @@ class BootstrapProtocol:
     def _yield_to(self, notice: BootstrapNotice) -> None:
         """Abort this node's bootstrap proposal if *notice* shows that a competing proposal takes precedence.
 
-        That is the case if the sender is one of the nodes that this node proposed, but has accepted a proposal from a
-        node whose id is smaller than this node's.
+        That is the case if this node's proposal includes the sender of *notice*, but the sender has accepted another
+        proposal, whose proposer has a smaller id than this node.
         """
         proposal = self._local_proposal()
         if proposal is None or notice.member.id not in (member.id for member in proposal.members):

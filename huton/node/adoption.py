@@ -14,7 +14,7 @@ __all__ = ["check_stored_cluster", "open_storage"]
 
 
 def open_storage(config: Config, env: Env, incarnation: bytes) -> Storage:
-    """Open the data directory of *config*. If *config* adopts the stored name, accept a directory with any name."""
+    """Open the data directory of *config*. If *config* takes the node's name from that directory, accept any name."""
     try:
         return env.open_storage(config.data_dir, config.name, incarnation)
     except WrongIdentity as error:
@@ -24,7 +24,7 @@ def open_storage(config: Config, env: Env, incarnation: bytes) -> Storage:
 
 
 def check_stored_cluster(config: DirectoryConfig, storage: Storage) -> None:
-    """Check that the defaults of ``huton.open`` cannot separate the node in *storage* from other members.
+    """Check that the default settings of ``huton.open`` would not cut off the node in *storage* from other members.
 
     Raises:
         ConfigError: the node has other members but no port, or was first started to form or join another cluster.

@@ -19,7 +19,7 @@ STARTUP_CHECK_TIMEOUT_NS: Final = 1_000_000_000
 
 
 class StartupCheck:
-    """Tracks the members that may still refuse this restarted node as a clone or an outdated copy.
+    """Tracks the members that may still refuse this restarted node for running on a copied data directory.
 
     Attributes:
         deadline: when the remaining members count as unreachable; None once the check has finished.

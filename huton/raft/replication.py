@@ -147,7 +147,7 @@ def _request_log_read(state: RaftState, progress: Progress) -> None:
 def _send_append(state: RaftState, peer: NodeId, progress: Progress, entries: tuple[Entry, ...]) -> None:
     """Send one AppendEntries that starts at the follower's next index.
 
-    If that index was compacted, the heartbeat starts at the beginning of the log instead.
+    If the entry at that index was compacted, send a heartbeat that starts at the beginning of the log instead.
     """
     prev_log_index = max(Index(progress.next_index - 1), state.log.base_index)
     prev_log_term = state.log.term_at(prev_log_index)

@@ -280,7 +280,8 @@ class RaftState:
     def set_disk_full(self, now: int, *, full: bool) -> None:
         """Record whether the disk is full. A member with a full disk uses a longer election timeout.
 
-        A running election timer is never extended, so a member whose disk keeps filling and emptying still campaigns.
+        The longer timeout applies from the next time that the election timer starts. Extending a running timer could
+        keep a member from ever campaigning, if its disk keeps filling and emptying.
         """
         if full is self.disk_full:
             return

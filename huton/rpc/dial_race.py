@@ -12,7 +12,7 @@ __all__ = ["DialRace"]
 
 
 class DialRace:
-    """One concurrent dial of several addresses, with a thread for each.
+    """Connects to several addresses concurrently, with one thread per address, and keeps one connection.
 
     Args:
         dial: connects to an address within a timeout, and returns None if that fails.

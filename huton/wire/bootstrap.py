@@ -95,7 +95,7 @@ class BootstrapDecided:
 
 @attrs.frozen(kw_only=True)
 class BootstrapExcluded:
-    """Sent by a member: its cluster was bootstrapped without the receiver."""
+    """Sent by a member to tell a node that the cluster was bootstrapped without that node."""
 
     cluster_id: ClusterId
 

@@ -74,7 +74,7 @@ class ThriftySender:
         self.deadline: int | None = None
 
     def observe(self, now: int, sender: NodeId, message: object) -> None:
-        """Observe a message from *sender*, before the core processes it."""
+        """Learn from a message how fast the follower *sender* replies. Call this before the Raft core handles it."""
         raft = self._raft
         progress = raft.progress.get(sender)
         if progress is None:

@@ -74,7 +74,8 @@ class FastPath:
     def receive(self, data: bytes) -> Awaitable[None] | None:
         """Handle *data* from the client. Return an awaitable if the fast path takes over, otherwise None.
 
-        The awaitable completes when the connection handler has work to do or must read from the transport again.
+        The fast path serves single GET and SET commands while the general connection handler waits for the awaitable.
+        The awaitable completes when that handler has work to do or must read from the transport again.
         """
         if (
             data.startswith((GET_PREFIX, SET_PREFIX, LOWER_GET_PREFIX, LOWER_SET_PREFIX))

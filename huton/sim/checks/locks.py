@@ -64,7 +64,7 @@ class LockModel:
         return (self.token == token and now < self.expires_at) or any(token == other for other, _ in self.queue)
 
     def token_with_only_attempt(self, attempt: bytes) -> bytes:
-        """Return the token that identifies the client whose only attempt to acquire the lock so far is *attempt*.
+        """Return the token of the client that made *attempt*, if that is the client's only attempt to acquire the lock.
 
         Return b"" if there is no such client.
         """

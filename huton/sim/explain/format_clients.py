@@ -36,7 +36,7 @@ def format_payload(client_io: ClientIo) -> str:
 def has_changes(client_io: ClientIo) -> bool:
     """Return False for a batch of watch events that is empty, and True for all other client traffic.
 
-    A batch that resets the watch never counts as empty.
+    A batch that starts a reset (a full listing of the current keys) never counts as empty.
     """
     batch = client_io.payload.payload if isinstance(client_io.payload, WatchObservation) else None
     return not isinstance(batch, Batch) or bool(batch.changes) or batch.reset

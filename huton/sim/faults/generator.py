@@ -191,7 +191,7 @@ def _with_failover(rng: KeyedRandom, options: Options) -> Options:
 
 
 def _uses_profile(rng: KeyedRandom, profile: Profile, name: str) -> bool:
-    """Return whether this run uses the profile (set of options and faults) *name*, which *profile* includes.
+    """Return whether this run uses *name*, one of the profiles (sets of options and faults) that *profile* includes.
 
     Every run uses ``BASE_PROFILE``.
     """

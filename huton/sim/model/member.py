@@ -446,7 +446,7 @@ class SimMember:
             self.world.call_later(due - now, partial(self._on_timer, self.incarnation, due))
 
     def reset_timer(self) -> None:
-        """Recompute the timer after the clock has jumped or changed its rate."""
+        """Recompute when the timer fires, after the member's clock has jumped or changed speed."""
         self._timer_at = None
         self._set_timer()
 

@@ -205,7 +205,7 @@ def check_more_often(oracle: Oracle) -> None:
 
 
 def minimize_members(oracle: Oracle) -> None:
-    """Reduce the cluster to the fewest members with which it still fails."""
+    """Reduce the cluster to the fewest members with which the run still fails."""
     for nodes in range(1, oracle.best.schedule.options.nodes):
         if oracle.try_candidate(with_nodes(oracle.best.schedule, nodes), seeds=COARSE_STEP_SEEDS):
             return
