@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
-from typing import Any, Literal, TypeVar, TypeVarTuple, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
 
 import trio
 
@@ -15,17 +15,12 @@ from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedBucket
 from huton.api.fencing import FencingToken
 from huton.api.interface import NodeBackend
-from huton.api.local import LocalBackend
 from huton.api.locks import ClientLockService, Lock, as_leadership_term, leadership_terms
 from huton.api.metrics import Metrics
 from huton.api.metrics_history import MetricsHistory
-from huton.api.remote.handlers import serve_rpc_client, serve_unix_socket
 from huton.api.retries import RetryPolicy, run_with_retries
 from huton.api.server_context import ServerContext
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
-from huton.api.status_builder import (
-    build_status_details,
-)
 from huton.api.transactions import Transaction
 from huton.api.turns import Turns
 from huton.api.views import View
@@ -33,9 +28,10 @@ from huton.config import Address
 from huton.kv.commands import check_bucket_name
 from huton.kv.limits import check_label, check_lock_name
 from huton.kv.queries import BucketsQuery
-from huton.node.backend import ReactorBackend
-from huton.node.transport.handshake_policy import rpc_clients_max
 from huton.rpc.shared_directory import SOCKET_FILE, SharedDirectory
+
+if TYPE_CHECKING:
+    from huton.api.local import LocalBackend
 
 __all__ = ["Node", "make_server_context", "serve_shared_directory", "serve_shared_stream"]
 
@@ -349,8 +345,14 @@ class Node:
         return await self._backend.metrics()
 
 
+# The following functions import the node's modules on demand, so that clients do not load Raft and the storage.
+
+
 def make_server_context(node: Node) -> ServerContext:
     """Return the interface to *node* that the Redis and HTTP servers use."""
+    from huton.api.status_builder import build_status_details
+    from huton.node.backend import ReactorBackend
+
     backend = _local_backend(node)
     core = backend.core
     return ServerContext(
@@ -368,6 +370,9 @@ def make_server_context(node: Node) -> ServerContext:
 
 async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None:
     """Serve *node* to other processes that open its data *directory* with ``shared=True``, until the node stops."""
+    from huton.api.remote.handlers import serve_unix_socket
+    from huton.node.transport.handshake_policy import rpc_clients_max
+
     core = _local_backend(node).core
     core.direct_reads.publish_in(directory.path)
     await serve_unix_socket(core, node, directory, SOCKET_FILE, rpc_clients_max())
@@ -375,11 +380,15 @@ async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None
 
 async def serve_shared_stream(node: Node, stream: trio.abc.Stream) -> None:
     """Serve the RPC client on *stream* until the connection ends; see ``serve_rpc_client``."""
+    from huton.api.remote.handlers import serve_rpc_client
+
     core = _local_backend(node).core
     core.direct_reads.publish_in(core.config.data_dir)
     await serve_rpc_client(core, node, stream)
 
 
 def _local_backend(node: Node) -> LocalBackend:
+    from huton.api.local import LocalBackend
+
     assert isinstance(node._backend, LocalBackend), "only a node that runs in this process can serve clients"
     return node._backend

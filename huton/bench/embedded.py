@@ -35,6 +35,7 @@ STALL_ROUNDS: Final = 100
 
 THREADS: Final = "huton, thread"
 SHARED: Final = "huton, thread, `shared=True`"
+CHECKPOINTED: Final = "huton, thread, after a checkpoint"
 ASYNCIO: Final = "huton, asyncio"
 TRIO: Final = "huton, trio"
 THREE_NODES: Final = "huton, thread, leader of 3 nodes"
@@ -107,6 +108,7 @@ def _scaling_targets(store: str, operation: str, name: str) -> Iterator[Target]:
 
 TARGETS: Final = (
     _target("`get_local` / a bare LMDB read", Case(THREADS, "get_local"), Case(LMDB, "get"), 2),
+    _target("the same after a checkpoint", Case(CHECKPOINTED, "get_local"), Case(LMDB, "get"), 2),
     _target("shared `get_local` / diskcache's `get`", Case(SHARED, "get_local"), Case(DISKCACHE, "get"), 0.7),
     _target("`get` / diskcache's `get`", Case(THREADS, "get"), Case(DISKCACHE, "get"), 0.7),
     _target("shared `get` / diskcache's `get`", Case(SHARED, "get"), Case(DISKCACHE, "get"), 1),
@@ -122,13 +124,14 @@ TARGETS: Final = (
 def _table_cases() -> Iterator[Case]:
     """Yield the cases of the full table, which varies one dimension at a time."""
     peers = (DISKCACHE, SQLITE, LMDB, REDIS)
+    operations = {CHECKPOINTED: OPERATIONS[:2], **dict.fromkeys(peers, OPERATIONS[1:])}
     for names, processes, large in (
-        ((THREADS, ASYNCIO, TRIO, SHARED, THREE_NODES, *peers), 1, False),
+        ((THREADS, CHECKPOINTED, ASYNCIO, TRIO, SHARED, THREE_NODES, *peers), 1, False),
         ((SHARED, *peers), 2, False),
         ((THREADS, SHARED, *peers), 1, True),
     ):
         for store in names:
-            for operation in OPERATIONS[1:] if store in peers else OPERATIONS:
+            for operation in operations.get(store, OPERATIONS):
                 yield Case(store, operation, processes, large)
 
 
@@ -195,6 +198,9 @@ def _prepare(stack: ExitStack, store: str, directory: Path) -> stores.Opener:
     if store == SHARED:
         stack.callback(stop_shared_node, directory)
     config = huton.Config(name="a", data_dir=directory, bind="127.0.0.1:0", expect=1, shared=store == SHARED)
+    if store == CHECKPOINTED:
+        # By default, ``KEYS`` keys are too few for a checkpoint, so reads would find them all in memory.
+        config = attrs.evolve(config, checkpoint_bytes=100_000)
     return partial({ASYNCIO: stores.open_asyncio, TRIO: stores.open_trio}.get(store, stores.open_threads), config)
 
 

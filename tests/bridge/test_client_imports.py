@@ -1,0 +1,34 @@
+"""A program that only uses a shared node does not pay for importing the node's implementation."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from huton.bench.facades import stop_shared_node
+
+NODE_MODULES = ("huton.raft.core", "huton.raft.effects", "huton.replica.replica", "huton.peers", "lmdb")
+
+PROGRAM = f"""
+import sys
+import huton.sync
+
+with huton.sync.open(sys.argv[1]) as node:
+    node.bucket("b").set("k", b"v")
+    assert node.bucket("b").get("k") == b"v"
+print([name for name in {NODE_MODULES!r} if name in sys.modules])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_a_client_of_a_shared_node_imports_neither_raft_nor_lmdb(tmp_path: Path) -> None:
+    try:
+        result = subprocess.run([sys.executable, "-c", PROGRAM, tmp_path], capture_output=True, text=True, timeout=60)
+    finally:
+        stop_shared_node(tmp_path)
+
+    assert result.stdout.strip() == "[]", result.stderr
