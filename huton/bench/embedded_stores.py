@@ -218,6 +218,10 @@ def _run_worker(opener: Opener, connection: Connection, keys: int, load: bool, o
             for start in range(0, keys if load else 0, LOAD_BATCH_KEYS):
                 numbers = range(start, min(keys, start + LOAD_BATCH_KEYS))
                 await _resolve(store.load(dict.fromkeys(map(key_name, numbers), VALUE)))
+            # Read each key once, so that the rounds measure neither disk reads nor page faults.
+            read = store.operations.get("get_local", store.operations["get"])
+            for key in dict.fromkeys(sample):
+                read(key)
             connection.send(0)
             while (request := await receive()) is not None:
                 operation, seconds = request
