@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from huton import sync as sync
     from huton import testing as testing
     from huton.api.bucket import Bucket as Bucket
+    from huton.api.bucket_view import BucketView as BucketView
     from huton.api.changes import Batch as Batch
     from huton.api.changes import Change as Change
     from huton.api.codecs import Codec as Codec
@@ -45,9 +46,8 @@ if TYPE_CHECKING:
     from huton.api.status import MemberReport as MemberReport
     from huton.api.status import MemberStatus as MemberStatus
     from huton.api.status import NodeStatus as NodeStatus
+    from huton.api.transaction_bucket import TransactionBucket as TransactionBucket
     from huton.api.transactions import Transaction as Transaction
-    from huton.api.transactions import TransactionBucket as TransactionBucket
-    from huton.api.views import BucketView as BucketView
     from huton.api.views import View as View
     from huton.api.watch import Watch as Watch
     from huton.config import Address as Address
@@ -102,7 +102,7 @@ _HOMES = {
     "Batch": "huton.api.changes",
     "Bucket": "huton.api.bucket",
     "BucketProtocol": "huton.api.protocols",
-    "BucketView": "huton.api.views",
+    "BucketView": "huton.api.bucket_view",
     "Change": "huton.api.changes",
     "ClientMetrics": "huton.api.metrics",
     "Closed": "huton.eventloop.thread_guard",
@@ -161,7 +161,7 @@ _HOMES = {
     "StorageError": "huton.errors",
     "StorageFull": "huton.errors",
     "Transaction": "huton.api.transactions",
-    "TransactionBucket": "huton.api.transactions",
+    "TransactionBucket": "huton.api.transaction_bucket",
     "TransactionBucketProtocol": "huton.api.protocols",
     "TransactionProtocol": "huton.api.protocols",
     "TransactionsProtocol": "huton.api.protocols",

@@ -21,9 +21,11 @@ from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, o
 
 from huton.api import arguments
 from huton.api import bucket as inner_bucket
+from huton.api import bucket_view as inner_bucket_view
 from huton.api import locks as inner_locks
 from huton.api import mirror as inner_mirror
 from huton.api import node as inner_node
+from huton.api import transaction_bucket as inner_transaction_bucket
 from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
@@ -1142,8 +1144,8 @@ class View:
 class BucketView:
     """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``."""
 
-    def __init__(self, inner: inner_views.BucketView, loop: Loop) -> None:
-        self._inner: inner_views.BucketView = inner
+    def __init__(self, inner: inner_bucket_view.BucketView, loop: Loop) -> None:
+        self._inner: inner_bucket_view.BucketView = inner
         self._loop = loop
 
     @property
@@ -1349,8 +1351,8 @@ class TransactionBucket(BucketView):
     that depend on a key's current state, can also raise ``Conflict``.
     """
 
-    def __init__(self, inner: inner_transactions.TransactionBucket, loop: Loop) -> None:
-        self._inner: inner_transactions.TransactionBucket = inner
+    def __init__(self, inner: inner_transaction_bucket.TransactionBucket, loop: Loop) -> None:
+        self._inner: inner_transaction_bucket.TransactionBucket = inner
         self._loop = loop
 
     def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
+from typing import Generic, Literal, TypeVar, overload
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
 from huton.api.changes import Batch, K
@@ -34,12 +34,10 @@ from huton.api.iteration import AsyncMap
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.errors import InvalidRequest
 from huton.kv.commands import OnlyIf
-
-if TYPE_CHECKING:
-    from huton.api.bucket import Bucket
-    from huton.api.transactions import TransactionBucket
-    from huton.api.views import BucketView
-    from huton.api.watch import Watch
+from huton.api.bucket import Bucket
+from huton.api.bucket_view import BucketView
+from huton.api.transaction_bucket import TransactionBucket
+from huton.api.watch import Watch
 
 __all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
 
@@ -197,7 +195,7 @@ def coded_body(owner: str, method: Function, arguments: list[str]) -> tuple[str,
         target, item, decoder = ITERATORS.get(name, (name, "K", "decode_key"))
         mapper = "AsyncMap" if match[1] else "map"
         return f"{match[0]}{item}]", f"return {mapper}(self._coder.{decoder}, {call(target, *arguments)})"
-    if (owner, name) == ("TransactionBucket", "scan"):  # Unlike other scans, it does not defer decoding errors.
-        return RESULTS[returns][0], f"return list(map(self._coder.decode_entry, {call(name, *arguments)}))"
     returns, template = RESULTS.get(returns, (returns, "{}"))
+    if (owner, name) == ("TransactionBucket", "scan"):  # Unlike other scans, it does not defer decoding errors.
+        template = "list(map(self._coder.decode_entry, {}))"
     return returns, f"{'return ' * (returns != 'None')}{template.format(call(name, *arguments))}"

@@ -28,9 +28,9 @@ CLASSES: Final = {
     "Node": "node",
     "Bucket": "bucket",
     "View": "views",
-    "BucketView": "views",
+    "BucketView": "bucket_view",
     "Transaction": "transactions",
-    "TransactionBucket": "transactions",
+    "TransactionBucket": "transaction_bucket",
     "Lock": "locks",
     "Watch": "watch",
     "Mirror": "mirror",
@@ -112,9 +112,11 @@ from huton.bridge.trio_thread import Loop, enter_block
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
 from huton.api import bucket as inner_bucket
+from huton.api import bucket_view as inner_bucket_view
 from huton.api import locks as inner_locks
 from huton.api import mirror as inner_mirror
 from huton.api import node as inner_node
+from huton.api import transaction_bucket as inner_transaction_bucket
 from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
@@ -142,6 +144,7 @@ from huton.api import arguments
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, value_of
 from huton.api.transact import call_blocking
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
+from huton.bridge.threads import set_key
 from huton.bridge.lifetime import Closable, NodeContext
 """,
 }

@@ -5,23 +5,21 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
+from typing import Generic, Literal, TypeVar, overload
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
+from huton.api.bucket import Bucket
+from huton.api.bucket_view import BucketView
 from huton.api.changes import Batch, K
 from huton.api.codecs import Coder, Entry
 from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.iteration import AsyncMap
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
+from huton.api.transaction_bucket import TransactionBucket
+from huton.api.watch import Watch
 from huton.errors import InvalidRequest
 from huton.kv.commands import OnlyIf
-
-if TYPE_CHECKING:
-    from huton.api.bucket import Bucket
-    from huton.api.transactions import TransactionBucket
-    from huton.api.views import BucketView
-    from huton.api.watch import Watch
 
 __all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
 

@@ -3,41 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
-from huton.api.arguments import (
-    Items,
-    Key,
-    Seconds,
-    Ttl,
-    check_batch,
-    item_bytes,
-    key_bytes,
-    parse_write_ttl,
-    ttl_ns,
-)
 from huton.api.changes import K
 from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedTransactionBucket
 from huton.api.fencing import FencingToken, fencing_condition
 from huton.api.interface import TransactionBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
+from huton.api.transaction_bucket import TransactionBucket
 from huton.api.transaction_buffer import TransactionBuffer
-from huton.api.views import BucketView
-from huton.errors import CompareFailed
 from huton.kv.commands import (
-    OnlyIf,
-    check_amount,
     check_bucket_name,
-    check_items,
-    check_key,
-    check_only_if,
-    check_revision,
 )
 from huton.kv.conditions import LockHeld
-from huton.kv.values.strings import add_integer
 
 __all__ = ["Transaction", "TransactionBucket"]
 
@@ -130,112 +110,3 @@ class Transaction:
             await self._buffer.commit()
         self._buffer.close()
         return False
-
-
-class TransactionBucket(BucketView):
-    """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``, without await.
-
-    Writes take effect when the transaction commits, so they return no revision, and a TTL starts at the commit. Until
-    then, a key that the transaction itself has set has revision 0.
-
-    ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
-    client inserts a key there. A transaction can read at most 10,000 keys. If another client changes only a key's TTL,
-    the transaction does not conflict, so a TTL that it has read may be outdated at commit.
-
-    Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
-    that depend on a key's current state, can also raise ``Conflict``.
-    """
-
-    def __init__(self, buffer: TransactionBuffer, name: bytes) -> None:
-        super().__init__(buffer, name)
-        self._transaction = buffer
-
-    def _buffer(self) -> TransactionBuffer:
-        self._transaction.check_open()
-        return self._transaction
-
-    def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
-        """Set *key* to *value*. *ttl* and *only_if* are as for ``Bucket.set``.
-
-        Raises:
-            CompareFailed: the *only_if* condition is not met.
-        """
-        self._put({key_bytes(key): value}, ttl, only_if)
-
-    def set_many(self, items: Items[bytes], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
-        """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
-        self._put(item_bytes(items), ttl, only_if)
-
-    def _put(self, items: dict[bytes, bytes], ttl: Ttl | None, only_if: OnlyIf | None) -> None:
-        buffer, (duration_ns, keep_ttl) = self._buffer(), parse_write_ttl(ttl)
-        checked = check_items(items, buffer.value_bytes_max) if items else ()
-        if (only_if := check_only_if(only_if)) is not None:
-            for entry in buffer.get(self._name, tuple(items)):
-                if (entry is None) != (only_if == "absent"):
-                    raise CompareFailed("the key does not exist" if entry is None else "the key exists already")
-        for key, value in checked:
-            buffer.set(self._name, key, value, duration_ns, keep_ttl=keep_ttl)
-
-    def compare_and_set(self, key: Key, value: bytes, *, expected_revision: int, ttl: Ttl | None = None) -> None:
-        """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
-
-        Raises:
-            CompareFailed: the key has a different revision, or this transaction has already set it.
-        """
-        expected, entry = check_revision(expected_revision), self.get_entry(key)
-        if (expected != 0) if entry is None else not 0 < entry.mod_revision == expected:
-            raise CompareFailed("the key has a different revision")
-        self.set(key, value, ttl=ttl)
-
-    def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
-        """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
-
-        Raises:
-            CompareFailed: the key has a different revision or does not exist, or this transaction has already set it.
-        """
-        expected, entry = check_revision(expected_revision), self.get_entry(key)
-        if entry is None or not 0 < entry.mod_revision == expected:
-            raise CompareFailed("the key has a different revision or does not exist")
-        self.delete(key)
-
-    def delete(self, *keys: Key) -> None:
-        """Delete *keys*, without reading them. Missing keys are ignored."""
-        buffer = self._buffer()
-        for key in check_batch(keys):
-            buffer.delete(self._name, key)
-
-    def clear(self) -> None:
-        """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
-        self._buffer().clear(self._name)
-
-    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None) -> int:
-        """Read *key*, add *amount* to its decimal integer, and return the result; see ``Bucket.increment``.
-
-        Raises:
-            NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
-        """
-        checked, amount, duration_ns = (
-            check_key(key_bytes(key)),
-            check_amount(amount),
-            None if ttl is None else ttl_ns(ttl),
-        )
-        old = self.get(checked)
-        number = add_integer(old, amount)
-        exists = old is not None
-        self._buffer().set(self._name, checked, b"%d" % number, None if exists else duration_ns, keep_ttl=exists)
-        return number
-
-    def expire(self, key: Key, ttl: Seconds) -> bool:
-        """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
-        duration_ns, entry = ttl_ns(ttl, allow_zero=True), self.get_entry(key)
-        if entry is not None:
-            self._buffer().expire(self._name, entry.key, duration_ns)
-        return entry is not None
-
-    def persist(self, key: Key) -> bool:
-        """Remove the time to live of *key*, and return whether it had one."""
-        checked = check_key(key_bytes(key))
-        remaining = self.ttl(checked)
-        if remaining is not None:
-            self._buffer().expire(self._name, checked, None)
-        return remaining not in (None, inf)

@@ -5,28 +5,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 from weakref import finalize
 
-from huton.api.arguments import Key, check_batch, check_error, key_bytes, scan_query
+from huton.api.arguments import check_error
+from huton.api.bucket_view import BucketView
 from huton.api.changes import K
 from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedBucketView
-from huton.api.interface import Reader, Snapshot
+from huton.api.interface import Snapshot
 from huton.api.interrupt_cleanup import closes_on_interrupt
-from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, value_of
 from huton.api.simulation_hook import simulated_process
-from huton.kv.commands import check_bucket_name, check_key
-from huton.kv.machine import KeyValue
-from huton.kv.queries import BucketsQuery, CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, ValueQuery
+from huton.kv.commands import check_bucket_name
+from huton.kv.queries import BucketsQuery
 from huton.statemachine import StateReader
 
 __all__ = ["BucketView", "View"]
 
 V = TypeVar("V")
-D = TypeVar("D")
 
 
 @closes_on_interrupt
@@ -144,83 +141,3 @@ class _ViewReader:
     def __init__(self, view: View) -> None:
         self._view = view
         self.query_local = view._snapshot.query_local
-
-
-class BucketView:
-    """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await."""
-
-    def __init__(self, reader: Reader, name: bytes) -> None:
-        self._reader = reader
-        self._name = name
-
-    @property
-    def name(self) -> bytes:
-        """The bucket's name."""
-        return self._name
-
-    @overload
-    def get(self, key: Key) -> bytes | None: ...
-
-    @overload
-    def get(self, key: Key, default: D) -> bytes | D: ...
-
-    def get(self, key: Key, default: D | None = None) -> bytes | D | None:
-        """Return the value of *key*, or *default* if there is no such key."""
-        value = self._reader.query_local(ValueQuery(self._name, check_key(key_bytes(key))))
-        return default if value is None else value
-
-    def get_entry(self, key: Key) -> KeyValue | None:
-        """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
-        return self._reader.query_local(EntryQuery(self._name, (check_key(key_bytes(key)),)))[0]
-
-    def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for up to 10,000 *keys* in order, with None for missing keys."""
-        checked = check_batch(keys)
-        return self._reader.query_local(EntriesQuery(self._name, checked)) if checked else []
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[KeyValue]:
-        """Return the entries in a key range, like ``Bucket.scan``."""
-        return self._reader.query_local(scan_query(self._name, prefix, start, stop, limit, reverse=reverse))
-
-    def count(self) -> int:
-        """Return the number of keys in the bucket."""
-        return self._reader.query_local(CountQuery(self._name))
-
-    def ttl(self, key: Key) -> float | None:
-        """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
-        return self._reader.query_local(TtlQuery(self._name, check_key(key_bytes(key))))
-
-    def keys(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[bytes]:
-        """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``."""
-        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
-        return PageIterator(self._read_page, query, key_of)
-
-    def values(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[bytes]:
-        """Return a lazy iterator over the values in a key range; see ``keys``."""
-        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
-        return PageIterator(self._read_page, query, value_of)
-
-    def items(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
-        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
-        return PageIterator(self._read_page, query, item_of)
-
-    def __iter__(self) -> Iterator[bytes]:
-        return self.keys()
-
-    def _read_page(self, query: PageQuery) -> Page:
-        return read_page_local(self._reader, query)
