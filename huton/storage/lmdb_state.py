@@ -260,12 +260,12 @@ class _PinnedState:
     def _require_transaction(self) -> lmdb.Transaction[bytes]:
         self._state.environment.check_open()
         if self._transaction is None:
-            raise ValueError("the pinned state is closed")
+            raise ValueError("this point-in-time view of the stored data is closed")
         return self._transaction
 
     def _translate_error(self, error: lmdb.Error) -> Exception:
         if self._transaction is None:
-            return ValueError("the pinned state is closed")
+            return ValueError("this point-in-time view of the stored data is closed")
         return self._state.environment.translate_error(error)
 
 

@@ -55,11 +55,12 @@ class Round:
             expect=1,
             election_timeout=0.3,
             request_timeout=20.0,
-            checkpoint_bytes=16 << 10,
+            checkpoint_bytes=4 << 10,  # One ``set_many`` fills the overlay, so applying must wait for a checkpoint.
             map_size_bytes=1 << 28,
         )
 
-    def run(self, *, joins_embedded_node: bool) -> None:
+    def run(self, *, joins_embedded_node: bool) -> Iterator[None]:
+        """Run the phases, and yield whenever the history so far is worth checking."""
         node = self._start(processes.shared_node)
         self._wait(lambda: (self._first.data_dir / "shared.socket").exists(), "the node to listen")
         survivor, victim = self._start(processes.worker), self._start(processes.worker)
@@ -77,11 +78,13 @@ class Round:
             node = self._start(program)
             client = survivor if program is processes.shared_node else node
             self._wait_for_writes(client)
+            yield
 
         second = self._join("n2", learner=True)
         self._wait_for_writes(second)
+        yield
         (request := self._directory / "promote").touch()
-        self._wait(lambda: not request.exists(), "n2 to become a voter")
+        self._wait(lambda: not request.exists() or self._has_reported_violation(), "n2 to become a voter")
         self._wait_for_writes(second)
         # With three voters, the other two can elect a leader and write while n1 learns nothing.
         self._wait_for_writes(self._join("n3", learner=False))
@@ -89,6 +92,7 @@ class Round:
         self._wait_for_writes(second)
         self._signal(node, signal.SIGCONT)
         self._wait_for_writes(client)
+        yield
 
     def close(self) -> None:
         for name in list(self._running):
@@ -104,7 +108,7 @@ class Round:
         (path := self._directory / f"{name}.jsonl").touch()
         # A fork is much faster than a new interpreter, and this process has no threads.
         self._running[name] = multiprocessing.get_context("fork").Process(
-            target=lambda: program(config or self._first, processes.History(path))
+            target=processes.run_program, args=(program, config or self._first, path)
         )
         self._running[name].start()
         return name
@@ -124,11 +128,13 @@ class Round:
 
             def has_finished() -> bool:
                 nonlocal done
-                data = file.read()
-                done += data.count(b'["done"')
-                return done >= self._writes or b'["violation"' in data
+                done += file.read().count(b'["done"')
+                return done >= self._writes or self._has_reported_violation()
 
             self._wait(has_finished, f"{self._writes} writes by {name}")
+
+    def _has_reported_violation(self) -> bool:
+        return (self._directory / processes.VIOLATION_FILE).exists()
 
     def _wait(self, condition: Callable[[], bool], what: str) -> None:
         deadline = time.monotonic() + DEADLINE_S
@@ -141,8 +147,10 @@ class Round:
 def find_violations(directory: Path, totals: Counter[str]) -> Iterator[str]:
     """Yield the violations in the history files in *directory*, and add the numbers of operations to *totals*."""
     operations: list[Operation] = []
+    # The files are still growing. A later read may have seen a write that is missing from a file read earlier.
+    started_at = time.monotonic_ns()
     for path in directory.glob("*.jsonl"):
-        # The last line is empty, or was cut off by a kill.
+        # The last line is empty, or is incomplete.
         lines = [json.loads(line) for line in path.read_text().split("\n")[:-1]]
         returned = {line[1]: line[2] for line in lines if line[0] == "done"}
         direct = {}
@@ -151,7 +159,7 @@ def find_violations(directory: Path, totals: Counter[str]) -> Iterator[str]:
                 yield fields[0]
             elif kind == "direct":
                 direct = fields[0]
-            elif kind != "done":
+            elif kind == "set" or (kind == "get" and fields[3] < started_at):
                 value = fields[1] and fields[1].encode()
                 operations.append(
                     Operation(
@@ -179,18 +187,15 @@ def run_rounds(rounds: int, writes: int) -> int:
     for number in range(rounds):
         with tempfile.TemporaryDirectory() as directory:
             round_ = Round(Path(directory), writes)
-            timeout = None
             try:
-                round_.run(joins_embedded_node=number % 2 == 1)
-            except TimeoutError as error:
-                timeout = error  # A violation may be the cause.
+                for _ in round_.run(joins_embedded_node=number % 2 == 1):
+                    counts: Counter[str] = Counter()
+                    for violation in find_violations(Path(directory), counts):
+                        print(f"round {number + 1}: {violation}")
+                        return VIOLATION_EXIT_CODE
             finally:
                 round_.close()
-            for violation in find_violations(Path(directory), totals):
-                print(f"round {number + 1}: {violation}")
-                return VIOLATION_EXIT_CODE
-            if timeout is not None:
-                raise timeout
+            totals.update(counts)
     print("linearizable: {writes} writes, {mapped} mapped reads, {embedded} direct reads in threads".format_map(totals))
     return 0 if totals["mapped"] and totals["embedded"] else 1
 

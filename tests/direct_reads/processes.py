@@ -35,6 +35,7 @@ from huton.storage.lmdb_state import LmdbState
 from huton.storage.mapped.publisher import ChangePublisher
 
 KEYS = ("k0", "k1", "k2")
+VIOLATION_FILE = "violation"
 FLUSH_INTERVAL_NS = 20_000_000
 READ_TIMEOUT_S = 0.005
 """Readers abandon a read that waits for the node, so that they keep trying the direct path while it restarts."""
@@ -47,6 +48,7 @@ class History:
 
     def __init__(self, path: Path) -> None:
         self.name = path.stem
+        self._path = path
         self.direct = {"mapped": 0, "embedded": 0}
         self._fd = os.open(path, os.O_WRONLY | os.O_APPEND)
         self._count_answers(MappedReader, "mapped")
@@ -54,6 +56,10 @@ class History:
 
     def add(self, *fields: object) -> None:
         os.write(self._fd, json.dumps(fields).encode() + b"\n")
+
+    def add_violation(self, text: str) -> None:
+        self.add("violation", text)
+        self._path.with_name(VIOLATION_FILE).touch()
 
     def _count_answers(self, reader: Any, path: str) -> None:
         try_get = reader.try_get
@@ -76,10 +82,10 @@ def write_forever(bucket: huton.sync.Bucket, history: History, *, is_shared: boo
             bucket.set(key, tag.ljust(20_000 if rng.random() < 0.01 else 40).encode())
             history.add("done", tag, time.monotonic_ns())
             if number % 4 == 0:
-                keys = (f"{name}-first", *(f"filler-{filler}" for filler in range(60)), f"{name}-last")
+                keys = (f"{name}-first", *(f"filler-{filler}" for filler in range(80)), f"{name}-last")
                 bucket.set_many(dict.fromkeys(keys, b"%d" % number))
                 if is_shared and (found := int(bucket.get_local(keys[0], 0))) != number:
-                    history.add("violation", f"{name} wrote {number}, and then get_local returned {found}")
+                    history.add_violation(f"{name} wrote {number}, and then get_local returned {found}")
 
 
 def read_forever(bucket: huton.sync.Bucket, history: History) -> None:
@@ -98,7 +104,7 @@ def read_forever(bucket: huton.sync.Bucket, history: History) -> None:
                 latest[key] = read
                 first = int(bucket.get(f"{name}-first", 0, timeout=READ_TIMEOUT_S))
                 if first > (last := int(bucket.get(f"{name}-last", 0, timeout=READ_TIMEOUT_S))):
-                    history.add("violation", f"{name} saw half of a write: first {first}, and then {last}")
+                    history.add_violation(f"{name} saw half of a write: first {first}, and then {last}")
         if time.monotonic_ns() > flushed_at + FLUSH_INTERVAL_NS:
             flushed_at = time.monotonic_ns()
             for read in latest.values():
@@ -114,7 +120,7 @@ def read_locally_forever(bucket: huton.sync.Bucket, history: History) -> None:
         found = bucket._inner._try_get(key, 0)
         if found is not DECLINED:
             if (number := int(found or 0)) < highest:
-                history.add("violation", f"{history.name} read {highest} locally, and then {number}")
+                history.add_violation(f"{history.name} read {highest} locally, and then {number}")
             highest = number
         time.sleep(0.002)
 
@@ -124,7 +130,7 @@ def run_clients(node: huton.sync.Node, history: History, *, is_shared: bool) -> 
         try:
             function(node.bucket("b"), history, **options)
         except Exception:
-            history.add("violation", f"{history.name} failed: {traceback.format_exc()}")
+            history.add_violation(f"{history.name} failed: {traceback.format_exc()}")
 
     for function in (read_forever, read_locally_forever) if is_shared else (read_forever, read_forever):
         threading.Thread(target=run, args=(function,), daemon=True).start()
@@ -169,6 +175,18 @@ def slow_down_node() -> None:
 
 
 # ---------------------------------------------------------------------- the programs
+
+
+def run_program(program: Callable[[huton.Config, History], None], config: huton.Config, history: Path) -> None:
+    """Run *program* until it is killed, or until the check's own process has ended."""
+
+    def exit_with_parent(parent: int) -> None:
+        while os.getppid() == parent:
+            time.sleep(0.5)
+        os._exit(1)
+
+    threading.Thread(target=exit_with_parent, args=(os.getppid(),), daemon=True).start()
+    program(config, History(history))
 
 
 def shared_node(config: huton.Config, _: History) -> None:

@@ -211,7 +211,7 @@ def test_corrupt_value_in_the_checkpoint_is_declined(store: Store) -> None:
 
 def test_newer_data_version_is_declined(store: Store) -> None:
     """When `DATA_VERSION` is raised, check that the reader understands the new layout before raising its limit."""
-    assert layout.DATA_VERSION_MAX >= DATA_VERSION
+    assert layout.DATA_VERSION_MAX == DATA_VERSION
     store.publish(data_version=layout.DATA_VERSION_MAX + 1)
 
     assert store.get(b"a") is DECLINED
