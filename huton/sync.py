@@ -44,7 +44,7 @@ from huton.api.transact import call_blocking
 from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.lifetime import Closable, NodeContext
-from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
+from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms, set_key
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, InvalidRequest, WrongProcess
@@ -557,6 +557,8 @@ class Bucket:
             NotUpgraded: *ttl* is given, and a member runs an older version.
         """
         try:
+            if ttl is None and only_if is None and (holding is None) and (timeout is None):
+                return set_key(self._loop, self._inner, key, value)
             return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None

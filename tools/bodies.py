@@ -152,6 +152,11 @@ except Closed:
 """,
     },
     "sync": {
+        "Bucket.set": """
+if ttl is None and only_if is None and holding is None and timeout is None:
+    return set_key(self._loop, self._inner, key, value)
+return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
+""",
         "Bucket.get": """
 value = self._inner._try_get(key, min_revision)
 if value is DECLINED:

@@ -7,7 +7,7 @@ from typing import Final
 
 from huton.config import DirectoryConfig
 from huton.errors import ConfigError, StorageError, WrongCluster
-from huton.storage.directory import is_claimed, is_data_directory
+from huton.storage.markers import is_claimed, is_data_directory
 
 __all__ = ["check_directory"]
 

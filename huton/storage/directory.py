@@ -32,6 +32,7 @@ from huton.base.fork_safety import MULTIPROCESS_HINT, release_in_children
 from huton.errors import CorruptRecord, DirectoryLocked, FormatTooNew, StorageError
 from huton.raft.types import DATA_VERSION
 from huton.storage.fsync import sync_file
+from huton.storage.markers import FORMAT_FILE, REPLACEMENT_DIRECTORY, TEMP_FORMAT_FILE, is_data_directory
 from huton.storage.permissions import inherit_access, inherit_access_recursively
 
 __all__ = [
@@ -39,7 +40,6 @@ __all__ = [
     "LOG_DIRECTORY",
     "SNAPSHOTS_DIRECTORY",
     "DataDirectory",
-    "is_claimed",
     "is_data_directory",
     "state_directory",
     "sync_directory",
@@ -50,11 +50,7 @@ LOG_DIRECTORY: Final = "log"
 SNAPSHOTS_DIRECTORY: Final = "snapshots"
 """The directory for snapshots that are being sent or received. It is emptied at startup."""
 
-FORMAT_FILE: Final = "format"
-TEMP_FORMAT_FILE: Final = "format.new"
-
 PREVIOUS_DIRECTORY: Final = "former"
-REPLACEMENT_DIRECTORY: Final = "successor"
 TEMP_REPLACEMENT_DIRECTORY: Final = "successor.new"
 
 CONTENT_NAMES: Final = re.compile(
@@ -208,17 +204,6 @@ class DataDirectory:
         # Everything is on disk now. The rename marks the directory as complete.
         temp_format.rename(self.path / FORMAT_FILE)
         sync_file(self._fd)
-
-
-def is_data_directory(path: Path) -> bool:
-    """Return whether *path* is a complete data directory of any version."""
-    return (path / FORMAT_FILE).exists() or (path / REPLACEMENT_DIRECTORY).exists()
-
-
-def is_claimed(path: Path) -> bool:
-    """Return whether *path* is a data directory, or whether its creation as one has begun."""
-    # In this order, because the creation ends by renaming the temporary file.
-    return (path / TEMP_FORMAT_FILE).exists() or is_data_directory(path)
 
 
 def state_directory(generation: int | str) -> str:

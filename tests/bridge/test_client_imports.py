@@ -10,7 +10,7 @@ import pytest
 
 from huton.bench.facades import stop_shared_node
 
-NODE_MODULES = ("huton.raft.core", "huton.raft.effects", "huton.replica.replica", "huton.peers", "lmdb")
+NODE_MODULES = ("huton.raft", "huton.replica.replica", "huton.peers", "lmdb")
 
 PROGRAM = f"""
 import sys
