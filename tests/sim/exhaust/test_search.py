@@ -80,10 +80,27 @@ def test_each_reduction_saves_states() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["slow-disks", "snapshot-conflict", "two-changes"])
-def test_exact_keys_find_the_same_outcomes_in_named_scopes(name: str) -> None:
-    """The omitted fields do not matter in searches that are too large for the plain search either."""
-    assert finished(SCOPES[name], Reductions(merged_members=False)).outcomes() == finished(SCOPES[name]).outcomes()
+def test_member_states_with_equal_keys_behave_alike() -> None:
+    """Merged states have the same view, and each action sends the same messages and leads to the same key.
+
+    This finds a wrongly omitted field even if other paths still reach every outcome.
+    """
+    merged = 0
+    for name in ("pre-votes", "replication", "log-repair", "slow-disks", "snapshots", "transfer", "membership"):
+        search = Search(SCOPES[name], Reductions(merged_members=False))
+        assert search.run(1500) is None
+        keys = {node: (node.view.name, node.process.copy().key()) for node in search.transitions.nodes.values()}
+        merged += len(keys) - len(set(keys.values()))
+        views: dict[object, object] = {}
+        results: dict[object, object] = {}
+
+        for node, key in keys.items():
+            assert views.setdefault(key, node.view) == node.view, name
+            for action, move in node.moves.items():
+                result = move and (keys[move.target], move.sent, move.reads_answered)
+                assert results.setdefault((key, action), result) == result, name
+
+    assert merged > 100
 
 
 def random_actions(cluster: Cluster, rng: random.Random) -> Iterator[tuple[NodeId, Action]]:
@@ -118,6 +135,7 @@ def test_random_runs_reach_only_states_that_the_search_has_visited() -> None:
     assert reached <= outcomes
 
 
+@pytest.mark.slow
 def test_losing_late_messages_is_a_bound_and_not_a_reduction() -> None:
     """That is why each result says whether late messages arrive."""
     scope = smaller("late-messages", Allow(Timer.ELECTION, "n1 n2", times=2))
