@@ -120,7 +120,12 @@ class Turns:
         return bool(self._queues.get(name)) or name in self._contended_elsewhere
 
     def request(self, name: bytes) -> Turn:
-        """Join the queue for the lock *name*. The caller must end the returned turn."""
+        """Join the queue for the lock *name*. The caller must end the returned turn.
+
+        Raises:
+            Closed: the node is closed, so no task would serve the queue.
+        """
+        self._backend.guard.check_task()
         if name not in self._queues:
             self._token = self._token or self._backend.random.randbytes(TOKEN_BYTES)
             self._queues[name] = {}

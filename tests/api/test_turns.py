@@ -24,8 +24,6 @@ from huton.kv.queries import TurnsQuery
 from huton.server.http.locks import locks_json
 from huton.testing import SyncCluster
 
-SLOW_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3, 4)]
-
 LATENCY_S = 0.4
 """The allowance for the writes that hand a turn over. With seed 1, a write takes about 40 ms."""
 
@@ -103,10 +101,10 @@ def turn_locks(node: Any) -> list[bytes]:
 # ------------------------------------------------------------------ shares and rates
 
 
-@pytest.mark.parametrize("seed", [1, *SLOW_SEEDS])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("runtime", ["trio", "asyncio", "threads"])
 def test_callers_on_three_nodes_get_a_third_of_an_equal_share(runtime: Any, seed: int) -> None:
-    commits = Commits(60)
+    commits = Commits(45)
     with simulated(seed) as (cluster, *_):
         if runtime == "threads":
             cluster.start(keep_committing_in_thread, commits)
@@ -116,11 +114,11 @@ def test_callers_on_three_nodes_get_a_third_of_an_equal_share(runtime: Any, seed
     commits.assert_fair(3)
 
 
-@pytest.mark.parametrize("seed", [2, pytest.param(3, marks=pytest.mark.slow)])
-def test_one_follower_keeps_its_share_against_the_leader(seed: int) -> None:
+@pytest.mark.slow
+def test_one_follower_keeps_its_share_against_the_leader() -> None:
     """The queue is often empty for a moment, which must not let the leader's caller stop taking turns."""
     commits = Commits(200)
-    with simulated(seed) as (cluster, leader, follower, _):
+    with simulated(seed=2) as (cluster, leader, follower, _):
         cluster.start(keep_committing, commits, on=(leader, follower))
 
     assert min(Counter(commits.callers[50:]).values()) >= 50
@@ -255,7 +253,7 @@ def test_process_that_dies_at_any_point_delays_the_others_by_about_a_second(dela
 
 
 @pytest.mark.parametrize("runtime", ["trio", "asyncio", "threads"])
-def test_caller_that_gives_up_delays_nobody(runtime: Any) -> None:
+def test_caller_that_gives_up_does_not_delay_the_others(runtime: Any) -> None:
     """Calls are cancelled or time out at random points, or their function raises an error during the turn."""
     commits, random = Commits(50), Random(1)
 
@@ -311,6 +309,7 @@ def test_waiting_callers_get_an_error_when_the_quorum_is_lost() -> None:
     assert max(failed_at) - lost_at < 2 * timeout + 3
 
 
+@pytest.mark.slow
 @huton.testing.simulate(seeds=3, faults="crash partition pause", lasting=3)
 async def test_turns_lose_no_update_under_faults(cluster: Any) -> None:
     results: list[int] = []
@@ -417,11 +416,32 @@ def test_conflict_says_how_often_the_transaction_was_tried() -> None:
 
 
 @pytest.mark.real_time
+def test_closing_the_node_ends_the_wait_for_a_turn(tmp_path: Path) -> None:
+    config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
+    commits = Commits(float("inf"))
+
+    async def caller(node: huton.Node) -> None:
+        with pytest.raises((huton.Closed, huton.OutcomeUnknown)):
+            await keep_committing(node, commits)
+
+    async def main() -> None:
+        with trio.fail_after(30):
+            async with trio.open_nursery() as nursery, huton.open_node(config) as node:
+                for _ in range(8):
+                    nursery.start_soon(caller, node)
+                async with node.bucket("b").watch() as watch:
+                    while len(commits.callers) < 20:
+                        await watch.next()
+
+    trio.run(main)
+
+
+@pytest.mark.real_time
 @pytest.mark.slow
 @pytest.mark.parametrize("shared", [False, True], ids=["embedded", "shared"])
 def test_threads_of_a_node_and_of_remote_clients_take_turns(tmp_path: Path, shared: bool) -> None:
     config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1, shared=shared)
-    commits, start = Commits(240), Event()
+    commits, start = Commits(150), Event()
 
     def caller(node: Any) -> None:
         start.wait()

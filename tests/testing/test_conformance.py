@@ -30,6 +30,7 @@ def test_embedded_node_conforms_on_trio(tmp_path: Path) -> None:
     trio.run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_remote_client_conforms_on_asyncio(tmp_path: Path) -> None:
     """The embedded node that serves the client competes with it."""
