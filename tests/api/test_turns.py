@@ -131,6 +131,7 @@ def test_shares_are_per_caller_and_not_per_process() -> None:
         cluster.start(keep_committing, commits, on=(first, second))
 
     commits.assert_fair(10)
+    assert max(Counter(commits.callers).values()) <= 15
 
 
 @pytest.mark.slow
