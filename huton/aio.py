@@ -53,8 +53,8 @@ from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transact import call_async
 from huton.base.declined import DECLINED
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
+from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
 from huton.bridge.forks import NodeLoop, pin_to_process
-from huton.bridge.lifetime import AsyncClosable, AsyncNodeContext
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, InvalidRequest, WrongProcess

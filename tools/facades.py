@@ -137,7 +137,7 @@ RUNTIME_IMPORTS: Final = {
 from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
 from huton.api.transact import call_async
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
-from huton.bridge.lifetime import AsyncClosable, AsyncNodeContext
+from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
 """,
     "sync": """
 from huton.api import arguments

@@ -1,4 +1,4 @@
-"""Open and close the nodes of ``huton.sync`` and ``huton.aio``.
+"""Open and close the nodes of ``huton.sync``. ``asyncio_lifetime`` does the same for ``huton.aio``.
 
 A node is closed by ``close``, at the end of its block, or at interpreter exit. It is also closed once the program has
 dropped all references to the context manager, to the node, and to the node's buckets and other objects.
@@ -10,18 +10,15 @@ loop ends.
 
 from __future__ import annotations
 
-import asyncio
 import threading
 import weakref
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from types import TracebackType
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Final, Generic, Self, TypeVar
 
 from huton.api.node import Node
 from huton.api.simulation_hook import simulated_process
-from huton.bridge import asyncio as from_asyncio
 from huton.bridge import threads as from_threads
 from huton.bridge.forks import NodeAttachment, NodeLoop
 from huton.bridge.lifecycle import NodeRunner
@@ -31,7 +28,7 @@ from huton.errors import InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.endpoints import ClientConfig
 
-__all__ = ["AsyncClosable", "AsyncNodeContext", "Closable", "NodeContext"]
+__all__ = ["BaseContext", "Closable", "NodeContext", "release_runner"]
 
 N = TypeVar("N")
 
@@ -39,7 +36,7 @@ COLLECT_TIMEOUT_S: Final = 1.0
 """How long garbage collection waits for an unreferenced node to close. Closing then continues in the background."""
 
 
-class _Context(Generic[N]):
+class BaseContext(Generic[N]):
     """The base class of the blocking and the asyncio context manager.
 
     Args:
@@ -71,7 +68,7 @@ class _Context(Generic[N]):
         return None if attachment is None else attachment.detach()
 
 
-class NodeContext(_Context[N]):
+class NodeContext(BaseContext[N]):
     """The context manager that opens a ``huton.sync`` node. If the node fails, leaving the block raises the error."""
 
     def __init__(
@@ -92,61 +89,13 @@ class NodeContext(_Context[N]):
             return self._attach(node, config, runner)
         except BaseException:
             self._detach()
-            _release(runner)
+            release_runner(runner)
             raise
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         _close_and_release(self._detach())
-
-
-class AsyncNodeContext(_Context[N]):
-    """Opens a node for asyncio. If the node fails, the block is cancelled and raises its error.
-
-    Awaiting this object opens the node without a block. The caller then closes the node itself.
-    """
-
-    _task: asyncio.Task[object] | None = None
-    _cancelled: asyncio.Task[object] | None = None
-
-    def __await__(self) -> Generator[Any, None, N]:  # Any: asyncio's futures
-        return self._open().__await__()
-
-    async def __aenter__(self) -> N:
-        node = await self._open()
-        self._task = asyncio.current_task()
-        return node
-
-    async def _open(self) -> N:
-        self._check_unused()
-        config = self._config()
-        from_asyncio._check_asyncio()
-        # The loop holds this callback, which therefore must not keep the node referenced.
-        on_failure = partial(_call_soon_if_alive, asyncio.get_running_loop(), weakref.WeakMethod(self._cancel_block))
-        runner = NodeRunner(config, TrioLoop.enter(), on_failure)
-        try:
-            node = await from_asyncio.call(runner.loop, runner.open)
-            return self._attach(node, config, runner)
-        except BaseException:
-            self._detach()
-            _release(runner)
-            raise
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        runner, cancelled = self._detach(), self._cancelled
-        self._task = self._cancelled = None
-        try:
-            await _aclose_and_release(runner)
-        finally:
-            if cancelled is not None:
-                cancelled.uncancel()
-
-    def _cancel_block(self) -> None:
-        if self._task is not None and self._task.cancel():
-            self._cancelled = self._task
 
 
 class Closable:
@@ -170,50 +119,12 @@ class Closable:
         self.close()
 
 
-class AsyncClosable:
-    """The base class of ``huton.aio.Node``, which adds ``close`` and ``async with``."""
-
-    _loop: NodeLoop
-
-    async def close(self) -> None:
-        """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.
-
-        If the node has failed, this method raises its error.
-        """
-        from_asyncio._check_asyncio()
-        await _aclose_and_release(self._loop.attachment.detach())
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self.close()
-
-
 def _close_and_release(runner: NodeRunner | None) -> None:
     if runner is not None:
         try:
             _close(runner)
         finally:
-            _release(runner)
-
-
-async def _aclose_and_release(runner: NodeRunner | None) -> None:
-    if runner is not None:
-        try:
-            with suppress(Closed, WrongProcess):
-                await from_asyncio.call(runner.loop, runner.close)
-        finally:
-            _release(runner)
-
-
-def _call_soon_if_alive(event_loop: asyncio.AbstractEventLoop, method: weakref.WeakMethod[Callable[[], None]]) -> None:
-    """Schedule *method* in *event_loop*, unless the method's object was garbage collected or the loop is closed."""
-    if (bound := method()) is not None:
-        with suppress(RuntimeError):
-            event_loop.call_soon_threadsafe(bound)
+            release_runner(runner)
 
 
 def _close(runner: NodeRunner) -> None:
@@ -223,7 +134,7 @@ def _close(runner: NodeRunner) -> None:
             from_threads.call(runner.loop, None, runner.close)
 
 
-def _release(runner: NodeRunner) -> None:
+def release_runner(runner: NodeRunner) -> None:
     """Unregister the node from the trio loop, and raise the error that stopped the node, if any."""
     runner.release()
     if runner.failure is not None:

@@ -10,7 +10,7 @@ import pytest
 
 from huton.bench.facades import stop_shared_node
 
-NODE_MODULES = ("huton.raft", "huton.replica.replica", "huton.peers", "lmdb")
+UNNEEDED = ("huton.raft", "huton.replica.replica", "huton.peers", "lmdb", "asyncio")
 
 PROGRAM = f"""
 import sys
@@ -19,13 +19,13 @@ import huton.sync
 with huton.sync.open(sys.argv[1]) as node:
     node.bucket("b").set("k", b"v")
     assert node.bucket("b").get("k") == b"v"
-print([name for name in {NODE_MODULES!r} if name in sys.modules])
+print([name for name in {UNNEEDED!r} if name in sys.modules])
 """
 
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_a_client_of_a_shared_node_imports_neither_raft_nor_lmdb(tmp_path: Path) -> None:
+def test_a_client_of_a_shared_node_imports_only_what_it_needs(tmp_path: Path) -> None:
     try:
         result = subprocess.run([sys.executable, "-c", PROGRAM, tmp_path], capture_output=True, text=True, timeout=60)
     finally:

@@ -1,0 +1,109 @@
+"""Open and close the nodes of ``huton.aio``, as ``huton.bridge.lifetime`` describes."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import Any, Self, TypeVar
+
+from huton.bridge import asyncio as from_asyncio
+from huton.bridge.forks import NodeLoop
+from huton.bridge.lifecycle import NodeRunner
+from huton.bridge.lifetime import BaseContext, release_runner
+from huton.bridge.trio_thread import TrioLoop
+from huton.errors import WrongProcess
+from huton.eventloop.thread_guard import Closed
+
+__all__ = ["AsyncClosable", "AsyncNodeContext"]
+
+N = TypeVar("N")
+
+
+class AsyncNodeContext(BaseContext[N]):
+    """Opens a node for asyncio. If the node fails, the block is cancelled and raises its error.
+
+    Awaiting this object opens the node without a block. The caller then closes the node itself.
+    """
+
+    _task: asyncio.Task[object] | None = None
+    _cancelled: asyncio.Task[object] | None = None
+
+    def __await__(self) -> Generator[Any, None, N]:  # Any: asyncio's futures
+        return self._open().__await__()
+
+    async def __aenter__(self) -> N:
+        node = await self._open()
+        self._task = asyncio.current_task()
+        return node
+
+    async def _open(self) -> N:
+        self._check_unused()
+        config = self._config()
+        from_asyncio._check_asyncio()
+        # The loop holds this callback, which therefore must not keep the node referenced.
+        on_failure = partial(_call_soon_if_alive, asyncio.get_running_loop(), weakref.WeakMethod(self._cancel_block))
+        runner = NodeRunner(config, TrioLoop.enter(), on_failure)
+        try:
+            node = await from_asyncio.call(runner.loop, runner.open)
+            return self._attach(node, config, runner)
+        except BaseException:
+            self._detach()
+            release_runner(runner)
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        runner, cancelled = self._detach(), self._cancelled
+        self._task = self._cancelled = None
+        try:
+            await _aclose_and_release(runner)
+        finally:
+            if cancelled is not None:
+                cancelled.uncancel()
+
+    def _cancel_block(self) -> None:
+        if self._task is not None and self._task.cancel():
+            self._cancelled = self._task
+
+
+class AsyncClosable:
+    """The base class of ``huton.aio.Node``, which adds ``close`` and ``async with``."""
+
+    _loop: NodeLoop
+
+    async def close(self) -> None:
+        """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.
+
+        If the node has failed, this method raises its error.
+        """
+        from_asyncio._check_asyncio()
+        await _aclose_and_release(self._loop.attachment.detach())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self.close()
+
+
+async def _aclose_and_release(runner: NodeRunner | None) -> None:
+    if runner is not None:
+        try:
+            with suppress(Closed, WrongProcess):
+                await from_asyncio.call(runner.loop, runner.close)
+        finally:
+            release_runner(runner)
+
+
+def _call_soon_if_alive(event_loop: asyncio.AbstractEventLoop, method: weakref.WeakMethod[Callable[[], None]]) -> None:
+    """Schedule *method* in *event_loop*, unless the method's object was garbage collected or the loop is closed."""
+    if (bound := method()) is not None:
+        with suppress(RuntimeError):
+            event_loop.call_soon_threadsafe(bound)
