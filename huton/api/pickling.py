@@ -16,11 +16,14 @@ from weakref import WeakKeyDictionary
 
 import attrs
 
+from huton.api.bucket_view import BucketView
 from huton.api.interface import NodeBackend
 from huton.api.locks import Lock
+from huton.api.mirror import Mirror
 from huton.api.remote.backend import RpcBackend
-from huton.api.transactions import Transaction, TransactionBucket
-from huton.api.views import BucketView, View
+from huton.api.transaction_bucket import TransactionBucket
+from huton.api.transactions import Transaction
+from huton.api.views import View
 from huton.api.watch import Watch
 from huton.config import NO_ADDRESS, Config
 from huton.errors import NoLeader
@@ -46,6 +49,7 @@ LIMITS: Final = (
 
 REFUSALS: Final[dict[type, tuple[str, str]]] = {
     Lock: ("a lock", "send the node and the lock's name, and call node.lock(name) in the other process"),
+    Mirror: ("a mirror", "send mirror.copy(), or send the bucket and call bucket.mirror() in the other process"),
     Transaction: ("a transaction", "send the node, and call node.transact() in the other process"),
     TransactionBucket: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
     View: ("a view", "send the values that you read, or send the node and call node.view() in the other process"),

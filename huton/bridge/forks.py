@@ -13,9 +13,10 @@ from collections.abc import Callable
 from typing import Final, ParamSpec, Protocol, TypeVar
 
 from huton.api.bucket import Bucket
+from huton.api.bucket_view import BucketView
 from huton.api.node import Node
 from huton.api.remote.backend import RpcBackend
-from huton.api.views import BucketView, View
+from huton.api.views import View
 from huton.bridge.lifecycle import NodeRunner
 from huton.bridge.trio_thread import Loop, LoopCall, ThreadWaiter, TrioLoop
 from huton.config import Config

@@ -205,6 +205,8 @@ def test_objects_of_one_process_say_what_to_send_instead(node: huton.sync.Node) 
         ):
             with pytest.raises(TypeError, match=f"cannot pickle {advice}"):
                 pickle.dumps(unsendable)
+    with node.bucket("b").mirror() as mirror, pytest.raises(TypeError, match="cannot pickle a mirror"):
+        pickle.dumps(mirror)
 
 
 def subclasses(kind: type) -> list[type]:

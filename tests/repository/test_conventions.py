@@ -506,8 +506,9 @@ def test_every_name_that_huton_exports_is_there_and_documented() -> None:
         assert own, f"huton.{name} has no docstring"
     tree = ast.parse((PACKAGE / "__init__.py").read_text())
     typed = [alias.asname for node in ast.walk(tree) if isinstance(node, ast.ImportFrom) for alias in node.names]
-    # The three submodules are also available after a plain ``import huton``.
-    assert sorted(name for name in typed if name is not None) == sorted((*huton.__all__, "aio", "sync", "testing"))
+    # The three submodules are also available after a plain ``import huton``. A star import must not bring ``open``.
+    unlisted = ("aio", "sync", "testing", "open")
+    assert sorted(name for name in typed if name is not None) == sorted((*huton.__all__, *unlisted))
     assert set(huton.__all__) <= set(dir(huton))
     errors = {name for name in huton.errors.__all__ if isinstance(getattr(huton.errors, name), type)}
     assert errors <= set(huton.__all__), "an unexported error would raise AttributeError in an except clause"
