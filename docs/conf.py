@@ -21,7 +21,7 @@ SECTIONS = {
     "Reference": "reference reference-testing cli metrics redis http limits formats raft-reference glossary"
     " ../CHANGELOG README",
     "Explanation": "guarantees architecture decisions raft disk direct-reads driver members verification"
-    " ../specs/README performance",
+    " ../specs/README exhaustive-search performance",
     "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-inside ../SECURITY",
 }
 """The table of contents: the pages of each section, relative to ``docs/``. A page that is not listed is an error."""
