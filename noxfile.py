@@ -241,6 +241,22 @@ def mutants(session: nox.Session) -> None:
 
 
 @nox.session
+def exhaust(session: nox.Session) -> None:
+    """Search every state of the Raft core in the quick scopes, and check that each scope refutes a mutant."""
+    session.install("-e", ".")
+    session.run("python", "-m", "huton.sim", "exhaust", "--jobs", JOBS)
+    session.run("python", "-m", "huton.sim", "exhaust-mutants", "--one-per-scope", "--jobs", JOBS)
+
+
+@nox.session(name="exhaust-full")
+def exhaust_full(session: nox.Session) -> None:
+    """Search the large scopes, and check every recorded refutation of a mutant (about 4 CPU minutes)."""
+    session.install("-e", ".")
+    session.run("python", "-m", "huton.sim", "exhaust", "--full", "--jobs", JOBS)
+    session.run("python", "-m", "huton.sim", "exhaust-mutants", "--jobs", JOBS)
+
+
+@nox.session
 def explained(session: nox.Session) -> None:
     """Check that ``shrink`` minimizes each mutant's failure (about an hour). Arguments are as for ``mutants``."""
     session.install("-e", ".")
@@ -293,6 +309,7 @@ def compiled(session: nox.Session) -> None:
         session.error("the compiled build gives different runs for the same seeds")
     session.run(*simulate, *(session.posargs or ["bench"]), env=installed)
     if not session.posargs:
+        session.run(*simulate, "exhaust", "slow-disks", "snapshots", "transfer", "reads", env=installed)
         session.install(*group("tests"))
         with session.chdir(copy_outside(directory, "docs", "examples", "sim", "tests")):
             session.run("pytest", "tests/kv/test_read_cost.py", env={"KEYS": "300000"})
