@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary
 
 import attrs
 
+from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.interface import NodeBackend
 from huton.api.locks import Lock
@@ -102,6 +103,11 @@ def _reduce_backend(backend: NodeBackend) -> tuple[Callable[..., Any], tuple[Nod
     return receive_backend, (_make_handle(backend, _configs[backend]),)
 
 
+def _reduce_bucket(bucket: Bucket) -> tuple[type[Bucket], tuple[object, bytes]]:
+    # The bucket also caches a method of its backend, which must not be pickled.
+    return Bucket, (bucket._backend, bucket.name)
+
+
 def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHandle:
     """Return the handle of *backend*.
 
@@ -151,5 +157,6 @@ def _refuse(unsendable: object) -> NoReturn:
     raise TypeError(f"cannot pickle {description}, which belongs to this process: {advice}")
 
 
+copyreg.pickle(Bucket, _reduce_bucket)
 for _kind in REFUSALS:
     copyreg.pickle(_kind, _refuse)

@@ -16,6 +16,7 @@ import attrs
 
 from huton.api.pickling import NodeHandle, receive_backend
 from huton.api.remote.backend import RpcBackend
+from huton.base.declined import Declined
 from huton.base.secret_files import read_secret
 from huton.bridge.foreign_trio import backend_for_caller
 from huton.bridge.forks import open_runner
@@ -51,8 +52,15 @@ class ReceivedBackend:
     def __getattr__(self, name: str) -> Any:  # Any: any attribute of RpcBackend
         if name.startswith("_"):
             raise AttributeError(name)  # Do not connect when a library probes for special methods.
+        return getattr(self._backend(), name)
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        # Not left to ``__getattr__``: a bucket looks this method up while it is unpickled, and keeps it after a fork.
+        return self._backend().try_get(bucket, key, min_revision)
+
+    def _backend(self) -> RpcBackend:
         runner, backend = self._connection.open()
-        return getattr(backend_for_caller(backend, runner.loop), name)
+        return backend_for_caller(backend, runner.loop)
 
     def loop(self) -> TrioLoop:
         """Return the event loop of the connection. Connect first if necessary."""

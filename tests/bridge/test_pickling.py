@@ -83,6 +83,7 @@ def test_embedded_node_and_typed_bucket_reach_a_worker_process(node: huton.sync.
 def test_shared_bucket_reaches_a_pool(method: str, tmp_path: Path) -> None:
     with huton.sync.open(tmp_path) as db:
         counters = send(db.bucket("counters"))
+        assert (counters.get("count"), counters.get_local("count")) == (None, None)
         assert count(counters) == 1  # A forked worker inherits this connection, and must not use it.
         with multiprocessing.get_context(method).Pool(2) as pool:
             assert sorted(pool.map(count, [counters] * 20)) == list(range(2, 22))
