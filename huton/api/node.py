@@ -17,9 +17,7 @@ from huton.api.fencing import FencingToken
 from huton.api.interface import NodeBackend
 from huton.api.locks import ClientLockService, Lock, as_leadership_term, leadership_terms
 from huton.api.metrics import Metrics
-from huton.api.metrics_history import MetricsHistory
 from huton.api.retries import RetryPolicy, run_with_retries
-from huton.api.server_context import ServerContext
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transactions import Transaction
 from huton.api.turns import Turns
@@ -28,10 +26,11 @@ from huton.config import Address
 from huton.kv.commands import check_bucket_name
 from huton.kv.limits import check_label, check_lock_name
 from huton.kv.queries import BucketsQuery
-from huton.rpc.shared_directory import SOCKET_FILE, SharedDirectory
 
 if TYPE_CHECKING:
     from huton.api.local import LocalBackend
+    from huton.api.server_context import ServerContext
+    from huton.rpc.shared_directory import SharedDirectory
 
 __all__ = ["Node", "make_server_context", "serve_shared_directory", "serve_shared_stream"]
 
@@ -350,6 +349,8 @@ class Node:
 
 def make_server_context(node: Node) -> ServerContext:
     """Return the interface to *node* that the Redis and HTTP servers use."""
+    from huton.api.metrics_history import MetricsHistory
+    from huton.api.server_context import ServerContext
     from huton.api.status_builder import build_status_details
     from huton.node.backend import ReactorBackend
 
@@ -372,6 +373,7 @@ async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None
     """Serve *node* to other processes that open its data *directory* with ``shared=True``, until the node stops."""
     from huton.api.remote.handlers import serve_unix_socket
     from huton.node.transport.handshake_policy import rpc_clients_max
+    from huton.rpc.shared_directory import SOCKET_FILE
 
     core = _local_backend(node).core
     core.direct_reads.publish_in(directory.path)

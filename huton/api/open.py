@@ -1,4 +1,8 @@
-"""The entry points ``open`` and ``open_node``, which run a node, and ``connect``, which opens a remote client."""
+"""The entry points ``open`` and ``open_node``, which run a node, and ``connect``, which opens a remote client.
+
+Each entry point imports the implementation that it needs on demand: a client does not load Raft or the storage, and an
+embedded node does not load the RPC client.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +11,13 @@ import os
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from math import inf
-from typing import Final, Unpack
+from typing import TYPE_CHECKING, Final, Unpack
 
 import trio
 
 from huton.api.arguments import TIMEOUT_S_MAX
 from huton.api.node import Node
 from huton.api.pickling import allow_pickling
-from huton.api.remote.backend import RpcBackend
-from huton.api.remote.open import open_cluster, open_shared, release_directory
 from huton.api.simulation_hook import simulated_process
 from huton.config import (
     Address,
@@ -33,8 +35,11 @@ from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import check_trio
 from huton.kv.limits import describe_value, to_builtin
 from huton.node.directory_check import check_directory
-from huton.rpc.endpoints import ClientConfig
+from huton.rpc.client_config import ClientConfig
 from huton.rpc.shared_config import describe_settings
+
+if TYPE_CHECKING:
+    from huton.api.remote.backend import RpcBackend
 
 __all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
 
@@ -84,6 +89,8 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
             yield node
     finally:
         if is_real and config.shared:
+            from huton.api.remote.open import release_directory
+
             await release_directory(config)
 
 
@@ -126,6 +133,8 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             yield Node(simulated)
         return
     if config.shared:
+        from huton.api.remote.open import open_shared
+
         async with open_shared(config) as shared:
             if shared.name != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
                 raise ConfigError(
@@ -135,7 +144,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             allow_pickling(shared, config)
             yield Node(shared)
         return
-    from huton.api.embedded import open_embedded  # Only here, because clients do not need Raft or the storage.
+    from huton.api.embedded import open_embedded
 
     async with open_embedded(config, env) as node:
         yield node
@@ -197,6 +206,8 @@ async def _connect(config: ClientConfig) -> AsyncIterator[Node]:
     process = simulated_process.get()
     if process is not None:
         process.refuse("huton.connect")
+    from huton.api.remote.open import open_cluster
+
     async with open_cluster(config) as backend:
         allow_pickling(backend, config)
         yield Node(backend)

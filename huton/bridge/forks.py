@@ -10,19 +10,21 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Final, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, ParamSpec, Protocol, TypeVar
 
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.node import Node
-from huton.api.remote.backend import RpcBackend
 from huton.api.views import View
 from huton.bridge.lifecycle import NodeRunner
 from huton.bridge.trio_thread import Loop, LoopCall, ThreadWaiter, TrioLoop
 from huton.config import Config
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
-from huton.rpc.endpoints import ClientConfig
+from huton.rpc.client_config import ClientConfig
+
+if TYPE_CHECKING:
+    from huton.api.remote.backend import RpcBackend
 
 __all__ = ["Attachment", "NodeAttachment", "NodeLoop", "open_runner", "pin_to_process"]
 
@@ -98,6 +100,8 @@ class NodeAttachment:
 
     def _connect(self) -> None:
         """Connect to the node from this forked child, and make existing buckets use the new connection."""
+        from huton.api.remote.backend import RpcBackend
+
         assert isinstance(self._backend, RpcBackend), "a shared node runs in another process"
         runner, child_backend = open_runner(self._config)
         self._backend.connection = child_backend.connection
@@ -126,6 +130,8 @@ def open_runner(config: Config | ClientConfig) -> tuple[NodeRunner, RpcBackend]:
         runner.loop.cancel(pending)
         runner.release()
         raise
+    from huton.api.remote.backend import RpcBackend
+
     assert isinstance(backend, RpcBackend), "the node runs in another process"
     return runner, backend
 

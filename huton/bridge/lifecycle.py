@@ -16,7 +16,7 @@ from huton.config import Config
 from huton.eventloop.env import Offload
 from huton.eventloop.thread_guard import Closed
 from huton.node.system import system_env
-from huton.rpc.endpoints import ClientConfig
+from huton.rpc.client_config import ClientConfig
 
 __all__ = ["NodeRunner"]
 

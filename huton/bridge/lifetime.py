@@ -26,7 +26,7 @@ from huton.bridge.trio_thread import TrioLoop
 from huton.config import Config
 from huton.errors import InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
-from huton.rpc.endpoints import ClientConfig
+from huton.rpc.client_config import ClientConfig
 
 __all__ = ["BaseContext", "Closable", "NodeContext", "release_runner"]
 

@@ -24,7 +24,7 @@ from huton.bridge.lifecycle import NodeRunner
 from huton.bridge.trio_thread import TrioLoop
 from huton.config import Config, Tls, load_tls, make_directory_config, parse_addresses
 from huton.errors import ConfigError
-from huton.rpc.endpoints import ClientConfig
+from huton.rpc.client_config import ClientConfig
 
 __all__ = ["ReceivedBackend"]
 

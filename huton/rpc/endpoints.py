@@ -8,15 +8,15 @@ import time
 from collections.abc import Callable
 from typing import Final, NoReturn
 
-import attrs
 import trio
 
-from huton.config import Address, Tls, parse_address
+from huton.config import parse_address
 from huton.errors import ConfigError, HutonError, NoLeader
 from huton.eventloop.env import Clock, Network
 from huton.node.error_log import connect_failure_reason
 from huton.rpc.blocking_client import BlockingClient, Connection
 from huton.rpc.client import RECEIVE_BYTES, RpcClient
+from huton.rpc.client_config import ClientConfig
 from huton.rpc.dial_race import DialRace
 from huton.rpc.failover import STAGGER_NS, TICK_NS, Failover, MemberLink
 from huton.rpc.known_members import KnownMembers
@@ -30,27 +30,6 @@ REPLY_TIMEOUT_S: Final = 2.0
 
 ``CONNECT_TIMEOUT_S`` is the corresponding limit for a handshake.
 """
-
-
-@attrs.frozen
-class ClientConfig:
-    """The settings of a remote client.
-
-    Attributes:
-        addresses: the peer addresses of some members.
-        token: the cluster's client token, or None.
-        tls: the certificates with which the client and the members authenticate each other.
-        request_timeout: seconds after which a call without a reply fails.
-        shared: whether forked children may use the client, each with its own connections.
-        cluster_id: the only cluster that the client accepts; "" accepts the cluster that it finds.
-    """
-
-    addresses: tuple[Address, ...]
-    token: str | None = attrs.field(repr=False)
-    tls: Tls | None
-    request_timeout: float
-    shared: bool = True
-    cluster_id: str = ""
 
 
 def make_clients(cluster: ClientConfig, network: Network, clock: Clock) -> tuple[RpcClient, BlockingClient]:
