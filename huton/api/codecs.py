@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import is_dataclass
 from functools import lru_cache
 from math import inf
 from typing import Any, Final, Generic, Literal, TypeVar, cast
@@ -250,6 +251,7 @@ class _TypedCodec:
         # msgspec accepts any class here, and fails only when it decodes a value.
         if isinstance(msgspec.inspect.type_info(value_type), msgspec.inspect.CustomType):
             raise TypeError("expected a dataclass, an attrs class, a msgspec.Struct or a type such as list[int]")
+        self._class = value_type if _is_checked_class(value_type) else None
         module = msgspec.json if name == "json" else msgspec.msgpack
         self._arguments = name, value_type
         self._encode: Callable[[object], bytes] = module.Encoder().encode
@@ -259,12 +261,24 @@ class _TypedCodec:
         return _TypedCodec, self._arguments
 
     def encode(self, value: object) -> bytes:
+        # Another class may have a compatible encoding, but readers would get a different value. A class with the same
+        # name is accepted, because a notebook or a reloader may have defined the class again.
+        expected = self._class
+        if expected is not None and not isinstance(value, expected) and type(value).__name__ != expected.__name__:
+            raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
         data = self._encode(value)
         self._decode(data)  # msgspec checks types only when it decodes. Without this, every reader would fail.
         return data
 
     def decode(self, data: bytes) -> object:
         return self._decode(data)
+
+
+def _is_checked_class(value_type: object) -> bool:
+    """Return whether the values of *value_type* must be its instances, unlike those of ``float`` or a TypedDict."""
+    return isinstance(value_type, type) and (
+        issubclass(value_type, (str, bytes, msgspec.Struct)) or is_dataclass(value_type) or attrs.has(value_type)
+    )
 
 
 _cached_typed_codec: Final = lru_cache(TYPED_CODECS_MAX)(_TypedCodec)
@@ -299,6 +313,8 @@ def _find_codec(codec: object) -> Codec[Any]:
 def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class or a type expression
     if name is not None and (type(name) is not str or name not in ("json", "msgpack")):
         raise InvalidRequest(f"codec is {describe_value(name)}: with type=, expected 'json' or 'msgpack'")
+    if not isinstance(value_type, type) and _is_checked_class(type(value_type)):
+        raise InvalidRequest(f"type is {describe_value(value_type)}: expected a class, not an instance")
     try:
         typed = _cached_typed_codec(name or "json", value_type)
     except Exception as error:  # Evaluating the annotations of a class can raise anything.

@@ -74,7 +74,7 @@ def test_each_codec_has_a_fixed_format_and_can_be_pickled(
         (None, None, "text", "expected bytes, got str"),
         ("text", None, b"bytes", "expected str, got bytes"),
         ("msgpack", None, {Team: 1}, "unsupported"),
-        (None, User, "Ada", "Expected `object`, got `str`"),
+        (None, User, "Ada", "expected User, got str"),
         (None, User, User("Ada", "1815"), r"Expected `int`, got `str` - at `\$.born`"),  # type: ignore[arg-type]
         (None, Point, Point(float("nan")), "Expected `float`, got `null`"),
     ],
@@ -83,6 +83,18 @@ def test_a_value_that_could_not_be_read_back_is_refused(codec: Any, value_type: 
     """The writer gets the error, not the readers."""
     with pytest.raises(InvalidRequest, match=f"cannot encode the value: .*{message}"):
         make_coder(codec, value_type).encode(value)
+
+
+def test_an_instance_of_another_class_is_refused() -> None:
+    """Its encoding may fit the type, but readers would get a different value. A redefined class is accepted."""
+    dog = msgspec.defstruct("Dog", ["name", "legs"])("Rex", 4)
+    for value_type, value in [(User, dog), (User, {"name": "Ada"}), (str, b"Ada"), (bytes, "YQ==")]:
+        with pytest.raises(InvalidRequest, match=f"expected {value_type.__name__}, got {type(value).__name__}"):
+            make_coder(None, value_type).encode(value)
+    with pytest.raises(InvalidRequest, match="expected a class, not an instance"):
+        make_coder(None, dog)
+
+    assert make_coder(None, User).encode(msgspec.defstruct("User", ["name"])("Ada")) == b'{"name":"Ada"}'
 
 
 def test_a_class_can_gain_and_lose_fields() -> None:
