@@ -1054,7 +1054,10 @@ class View:
 
 
 class BucketView:
-    """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await."""
+    """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await.
+
+    On every runtime it supports ``bucket[key]``, ``in``, ``len`` and iteration. It is true even when it is empty.
+    """
 
     def __init__(self, inner: inner_bucket_view.BucketView, loop: Loop) -> None:
         self._inner: inner_bucket_view.BucketView = inner
@@ -1158,6 +1161,32 @@ class BucketView:
 
     def __iter__(self) -> Iterator[bytes]:
         return self.keys()
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return self.keys(reverse=True)
+
+    def __getitem__(self, key: Key) -> bytes:
+        try:
+            value = self.get(key)
+            if value is None:
+                raise KeyError(key)
+            return value
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self.get(key) is not None
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __bool__(self) -> bool:
+        return True
 
 
 @closes_on_interrupt
@@ -1317,6 +1346,22 @@ class TransactionBucket(BucketView):
         """Delete *keys*, without reading them. Missing keys are ignored."""
         try:
             return self._loop.run_sync(self._inner.delete, *keys)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __setitem__(self, key: Key, value: bytes) -> None:
+        try:
+            self.set(key, value)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __delitem__(self, key: Key) -> None:
+        try:
+            if key not in self:
+                raise KeyError(key)
+            self.delete(key)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -2145,6 +2190,33 @@ class CodedBucketView(Generic[V, K]):
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
 
+    def __reversed__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__reversed__())
+
+    def __getitem__(self, key: Key) -> V:
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded)
+            if data is None:
+                raise KeyError(key)
+            return self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self._raw.__contains__(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __len__(self) -> int:
+        return self._raw.__len__()
+
+    def __bool__(self) -> bool:
+        return self._raw.__bool__()
+
 
 class CodedTransactionBucket(Generic[V, K]):
     """A ``TransactionBucket`` that converts its values and keys, as ``CodedBucket`` does."""
@@ -2288,6 +2360,33 @@ class CodedTransactionBucket(Generic[V, K]):
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
 
+    def __reversed__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__reversed__())
+
+    def __getitem__(self, key: Key) -> V:
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded)
+            if data is None:
+                raise KeyError(key)
+            return self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self._raw.__contains__(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __len__(self) -> int:
+        return self._raw.__len__()
+
+    def __bool__(self) -> bool:
+        return self._raw.__bool__()
+
     def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """See ``TransactionBucket.set``."""
         try:
@@ -2326,6 +2425,23 @@ class CodedTransactionBucket(Generic[V, K]):
         """See ``TransactionBucket.delete``."""
         try:
             self._raw.delete(*[self._coder.encode_key(each) for each in keys])
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __setitem__(self, key: Key, value: V) -> None:
+        try:
+            self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __delitem__(self, key: Key) -> None:
+        try:
+            try:
+                del self._raw[self._coder.encode_key(key)]
+            except KeyError:
+                raise KeyError(key) from None
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

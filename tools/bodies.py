@@ -26,6 +26,13 @@ return {iterator}(lambda page: {run}self._inner._read_page, page), query, {selec
     }
 
 
+_GET_ITEM: Final = """
+value = self.get(key)
+if value is None:
+    raise KeyError(key)
+return value
+"""
+
 BODIES: Final = {
     "Node.bucket": _bucket("Bucket"),
     "Node.backup": "return iterate(pin_to_process(self._loop), self._inner.backup(local=local))",
@@ -46,6 +53,13 @@ return leadership_terms(lambda: Lock(as_leadership_term(self._inner.lock(name, t
 """,
     "Lock.__repr__": "return repr(self._inner)",
     "Node.transaction": "return Transaction(self._inner.transaction(holding=holding), pin_to_process(self._loop))",
+    "BucketView.__reversed__": "return self.keys(reverse=True)",
+    "BucketView.__getitem__": _GET_ITEM,
+    "BucketView.__contains__": "return self.get(key) is not None",
+    "BucketView.__len__": "return self.count()",
+    "BucketView.__bool__": "return True",
+    "TransactionBucket.__setitem__": "self.set(key, value)",
+    "TransactionBucket.__delitem__": "if key not in self:\n    raise KeyError(key)\nself.delete(key)",
     "Transaction.bucket": _bucket("TransactionBucket"),
     "Transaction.close": """
 with suppress(Closed, WrongProcess):
@@ -243,12 +257,7 @@ except Closed:
 """The bodies that differ between ``huton.aio`` and ``huton.sync``."""
 
 SYNC_OPERATORS: Final = {
-    "__getitem__(self, key: Key) -> bytes": """
-value = self.get(key)
-if value is None:
-    raise KeyError(key)
-return value
-""",
+    "__getitem__(self, key: Key) -> bytes": _GET_ITEM,
     "__setitem__(self, key: Key, value: bytes) -> None": "self.set(key, value)",
     "__delitem__(self, key: Key) -> None": "if not self.delete(key):\n    raise KeyError(key)",
     "__contains__(self, key: Key) -> bool": "return self.get(key) is not None",

@@ -92,7 +92,12 @@ if data is None:
     raise KeyError(key)
 return self._coder.decode(encoded, data)
 """,
-    "__delitem__": "if not self.delete(key):\n    raise KeyError(key)",
+    "__delitem__": """
+try:
+    del self._raw[self._coder.encode_key(key)]
+except KeyError:
+    raise KeyError(key) from None
+""",
 }
 """The bodies of the operators that raise ``KeyError``, which must name the caller's key instead of the encoded one."""
 

@@ -18,7 +18,10 @@ D = TypeVar("D")
 
 
 class BucketView:
-    """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await."""
+    """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await.
+
+    On every runtime it supports ``bucket[key]``, ``in``, ``len`` and iteration. It is true even when it is empty.
+    """
 
     def __init__(self, reader: Reader, name: bytes) -> None:
         self._reader = reader
@@ -92,6 +95,24 @@ class BucketView:
 
     def __iter__(self) -> Iterator[bytes]:
         return self.keys()
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return self.keys(reverse=True)
+
+    def __getitem__(self, key: Key) -> bytes:
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
+
+    def __contains__(self, key: Key) -> bool:
+        return self.get(key) is not None
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __bool__(self) -> bool:
+        return True  # Otherwise Python would use ``__len__``, and a transaction would depend on the whole bucket.
 
     def _read_page(self, query: PageQuery) -> Page:
         return read_page_local(self._reader, query)

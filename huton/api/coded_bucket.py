@@ -528,6 +528,33 @@ class CodedBucketView(Generic[V, K]):
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
 
+    def __reversed__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__reversed__())
+
+    def __getitem__(self, key: Key) -> V:
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded)
+            if data is None:
+                raise KeyError(key)
+            return self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self._raw.__contains__(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __len__(self) -> int:
+        return self._raw.__len__()
+
+    def __bool__(self) -> bool:
+        return self._raw.__bool__()
+
 
 class CodedTransactionBucket(Generic[V, K]):
     """A ``TransactionBucket`` that converts its values and keys, as ``CodedBucket`` does."""
@@ -671,6 +698,33 @@ class CodedTransactionBucket(Generic[V, K]):
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
 
+    def __reversed__(self) -> Iterator[K]:
+        return map(self._coder.decode_key, self._raw.__reversed__())
+
+    def __getitem__(self, key: Key) -> V:
+        try:
+            encoded = self._coder.encode_key(key)
+            data = self._raw.get(encoded)
+            if data is None:
+                raise KeyError(key)
+            return self._coder.decode(encoded, data)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self._raw.__contains__(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __len__(self) -> int:
+        return self._raw.__len__()
+
+    def __bool__(self) -> bool:
+        return self._raw.__bool__()
+
     def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """See ``TransactionBucket.set``."""
         try:
@@ -709,6 +763,23 @@ class CodedTransactionBucket(Generic[V, K]):
         """See ``TransactionBucket.delete``."""
         try:
             self._raw.delete(*[self._coder.encode_key(each) for each in keys])
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __setitem__(self, key: Key, value: V) -> None:
+        try:
+            self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def __delitem__(self, key: Key) -> None:
+        try:
+            try:
+                del self._raw[self._coder.encode_key(key)]
+            except KeyError:
+                raise KeyError(key) from None
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -103,6 +103,14 @@ class TransactionBucket(BucketView):
         for key in check_batch(keys):
             buffer.delete(self._name, key)
 
+    def __setitem__(self, key: Key, value: bytes) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: Key) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self.delete(key)
+
     def clear(self) -> None:
         """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
         self._buffer().clear(self._name)

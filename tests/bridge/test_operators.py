@@ -42,6 +42,29 @@ def test_operators_work_as_on_a_dict(node: huton.sync.Node, codec: Any, value: A
     assert missing.value.args == not_deleted.value.args == ("a",)
 
 
+@pytest.mark.parametrize(("codec", "value"), [(None, b""), ("json", None)])
+def test_operators_work_in_transactions_and_views(node: huton.sync.Node, codec: Any, value: Any) -> None:
+    """``in`` looks up one key. A search through the iterator would miss a str key, and read the whole bucket."""
+    name = f"nested-{codec}"
+    with node.transaction() as transaction:
+        bucket = transaction.bucket(name, codec=codec)
+        assert bucket
+        bucket["a"] = bucket["b"] = bucket["c"] = value
+        del bucket["c"]
+        with pytest.raises(KeyError) as not_deleted:
+            del bucket["c"]
+        assert (bucket["a"], "a" in bucket, "c" in bucket) == (value, True, False)
+        node.bucket(name, codec=codec)["unrelated"] = value
+
+    with node.view() as view:
+        viewed = view.bucket(name, codec=codec)
+        assert (viewed["a"], "a" in viewed, "c" in viewed, len(viewed)) == (value, True, False, 3)
+        assert list(reversed(viewed)) == [b"unrelated", b"b", b"a"]
+        with pytest.raises(KeyError) as missing:
+            viewed["c"]
+    assert missing.value.args == not_deleted.value.args == ("c",)
+
+
 @pytest.mark.parametrize("codec", [None, "json"])
 def test_a_bucket_is_not_a_mapping(tmp_path: Path, codec: Any) -> None:
     """Truth, equality and hashing go by identity, and need no open node."""
