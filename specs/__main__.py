@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import textwrap
 from pathlib import Path
 
 import click
@@ -12,7 +13,7 @@ from huton.sim.faults.generator import draw_schedule
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.schedule import SECOND, read_schedule
 from specs.models import check_models, find_models
-from specs.tlc import ToolMissingError, merge_coverage
+from specs.tlc import ModelError, TlcResult, ToolMissingError, merge_coverage
 from specs.traces import check_traces, record_trace, uncovered_lines
 
 JOBS = os.cpu_count() or 1
@@ -28,8 +29,9 @@ def main() -> None:
 @main.command()
 @click.argument("names", nargs=-1)
 @click.option("--full", is_flag=True, help="Also check the slow models.")
+@click.option("--steps", is_flag=True, help="Also print the counterexamples that are expected.")
 @jobs_option
-def models(*, names: tuple[str, ...], full: bool, jobs: int) -> None:
+def models(*, names: tuple[str, ...], full: bool, steps: bool, jobs: int) -> None:
     """Check the named models with TLC (default: all quick models)."""
     chosen = [model for model in find_models(full=full or bool(names)) if not names or model.name in names]
     if len(chosen) < len(names):
@@ -46,12 +48,19 @@ def models(*, names: tuple[str, ...], full: bool, jobs: int) -> None:
             f"{verdict} {model.name:<28} {result:<32} {outcome.states:>9,} states {outcome.cpu_seconds:6.0f} s CPU"
         )
         if not as_expected:
-            click.echo(
-                f"       {model.description}\n       expected: {model.expected_violation or 'no violation'}; "
-                f"last state: {outcome.last_state}"
-            )
+            click.echo(f"       {model.description}\n       expected: {model.expected_violation or 'no violation'}")
+        if steps or not as_expected:
+            _print_steps(outcome)
     click.echo(f"{len(chosen)} models, {failures} failed")
     sys.exit(1 if failures else 0)
+
+
+def _print_steps(outcome: TlcResult) -> None:
+    """Print each step of the counterexample, with the variables that it changed."""
+    for number, (action, changed) in enumerate(outcome.steps):
+        click.echo(f"  {number:>2}. {action}")
+        for name, value in changed.items():
+            click.echo(textwrap.fill(f"{name} = {value}", 120, initial_indent=" " * 8, subsequent_indent=" " * 12))
 
 
 @main.command()
@@ -102,5 +111,5 @@ def traces(
 if __name__ == "__main__":
     try:
         main(prog_name="python -m specs", standalone_mode=True)
-    except ToolMissingError as error:
+    except (ModelError, ToolMissingError) as error:
         sys.exit(str(error))

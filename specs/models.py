@@ -6,6 +6,8 @@ that TLC must refute:
 
     \\* M01, R1: a vote is sent before it is on disk.
     \\* TLC must refute: ElectionSafety
+
+A correct model that takes only a few seconds says ``\\* Small model.`` instead, which selects cheaper JVM flags.
 """
 
 from __future__ import annotations
@@ -30,11 +32,13 @@ class TlcModel:
         path: the file.
         description: its first line.
         expected_violation: the property that TLC must refute, or None if all properties must hold.
+        is_small: whether TLC needs only a few seconds. It usually finds an expected violation that quickly.
     """
 
     path: Path
     description: str
     expected_violation: str | None
+    is_small: bool
 
     @property
     def name(self) -> str:
@@ -53,7 +57,7 @@ def read_model(path: Path) -> TlcModel:
     if about is None:
         raise ValueError(f"{path} must begin with a comment that describes the model")
     refutes = re.search(r"^\\\* TLC must refute: (\w+)$", text, re.MULTILINE)
-    return TlcModel(path, about[1], refutes[1] if refutes else None)
+    return TlcModel(path, about[1], refutes[1] if refutes else None, bool(refutes) or "\n\\* Small model.\n" in text)
 
 
 def find_models(*, full: bool) -> list[TlcModel]:
@@ -68,8 +72,7 @@ def check_models(models: Sequence[TlcModel], jobs: int) -> Iterator[tuple[TlcMod
     with ThreadPoolExecutor(jobs) as pool:
         # -deadlock: a state without a successor is the model's bound, not an error.
         running = [
-            # TLC usually finds an expected violation quickly.
-            pool.submit(run_tlc, model.module, model.path, "-deadlock", short=model.expected_violation is not None)
+            pool.submit(run_tlc, model.module, model.path, "-deadlock", short=model.is_small, keep_steps=True)
             for model in models
         ]
         for model, outcome in zip(models, running, strict=True):

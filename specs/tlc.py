@@ -22,10 +22,10 @@ __all__ = ["SPECS_DIR", "ModelError", "TlcResult", "ToolMissingError", "require_
 
 SPECS_DIR: Final = Path(__file__).parent
 
-JVM_HEAP_FLAG: Final = "-Xmx3g"
+JVM_FLAGS: Final = ("-Xmx3g", "-Xmn32m", "-XX:+UseSerialGC")
+"""TLC's objects are short-lived, so a small young generation and one collector thread use the least CPU time."""
 
-JVM_LONG_RUN_FLAGS: Final = ("-XX:+UseParallelGC",)
-JVM_SHORT_RUN_FLAGS: Final = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+JVM_SHORT_RUN_FLAGS: Final = ("-XX:TieredStopAtLevel=1",)
 """JVM flags for runs of a few seconds, where the optimizing compiler costs more time than it saves."""
 
 
@@ -46,6 +46,7 @@ class TlcResult:
         states: the number of distinct states found.
         cpu_seconds: the CPU time used.
         last_state: the last state of the counterexample, by variable.
+        steps: each step of the counterexample, as its action and the variables that it changed; empty unless requested.
         coverage: how often each source location was evaluated; empty unless coverage was requested.
     """
 
@@ -53,6 +54,7 @@ class TlcResult:
     states: int
     cpu_seconds: float
     last_state: dict[str, Any]
+    steps: list[tuple[str, dict[str, str]]]
     coverage: dict[str, int]
 
 
@@ -71,11 +73,12 @@ def require_tlc() -> tuple[str, Path]:
     return java, Path(package.origin).with_name("tla2tools.jar")
 
 
-def run_tlc(module: Path, config: Path, *arguments: str, short: bool = False) -> TlcResult:
+def run_tlc(module: Path, config: Path, *arguments: str, short: bool = False, keep_steps: bool = False) -> TlcResult:
     """Check *module* with TLC on one core. *config* must be in the module's directory or below it.
 
     Args:
         short: whether the run is expected to take seconds rather than minutes.
+        keep_steps: whether to return the whole counterexample, and not only its last state.
 
     Raises:
         ToolMissingError: Java or TLC is not installed.
@@ -85,8 +88,8 @@ def run_tlc(module: Path, config: Path, *arguments: str, short: bool = False) ->
     with tempfile.TemporaryDirectory(prefix="tlc-") as scratch:
         # TLC unpacks its standard modules into the temporary directory, so parallel runs cannot share one.
         options = [
-            JVM_HEAP_FLAG,
-            *(JVM_SHORT_RUN_FLAGS if short else JVM_LONG_RUN_FLAGS),
+            *JVM_FLAGS,
+            *(JVM_SHORT_RUN_FLAGS if short else ()),
             f"-Djava.io.tmpdir={scratch}",
             "-cp",
             str(jar),
@@ -94,7 +97,7 @@ def run_tlc(module: Path, config: Path, *arguments: str, short: bool = False) ->
         ]
         where = str(config.relative_to(module.parent))
         command = [java, *options, "-metadir", scratch, "-config", where, *arguments, module.name]
-        reader = _OutputParser()
+        reader = _OutputParser(keep_steps=keep_steps)
         with subprocess.Popen(command, cwd=module.parent, text=True, stdout=subprocess.PIPE) as process:
             assert process.stdout is not None
             for line in process.stdout:
@@ -105,9 +108,11 @@ def run_tlc(module: Path, config: Path, *arguments: str, short: bool = False) ->
 
 
 class _OutputParser:
-    """A line-by-line parser of TLC's output that keeps only the last state of a counterexample."""
+    """A line-by-line parser of TLC's output. Without *keep_steps*, it keeps only the last state of a counterexample."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, keep_steps: bool) -> None:
+        self._keep_steps = keep_steps
+        self._steps: list[tuple[str, dict[str, list[str]]]] = []
         self._violation: str | None = None
         self._errors: list[str] = []
         self._completed = False
@@ -125,8 +130,11 @@ class _OutputParser:
             self._states = int(match[1])
         elif match := re.match(r"[ |<]*(?:\w+ )?(line \d+, col \d+ to line \d+, col \d+ of module \w+)>?: (\d+)", line):
             self._covered[match[1]] = self._covered.get(match[1], 0) + int(match[2])
-        elif re.match(r"State \d+:", line):
+        elif match := re.match(r"State \d+: <?(\w*)", line):
             self._variable = None
+            if self._keep_steps:
+                self._state = {}
+                self._steps.append((match[1], self._state))
         elif match := re.match(r"(?:/\\ )?(\w+) = (.*)", line, re.DOTALL):
             self._variable = self._state[match[1]] = [match[2]]
         elif not line.strip():
@@ -146,8 +154,18 @@ class _OutputParser:
             last_state={name: _parse_tla_value("".join(text)) for name, text in self._state.items()}
             if self._violation
             else {},
+            steps=self._changes(),
             coverage=self._covered,
         )
+
+    def _changes(self) -> list[tuple[str, dict[str, str]]]:
+        steps = []
+        before: dict[str, str] = {}
+        for action, lines in self._steps:
+            state = {name: " ".join("".join(text).split()) for name, text in lines.items()}
+            steps.append((action, {name: value for name, value in sorted(state.items()) if value != before.get(name)}))
+            before = state
+        return steps
 
 
 def _parse_tla_value(text: str) -> Any:
@@ -156,8 +174,8 @@ def _parse_tla_value(text: str) -> Any:
     text = text.replace("<<", "[").replace(">>", "]").replace("TRUE", "True").replace("FALSE", "False")
     try:
         return ast.literal_eval(text.strip())
-    except (SyntaxError, ValueError):
-        # Model values are unquoted names, which Python cannot evaluate.
+    except (SyntaxError, TypeError, ValueError):
+        # Python cannot evaluate model values, which are unquoted names, or sets of records.
         return " ".join(text.split())
 
 

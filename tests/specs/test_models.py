@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from pathlib import Path
 
 from specs.models import find_models
@@ -41,6 +42,14 @@ def test_every_module_has_a_witness_and_mutants() -> None:
         assert module in names
         assert any("witness" in name for name in names)
         assert len([name for name in names if re.search(r"-[FMR]\d+", name)]) >= 2
+
+
+def test_every_module_has_bugs_to_refute() -> None:
+    """TLC refutes at least two injected bugs of each module in the quick models."""
+    bugs = [model for model in find_models(full=False) if model.expected_violation and "witness" not in model.name]
+    counts = Counter(model.module for model in bugs)
+
+    assert [path.name for path in SPECS_DIR.glob("*Mutants.tla") if counts[path] < 2] == []
 
 
 def test_the_readme_lists_every_model() -> None:
