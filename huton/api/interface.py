@@ -40,7 +40,7 @@ R = TypeVar("R")
 
 
 class Reader(Protocol):
-    """Evaluates queries without await."""
+    """A source of data that can be queried without await: a node's local copy, a view or a transaction."""
 
     def query_local(self, query: Query[R]) -> R:
         """Evaluate *query* without contacting the leader, and return its result, which may be stale."""
@@ -89,12 +89,15 @@ class Backend(TransactionBackend, Reader, Protocol):
         ...
 
     def new_cursor(self, bucket: bytes, prefix: bytes, since: int, *, previous: bool, cluster_id: str | None) -> Cursor:
-        """Return the unopened cursor of a watch. The arguments are those of ``Bucket.watch``, already validated."""
+        """Return the object from which a new ``Watch`` gets its changes. The watch starts with ``Cursor.open``.
+
+        The arguments are those of ``Bucket.watch``, already validated.
+        """
         ...
 
 
 class NodeBackend(Backend, Protocol):
-    """The backend of a whole node. ``Node`` documents the members that have the same name there."""
+    """The backend of a whole node. ``Node`` documents its own methods and attributes of the same names."""
 
     @property
     def name(self) -> str: ...
@@ -109,7 +112,7 @@ class NodeBackend(Backend, Protocol):
 
     @property
     def guard(self) -> ThreadGuard:
-        """Rejects calls from outside the backend's event loop, and calls after the backend is closed."""
+        """The check that rejects calls from outside the backend's event loop, and calls on a closed backend."""
         ...
 
     @property
@@ -132,7 +135,7 @@ class NodeBackend(Backend, Protocol):
         ...
 
     def new_snapshot(self) -> Snapshot:
-        """Return the unopened snapshot of a view."""
+        """Return the object that will hold the state that a new ``View`` reads. Its ``open`` captures that state."""
         ...
 
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]: ...
@@ -174,7 +177,7 @@ class Snapshot(Reader, Protocol):
     revision: int
 
     def open(self) -> None:
-        """Take the snapshot. Raises the errors of ``Node.view``."""
+        """Capture the node's current state. Raises the errors of ``Node.view``."""
         ...
 
     def state(self) -> StateReader:
@@ -206,7 +209,7 @@ class Cursor(Protocol):
 
     @property
     def has_more(self) -> bool:
-        """Whether ``next_batch`` probably has a batch."""
+        """Whether ``next_batch`` would probably return changes now."""
         ...
 
     async def open(self) -> None:

@@ -58,7 +58,7 @@ def page_query(
 
 
 async def read_page(backend: Backend, query: PageQuery) -> Page:
-    """Evaluate *query* linearizably. If the node refuses it, read the page with a scan; see ``SCAN_LIMITS``."""
+    """Read one page of keys linearizably. If the node refuses *query*, use a scan instead; see ``SCAN_LIMITS``."""
     with suppress(InvalidRequest):
         return await backend.query(query)
     for limit in SCAN_LIMITS:
@@ -86,17 +86,17 @@ def _as_page(entries: list[KeyValue], limit: int) -> Page:
 
 
 def key_of(item: Item) -> bytes:
-    """Return the key of *item*."""
+    """Return the key of the ``(key, value)`` pair *item*."""
     return item[0]
 
 
 def value_of(item: Item) -> bytes:
-    """Return the value of *item*."""
+    """Return the value of the ``(key, value)`` pair *item*."""
     return item[1]
 
 
 def item_of(item: Item) -> Item:
-    """Return *item* itself."""
+    """Return the whole ``(key, value)`` pair *item*, for iterators that yield both parts."""
     return item
 
 

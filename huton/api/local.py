@@ -163,7 +163,7 @@ class LocalBackend(InProcessBackend):
 
 
 class _LocalSnapshot:
-    """The ``Snapshot`` of a view on the node *core*."""
+    """Holds the point-in-time state that a ``View`` reads from *core*, a node in this process."""
 
     def __init__(self, core: Core) -> None:
         self.revision = 0

@@ -251,7 +251,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         return False
 
     async def _follow(self) -> None:
-        """Apply changes until the mirror or its node is closed. No error leaves this task, which the node runs."""
+        """Apply changes until the mirror or its node is closed. Never raises, because it runs in a task of the node."""
         reason: Exception = Closed("the node of this mirror is closed")
         try:
             while True:
@@ -265,7 +265,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
                 self._stop(reason)
 
     def _apply(self, batch: Batch[bytes]) -> bool:
-        """Apply *batch*, and return whether the contents are complete.
+        """Apply the changes in *batch*, and return whether the mirror has now loaded all its keys.
 
         Raises:
             InvalidRequest: the contents exceed *max_bytes*.
@@ -294,6 +294,6 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
 
 def close_when_collected(owner: object, close: Callable[[], object]) -> None:
-    """Call *close* when *owner* is garbage collected, except in a simulation, which must not depend on that."""
+    """Call *close* when *owner* is garbage collected. Do nothing in a simulation, which must be deterministic."""
     if simulated_process.get() is None:
         finalize(owner, close).atexit = False

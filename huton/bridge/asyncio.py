@@ -40,7 +40,7 @@ async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, *
 
 
 async def checkpoint() -> None:
-    """Yield to other tasks once, in a call that has its result already."""
+    """Yield to other tasks once, so that a call that got its result without waiting does not starve them."""
     _check_asyncio()
     await asyncio.sleep(0)
 

@@ -28,7 +28,7 @@ _backends: Final[trio.lowlevel.RunVar[dict[RpcBackend, RpcBackend]]] = trio.lowl
 
 
 def backend_for_caller(backend: RpcBackend, loop: TrioLoop) -> RpcBackend:
-    """Return *backend*, which runs in *loop*. In another trio run, return a backend that forwards to it."""
+    """Return *backend*, which runs in *loop*, or a proxy for *backend* if the caller is in another trio run."""
     if loop.guard.in_loop_thread:
         return backend
     try:

@@ -320,7 +320,7 @@ class ChangesQuery(Query[tuple[int, int, ChangedKeys]], frozen=True, tag=8):
 
 
 class PageQuery(Query[Page], frozen=True, tag=9):
-    """Query the first ``Page`` of a range of keys. With *keys_only*, the values in the result are empty.
+    """Query the first keys of a range, as many as fit in one ``Page``. With *keys_only*, their values are empty.
 
     Members too old to support this query reply with ``InvalidRequest``.
     """
@@ -345,7 +345,9 @@ class PageQuery(Query[Page], frozen=True, tag=9):
 
 
 class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
-    """Query the names of the turn locks (``huton.kv.turns``) that a requester other than *token* holds or waits for.
+    """Query which keys the transactions of other processes are queuing for; see ``huton.kv.turns``.
+
+    Each such key has a lock. The result names the locks that a requester other than *token* holds or waits for.
 
     Members too old to support this query reply with ``InvalidRequest``.
     """

@@ -184,7 +184,7 @@ class AdminRequests:
 
         Raises:
             RequestError: the request was refused, or there is no leader.
-            OrderRefused: a different member became leader, or this node saw no new leader in time.
+            AdminRequestRefused: a different member became leader, or this node saw no new leader in time.
         """
         previous = self._status().leader
         if to is None or to != previous:

@@ -40,7 +40,7 @@ class _Peers(Protocol):
 
 
 class Core(Protocol):
-    """A node that runs in this process. ``NodeCore`` documents the members."""
+    """A node that runs in this process. ``NodeCore`` documents the methods and attributes."""
 
     @property
     def config(self) -> Config: ...

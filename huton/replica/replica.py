@@ -147,7 +147,7 @@ class Replica:
 
     @property
     def may_read_alone(self) -> bool:
-        """Whether a read of ``state`` is linearizable without confirmation by a quorum. Valid until the next step.
+        """Whether a read of ``state`` is linearizable without confirmation by a quorum, until ``step`` is next called.
 
         No other member can be elected or commit anything while this member is the only voter in every configuration in
         its log. Adding a voter takes a configuration entry, and only a later step can send that entry to other members.

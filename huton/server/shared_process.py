@@ -213,7 +213,7 @@ class _SharedNodeProcess:
                         (self._directory.path / name).unlink()
 
     def _has_live_client(self) -> bool:
-        """Return whether any client has not closed its connection, even if this process has yet to read the end."""
+        """Return whether any client is still connected. A closed connection never counts, even with unread data."""
         poller = select.poll()
         descriptors = [connection.fileno() for connection in self._clients if connection.fileno() >= 0]
         for descriptor in descriptors:

@@ -166,8 +166,8 @@ class FreeSpace:
 class Storage(Protocol):
     """A node's durable log and state. All calls block, and a write is synced to disk when its call returns.
 
-    Log writes, state writes and reads may run concurrently, and ``save_peers`` may run at any time. Within each of
-    these two groups, only one call may run at a time:
+    Log writes, state writes and reads may run concurrently, and ``save_peers`` may run at any time. Only one log write
+    and one state write may run at a time, and ``restore`` counts as both:
 
     - log writes: ``persist``, ``restore``, ``save_cluster_info`` and ``save_promise``;
     - state writes: ``checkpoint`` and ``restore``.

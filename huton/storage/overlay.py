@@ -115,7 +115,7 @@ class Overlay:
 
     @property
     def base(self) -> LiveState:
-        """The state below the buffered changes."""
+        """The stored state, which answers the reads of keys that have no buffered change."""
         return self._base
 
     def layers(self) -> tuple[Mapping[bytes, bytes | None], ...]:
@@ -208,7 +208,7 @@ class Overlay:
             RuntimeError: ``drop_sealed`` has not been called since the previous ``seal``.
         """
         if self._sealed is not None:
-            raise RuntimeError("cannot seal: the previous sealed generation's checkpoint is not durable yet")
+            raise RuntimeError("cannot seal (freeze) new changes: the previous checkpoint is not durable yet")
         sealed = self._sealed = self._active
         self._sealed_changes = self._active_changes
         self._active = _Generation()
@@ -224,7 +224,7 @@ class Overlay:
             RuntimeError: no changes are frozen.
         """
         if self._sealed is None:
-            raise RuntimeError("no generation is sealed")
+            raise RuntimeError("cannot drop the changes of a checkpoint: seal() has not frozen any changes")
         self.base_count += 1
         self._sealed = None
         self._sealed_changes = {}

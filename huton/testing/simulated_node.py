@@ -185,7 +185,7 @@ class SimulatedBackend(InProcessBackend):
 
 
 class _MemberReplica:
-    """The ``LocalReplica`` of a simulated node."""
+    """Gives a simulated program read and write access to the replica of the member on which the program runs."""
 
     def __init__(self, core: SimulatedNodeCore) -> None:
         self.value_bytes_max: Final = core.config.max_value_bytes

@@ -38,7 +38,7 @@ READY_RETRY_S: Final = 0.1
 class RpcBackend:
     """A ``NodeBackend`` that sends commands and queries to a node in another process.
 
-    Its methods that take no await block the calling thread for a round trip.
+    Its synchronous methods block the calling thread for a round trip, unless they can read the node's files directly.
 
     Attributes:
         connection: this process's connection. A forked child replaces it with its own.
@@ -202,7 +202,7 @@ class _LockWrites:
 
 @attrs.frozen
 class _RpcMembership:
-    """The ``Membership`` of a node in another process."""
+    """Changes the cluster's members and leader through a node in another process."""
 
     client: RpcClient
 

@@ -19,7 +19,7 @@ R = TypeVar("R")
 
 
 class RpcSnapshot:
-    """A ``Snapshot`` that a node in another process holds. It ends if the connection to that node is lost."""
+    """The state that a ``View`` reads, held by a node in another process until the connection to that node ends."""
 
     def __init__(self, connection: RpcConnection) -> None:
         self.revision = 0

@@ -26,7 +26,7 @@ _batches_decoder: Final = msgspec.msgpack.Decoder(list[Batch[bytes]])
 
 
 class RpcCursor:
-    """A ``Cursor`` that long-polls a node. After a failover, it resumes on another member where it left off."""
+    """Fetches a watch's changes from a node by long polling, and resumes on another member after a failover."""
 
     def __init__(
         self, connection: RpcConnection, watch_args: tuple[bytes, bytes, bool], since: int, cluster_id: str | None

@@ -147,7 +147,8 @@ async def list_locks(context: ServerContext, request: Request) -> Response:
 def locks_json(state: StateReader, cluster_time: int, start: bytes, maximum: int) -> list[dict[str, object]]:
     """Return the JSON form of up to *maximum* locks, starting at the lock name *start*.
 
-    Only locks that have a holder or waiters are included. The locks behind the turns of transactions are not.
+    Only locks that have a holder or waiters are included. The internal locks on which contending transactions queue are
+    left out.
     """
     now = max(cluster_time, state.cluster_time)
     # Expired locks are removed quickly, so the scan skips only a few.

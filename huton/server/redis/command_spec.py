@@ -60,7 +60,7 @@ CommandHandler = Callable[[RedisSession, Command], Awaitable[Reply]]
 
 
 def alone(handler: CommandHandler) -> CommandHandler:
-    """Return the kind for a command that is never batched: it starts after the earlier commands of its pipeline end."""
+    """Declare a command that is never batched: it starts only after the earlier commands of its pipeline have ended."""
     return handler
 
 
