@@ -37,6 +37,9 @@ LEASE_NS: Final = 1_000_000_000
 POLL_INTERVAL_NS: Final = 10_000_000
 """The minimum time between two polls for the turn locks of other processes. Only transactions trigger polls."""
 
+POLL_INTERVAL_ROUND_TRIPS: Final = 10
+"""While no key is contended, polls are also this many of their own round trips apart, but at most ``LINGER_NS``."""
+
 LINGER_NS: Final = 200_000_000
 """How long a lock still counts as contended after the last poll that showed it.
 
@@ -146,17 +149,25 @@ class Turns:
     # ------------------------------------------------------------------ in the background
 
     async def _poll(self) -> None:
-        names, interval_ns = [], POLL_INTERVAL_NS
+        names, is_too_old, began_at = [], False, self._backend.clock.now()
         with _ignore_errors():
             try:
                 names = await self._backend.query(TurnsQuery(self._token), 0)
                 self.are_supported = True
             except InvalidRequest:  # The node runs an older version, which does not know this query.
-                self.are_supported, interval_ns = False, UPGRADE_POLL_INTERVAL_NS
+                self.are_supported, is_too_old = False, True
         now = self._backend.clock.now()
         recent = {name: seen_at for name, seen_at in self._contended_elsewhere.items() if now < seen_at + LINGER_NS}
         self._contended_elsewhere = recent | dict.fromkeys(names, now)
-        self._next_poll_at = now + interval_ns
+        if is_too_old:
+            self._next_poll_at = now + UPGRADE_POLL_INTERVAL_NS
+        elif self.are_in_use:
+            self._next_poll_at = now + POLL_INTERVAL_NS
+        else:
+            # With a distant or busy node, a fixed interval would add a request to every transaction.
+            self._next_poll_at = now + min(
+                max(POLL_INTERVAL_NS, POLL_INTERVAL_ROUND_TRIPS * (now - began_at)), LINGER_NS
+            )
 
     async def _serve(self, name: bytes) -> None:
         """Give turns to the callers that wait for the lock *name*, until none is left."""
