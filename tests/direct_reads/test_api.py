@@ -9,12 +9,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
+from unittest.mock import Mock
 
 import pytest
 
 import huton
 import huton.aio
 import huton.sync
+from huton.api.remote.backend import RpcBackend
+from huton.base.declined import DECLINED
+from huton.rpc.client_protocol import PendingCalls
 from huton.rpc.shared_directory import OWNER_FILE
 from tests.node.cluster import DEADLINE_S, single_node_config
 
@@ -56,6 +60,26 @@ def test_get_on_asyncio_yields_once(tmp_path: Path) -> None:
                     call.send(None)
 
     asyncio.run(main())
+
+
+def test_mapped_and_socket_reads_respect_each_other() -> None:
+    """Each path is asked for a state that is at least as new as anything that the other path has returned."""
+    connection = Mock()
+    calls = connection.client.calls = PendingCalls(1)
+    calls.revision, connection.blocking_client.revision, connection.mapped_reader.revision = 5, 3, 9
+    connection.query_blocking.return_value = b"\xc0"
+    backend = RpcBackend(connection)
+
+    backend.try_get(b"b", b"a", 0)
+    connection.mapped_reader.try_get.assert_called_with(b"b", b"a", 5)
+    connection.blocking_client.revision = 7
+    backend.try_get(b"b", b"a", 0)
+    connection.mapped_reader.try_get.assert_called_with(b"b", b"a", 7)
+    backend.get_local(b"b", b"a")
+    assert connection.query_blocking.call_args.args[1] == 9
+
+    calls.lag_count = 1  # A lagging node has acknowledged a write without a revision.
+    assert backend.try_get(b"b", b"a", 0) is DECLINED
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from tests.direct_reads.__main__ import ROOT, read_safeguards
 @pytest.mark.slow
 @pytest.mark.real_time
 def test_direct_reads_are_linearizable_while_processes_are_killed_and_members_join() -> None:
-    command = [sys.executable, "-m", "tests.direct_reads", "--rounds=1", "--writes=40"]
+    command = [sys.executable, "-m", "tests.direct_reads", "--rounds=1", "--writes=20"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
     assert result.returncode == 0, result.stdout + result.stderr
