@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from multiprocessing import active_children
 from typing import Final
 
 import click
@@ -96,11 +97,17 @@ def _results(names: Sequence[str], states_max: int, jobs: int) -> Iterator[tuple
     if jobs == 1 or len(names) == 1:
         yield from map(search, names)
         return
+    others = active_children()
     with create_pool(min(jobs, len(names))) as pool:
         try:
-            yield from pool.map(search, names)
+            futures = [pool.submit(search, name) for name in names]
+            for future in futures:
+                yield future.result()
         finally:
-            pool.shutdown(cancel_futures=True)
+            # After a violation or an interrupt, the pool would still wait for the searches that it has queued.
+            for worker in active_children():
+                if worker not in others:
+                    worker.terminate()
 
 
 def _search_scope(name: str, states_max: int) -> tuple[str | None, str]:
@@ -142,7 +149,13 @@ def _find_mutant(prefix: str) -> Mutant:
     found = [mutant for mutant in found if f"{mutant.name}-".startswith(f"{prefix}-")] or found
     if len(found) > 1:
         raise click.UsageError(f"expected one mutant, got {', '.join(mutant.name for mutant in found)}")
+    if not _changes_core(found[0]):
+        raise click.UsageError(f"{found[0].name} does not change huton.raft; use the `mutants` command for this bug")
     return found[0]
+
+
+def _changes_core(mutant: Mutant) -> bool:
+    return any(edit.module.startswith("huton.raft.") for edit in mutant.edits)
 
 
 def _search_mutant(mutant: Mutant, names: Sequence[str], states_max: int, jobs: int) -> int:
@@ -210,7 +223,7 @@ def exhaust_mutants(
 
 def _record(mutants: Sequence[Mutant], scopes: Sequence[str], states_max: int, jobs: int) -> None:
     """Search the *scopes* for each of the *mutants* that changes the Raft core, and update the record."""
-    plan = {mutant: scopes for mutant in mutants if any(edit.module.startswith("huton.raft.") for edit in mutant.edits)}
+    plan = {mutant: scopes for mutant in mutants if _changes_core(mutant)}
     if not plan:
         raise click.UsageError("none of these mutants changes huton.raft")
     found, tried = _refute_all(plan, states_max, jobs), [mutant.name for mutant in plan]

@@ -79,6 +79,7 @@ def test_list_shows_every_scope() -> None:
         (("exhaust", "reads", "--full"), "expected scope names or --full, got both"),
         (("exhaust", "--mutant", "nothing"), "no mutant's name starts with nothing"),
         (("exhaust", "--mutant", "M30"), "expected one mutant, got M30-former"),
+        (("exhaust", "--mutant", "Q1"), "Q1-busy-session-ends does not change huton.raft"),
         (("exhaust-mutants", "Q1-"), "has no line for this selection"),
         (("exhaust-mutants", "Q1-", "--record"), "none of these mutants changes huton.raft"),
         (("exhaust-mutants", "--record", "--one-per-scope"), "got both"),
