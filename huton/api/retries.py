@@ -1,8 +1,9 @@
-"""When ``transact`` tries a transaction again. trio, asyncio and threads all use this policy.
+"""The retry policy of ``transact``, which trio, asyncio and threads all use.
 
-A conflict normally leads to a random backoff. After a second conflict, the caller instead waits for a turn
-(``huton.api.turns``) on the key that changed. An attempt that is about to overwrite a key on which other callers are
-taking turns is *deferred*: it does not commit, and its caller joins the queue.
+A conflict normally leads to a random backoff. After a second conflict, the caller instead queues with the other callers
+that contend for the changed key, and retries when its *turn* comes (``huton.api.turns``). An attempt that is about to
+overwrite a key on which other callers are taking turns is *deferred*: it does not commit, and its caller joins the
+queue.
 """
 
 from __future__ import annotations
@@ -73,11 +74,13 @@ async def run_with_retries(
 
 
 class RetryPolicy:
-    """The attempts of one ``transact`` call: their limit, the backoff between them, and their turns.
+    """Decides whether and when one ``transact`` call tries again after a conflict.
+
+    The call waits either for a random backoff, or for its *turn* in a queue of the callers that contend for one key.
 
     Args:
         backend: the node.
-        turns: the turns of all callers of that node.
+        turns: those queues, which all callers of the node share.
         timeout: seconds after which no further attempt is made.
     """
 
@@ -102,7 +105,10 @@ class RetryPolicy:
         return self._attempt
 
     def finish(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
-        """End the call's turns, from any thread. *call_soon* runs a function in the node's event loop."""
+        """Leave the queues for contended keys, because the call has ended.
+
+        Any thread may call this method. *call_soon* runs a function in the node's event loop.
+        """
         self._attempt = None
         if self._attempts > 1:
             call_soon(self._end_turns)
@@ -147,7 +153,7 @@ class RetryPolicy:
             turn.limit(min(max(TURN_S, 2 * previous_s), TURN_S_MAX))
 
     def _new_names(self, attempt: _Attempt) -> list[bytes]:
-        """Return the names of the locks on which the call needs further turns, because *attempt* has failed."""
+        """Return the contended keys that the call must also queue for after the failed *attempt*, as lock names."""
         if attempt.deferred_for or attempt.changed is None or not self._turns.are_supported:
             return attempt.deferred_for
         name = turn_lock_name(attempt.changed)
@@ -161,7 +167,7 @@ class RetryPolicy:
         return bool(self._requested) and not any(turn.is_over for turn in self._requested)
 
     async def _take_turns(self) -> None:
-        """Wait for a turn on each lock, but not beyond the call's timeout."""
+        """Queue for each contended key, and wait for this call's turn in each queue, at most until its timeout."""
         self._end_turns()
         with trio.move_on_after(max(0, self._deadline - self._backend.clock.now()) / 1e9):
             # All callers take their turns in the same order, so they cannot deadlock.
@@ -174,7 +180,10 @@ class RetryPolicy:
             self._requested.pop().end()
 
     def _names_to_defer_for(self, attempt: _Attempt) -> list[bytes]:
-        """Return the names of the locks on which *attempt* should have had a turn. If there are any, it is deferred."""
+        """Return the lock names of the contended keys that *attempt* overwrites without having queued for them.
+
+        If there are any, the attempt must not commit, because it would overtake the callers in those queues.
+        """
         if (
             not self._turns.are_in_use
             or self._deferrals >= DEFERRALS_MAX
@@ -197,13 +206,15 @@ def _is_key_in(subject: Subject, scanned: Subject) -> bool:
 
 
 class _Attempt(TransactionBuffer):
-    """The buffer of one attempt under *policy*.
+    """The reads and writes of one attempt of a ``transact`` call, whose retries *policy* controls.
 
-    Its steps run within the transaction's own, so that asyncio and threads need no extra calls into the event loop.
+    ``begin`` and ``commit`` also do the policy's work, so that asyncio and threads need no extra calls into the event
+    loop.
 
     Attributes:
         began_at: when the transaction was opened.
-        deferred_for: the names of the locks on which the attempt lacked a turn; empty unless it was deferred.
+        deferred_for: the lock names of the contended keys that the attempt should have queued for. If there are any,
+            the attempt did not commit.
     """
 
     def __init__(self, backend: TransactionBackend, fence_condition: LockHeld | None, policy: RetryPolicy) -> None:

@@ -303,7 +303,7 @@ class TransactionBuffer:
         return result
 
     def _read(self, query: EntriesQuery | ScanQuery) -> tuple[Sequence[KeyValue | None], ReadPoint]:
-        """Return the stored entries that *query* selects, and the point at which they were read."""
+        """Return the stored entries that *query* selects, and the revision and time at which they were read."""
         now, _, entries = self._query_at(TransactionQuery(query=query), self._read_point)
         return entries, now
 

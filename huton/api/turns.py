@@ -1,4 +1,4 @@
-"""Turns, which keep ``transact`` fair when many callers contend for one key.
+"""Keep ``transact`` fair when many callers contend for one key: they take turns to attempt their transactions.
 
 With optimistic retries alone, the caller that is closest to the leader wins every race. So contenders queue instead:
 
@@ -61,7 +61,7 @@ _error_log: Final = ErrorLog(logging.getLogger("huton.node"))
 
 
 class Turn:
-    """One caller's place in *queue*, from its request until the turn ends.
+    """One ``transact`` caller's place in *queue*, where it waits for its turn to update a contended key.
 
     Attributes:
         granted: set when the caller may proceed.
@@ -91,10 +91,12 @@ class Turn:
 
 
 class Turns:
-    """The turns of all callers that use *backend*. Use it only in the backend's event loop.
+    """The queues in which the ``transact`` callers of *backend* wait for their turn to update a contended key.
+
+    Each queue is identified by the name of a replicated lock. Use this object only in the backend's event loop.
 
     Attributes:
-        are_supported: whether the node has answered a poll. A node that is too old for turns does not.
+        are_supported: whether the node has answered a poll for contended keys. Older versions reject that poll.
     """
 
     def __init__(self, backend: NodeBackend) -> None:
@@ -115,11 +117,11 @@ class Turns:
 
     @property
     def are_in_use(self) -> bool:
-        """Whether callers may be taking turns on any key."""
+        """Whether callers, in this process or another, may be queuing for a contended key."""
         return bool(self._queues or self._contended_elsewhere)
 
     def is_contended(self, name: bytes) -> bool:
-        """Return whether any caller is known to have or await a turn on the lock *name*."""
+        """Return whether any caller, in this process or another, is known to be in the queue for the lock *name*."""
         return bool(self._queues.get(name)) or name in self._contended_elsewhere
 
     def request(self, name: bytes) -> Turn:
@@ -170,7 +172,7 @@ class Turns:
             )
 
     async def _serve(self, name: bytes) -> None:
-        """Give turns to the callers that wait for the lock *name*, until none is left."""
+        """Let the callers in the queue for the lock *name* proceed one at a time, until the queue is empty."""
         queue = self._queues[name]
         try:
             while queue:
@@ -180,7 +182,7 @@ class Turns:
             _end_all(queue)
 
     async def _serve_with_lock(self, name: bytes, queue: dict[Turn, None]) -> None:
-        """Acquire the lock *name*, give turns, and release the lock. After a failure, let all callers proceed."""
+        """Hold the lock *name* while the callers in *queue* proceed one at a time. If that fails, let all proceed."""
         scope, is_served = trio.CancelScope(), False
         # All requests name the same node, so that several dead waiters in a row delay the queue only once.
         lease = self._backend.new_lease(Acquire(name, self._token, LEASE_NS, "", LABEL, waits=True), scope.cancel)
@@ -204,7 +206,10 @@ class Turns:
             self._held_locks.remove(lease)
 
     async def _acquire(self, lease: LockLease, queue: dict[Turn, None]) -> None:
-        """Acquire the lock. Once it looks free, the first caller in *queue* starts, while the request is in flight."""
+        """Acquire the lock of *lease*.
+
+        Once the lock looks free, let the first caller in *queue* proceed without waiting for the lock to be granted.
+        """
         backend, first = self._backend, None
         while not await lease.acquire(wait=False):
             if first is not None:
@@ -218,7 +223,7 @@ class Turns:
                 first.granted.set()
 
     async def _give_turns(self, name: bytes, queue: dict[Turn, None]) -> None:
-        """Give one turn to each caller in *queue*. Repeat for newer callers while no other process is waiting."""
+        """Let the callers in *queue* proceed one at a time. Go on with newer callers while no other process waits."""
         while queue:
             for turn in tuple(queue):
                 if not turn.is_over:

@@ -27,12 +27,15 @@ Subject = tuple[bytes, bytes] | tuple[bytes, bytes, bytes | None]
 
 
 def turn_lock_name(subject: Subject) -> bytes:
-    """Return the name of the lock for *subject*. The name has a digest, because the subject may be too long."""
+    """Return the name of the lock on which transactions queue when they contend for *subject*, a key or a range.
+
+    The name contains a digest of the subject, because the subject itself may be too long for a lock name.
+    """
     return TURN_PREFIX + blake2b(msgspec.msgpack.encode(subject), digest_size=12).digest()
 
 
 def contended_locks(state: StateReader, now: int, token: bytes) -> list[bytes]:
-    """Return the names of the turn locks that a requester other than *token* holds or waits for.
+    """Return the names of the locks for contended keys that a requester other than *token* holds or waits for.
 
     *now* is the current time on the cluster's replicated clock.
     """

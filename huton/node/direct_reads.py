@@ -25,11 +25,12 @@ _NO_TTL_HEADER_BYTES: Final = NO_TTL_PREFIX[0]
 
 
 class _Grant:
-    """The permission to read the current state of *replica*. Each change of that state creates a new grant.
+    """A permission for any thread to read the current state of *replica*. Each change of that state needs a new one.
 
     Attributes:
-        version: differs between two grants whenever a reader could tell their states apart.
-        active, sealed, base: the layers of *overlay*, as of the grant.
+        version: differs between two of these objects whenever a reader could tell their states apart.
+        active, sealed, base: where to look up a key, in this order: the newest changes, the changes that a checkpoint
+            is writing, and the state on disk.
         prefixes: the key prefixes of the buckets that have been read so far.
     """
 
@@ -62,8 +63,8 @@ class DirectReads:
     Only ``try_get`` may be called from other threads.
 
     Attributes:
-        grant: the current permission, or None. The driver sets it to None before each step of the replica, and calls
-            ``update`` after the step, before it executes any of the step's effects.
+        grant: the current permission to read, or None. The driver sets it to None before each step of the replica, and
+            calls ``update`` after the step, before it executes any of the step's effects.
     """
 
     def __init__(self, guard: ThreadGuard) -> None:
@@ -112,7 +113,7 @@ class DirectReads:
         return None if record is None or is_expired(record, grant.cluster_time) else record_value(record)
 
     def _find_prefix(self, grant: _Grant, bucket: bytes) -> bytes | None:
-        """Return the prefix of the keys in *bucket*, or None if *grant* is not current."""
+        """Return the prefix of the keys in *bucket*, or None if the permission to read, *grant*, has ended."""
         with self._read_lock:
             if self.grant is not grant:
                 return None
@@ -148,18 +149,18 @@ class DirectReads:
             self._restart()
 
     def set_paused(self, is_paused: bool) -> None:
-        """Withdraw the permission while the node refuses requests, or restore it."""
+        """Forbid direct reads because the node refuses requests, or allow them again if *is_paused* is false."""
         if is_paused != self._is_paused:
             self._is_paused = is_paused
             self._restart()
 
     def close(self) -> None:
-        """Withdraw the permission for good, because the node is closing or has failed. Idempotent."""
+        """Forbid direct reads permanently, because the node is closing or has failed. Idempotent."""
         self._is_closed = True
         self._restart()
 
     def _restart(self) -> None:
-        """Withdraw the permission from threads and processes, and grant it again if nothing forbids that."""
+        """Stop direct reads by all threads and processes, then allow them again unless they are paused or closed."""
         self.grant = self._last_grant = None
         if self._publisher is not None:
             self._publisher.close()

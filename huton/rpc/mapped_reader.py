@@ -70,7 +70,7 @@ class MappedReader:
         self._reset()
 
     def _reset(self) -> None:
-        """Forget all state. After a fork, another thread of the parent process may have been changing it."""
+        """Discard this reader's state. In a forked child, a thread of the parent may have left it half changed."""
         self._lock = Lock()
         self._state: _PublishedState | None = None
         self._subscription: _Subscription | None = None
@@ -106,7 +106,7 @@ class MappedReader:
         self._state = self._subscription = None
 
     def _catch_up(self) -> _PublishedState:
-        """Return the latest published state, after replacing the file of a dead publisher if necessary.
+        """Return the latest state that the node has published. If that node has died, switch to its successor's file.
 
         Raises:
             Unreadable, OSError: that state is not available to this call.
@@ -131,7 +131,7 @@ class MappedReader:
 
 
 class _Subscription:
-    """One publisher's file, and this process's copy of the changes in it.
+    """The file in which one node process publishes its recent changes, and this process's copy of those changes.
 
     Raises:
         Unreadable, OSError: no running node has published a state in *directory*.
@@ -155,11 +155,14 @@ class _Subscription:
         return fd
 
     def is_publisher_alive(self) -> bool:
-        """Return whether the publisher still holds its lock. If so, no other node can have acknowledged a write."""
+        """Return whether the node that writes the file still holds the file's lock.
+
+        If it does, no other node can have opened the directory and acknowledged a write.
+        """
         return fcntl.fcntl(self._fd, fcntl.F_GETLK, _LOCK_QUERY)[_LOCK_TYPE] == _WRITE_LOCKED
 
     def latest_state(self) -> _PublishedState:
-        """Apply new records to this process's copy, and return the state that the current header describes.
+        """Copy the changes that are new in the node's file, and return the state that the file's header describes.
 
         One call reads at most ``RECORD_BYTES_MAX`` bytes, which takes about as long as a request to the node.
 

@@ -49,7 +49,7 @@ class Write:
 class Read:
     """A client starts a linearizable read. A follower forwards the read to its leader.
 
-    A scope must allow each ``id`` only once.
+    A search's bounds (its ``Scope``) must allow each ``id`` only once.
     """
 
     id: int

@@ -52,7 +52,7 @@ class Cluster:
         self.history = check_cluster(self.history, before, after, views)
 
     def set_up(self) -> None:
-        """Run the scope's setup."""
+        """Take the fixed steps (``Scope.setup``) that lead from empty disks to the initial state of the search."""
         for step in self.scope.setup:
             match step:
                 case Do(name, action):

@@ -231,7 +231,7 @@ def _record(mutants: Sequence[Mutant], scopes: Sequence[str], states_max: int, j
 
 
 def _refute_all(plan: Mapping[Mutant, Sequence[str]], states_max: int, jobs: int) -> list[Refutation]:
-    """Search each mutant in its scopes, print the refutations and a summary, and return the refutations."""
+    """Search for each mutant (deliberate bug) in its scopes. Print and return the searches that found their bug."""
     found: list[Refutation] = []
     with ThreadPoolExecutor(jobs) as pool:
         results = pool.map(lambda mutant: refute(mutant, plan[mutant], states_max), plan)

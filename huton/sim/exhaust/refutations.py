@@ -46,13 +46,13 @@ class Refutation(NamedTuple):
 
 
 def read_record() -> list[Refutation]:
-    """Return the recorded refutations."""
+    """Read the checked-in record of which search finds which mutant (deliberate bug)."""
     lines = RECORD.read_text(encoding="utf-8").splitlines()
     return [Refutation.parse(line) for line in lines if line and not line.startswith("#")]
 
 
 def write_record(refutations: Iterable[Refutation]) -> None:
-    """Replace the recorded refutations."""
+    """Overwrite the checked-in record of which search finds which mutant (deliberate bug)."""
     RECORD.write_text(HEADER + "".join(f"{item.format_line()}\n" for item in sorted(refutations)), encoding="utf-8")
 
 
@@ -74,7 +74,7 @@ def run_mutated(
 
 
 def refute(mutant: Mutant, scopes: Sequence[str], states_max: int) -> list[Refutation]:
-    """Search up to *states_max* states of each of the *scopes*, and return the refutations of *mutant*."""
+    """Search up to *states_max* states of each of the *scopes*, and return the searches that find *mutant*."""
     process = run_mutated(mutant, __name__, [mutant.name, str(states_max), *scopes], capture=True)
     if process.returncode:
         raise RuntimeError(f"cannot search mutant {mutant.name}:\n{process.stderr}")

@@ -40,7 +40,7 @@ class Allow:
 
 @attrs.frozen
 class Do:
-    """Setup: the member ``at`` takes ``action``."""
+    """A setup step before the search, in which the member ``at`` takes ``action``."""
 
     at: str
     action: Action
@@ -48,7 +48,7 @@ class Do:
 
 @attrs.frozen
 class Deliver:
-    """Setup: ``to`` receives the messages that ``sender`` has sent it so far, and syncs its disk."""
+    """A setup step before the search: ``to`` receives all messages from ``sender`` so far, and syncs its disk."""
 
     sender: str
     to: str
@@ -56,14 +56,17 @@ class Deliver:
 
 @attrs.frozen
 class Exchange:
-    """Setup: the members ``among`` (names separated by spaces) sync and exchange messages until none is left."""
+    """A setup step before the search: some members sync and exchange messages until no message is left.
+
+    ``among`` holds the names of those members, separated by spaces.
+    """
 
     among: str
 
 
 @attrs.frozen
 class LoseMessages:
-    """Setup: all undelivered messages are lost."""
+    """A setup step before the search, in which all undelivered messages are lost."""
 
 
 SetupStep = Do | Deliver | Exchange | LoseMessages

@@ -1,4 +1,4 @@
-"""The named scopes."""
+"""The scopes that ``exhaust`` searches. Each is a named initial state, with bounds on what can happen next."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ class Reductions:
 
     Attributes:
         largest_networks: skip a state if another one has the same members and history, and at least the same messages
-            and tokens. The other state can do everything that the skipped state can.
+            and remaining actions. The other state can do everything that the skipped state can.
         eager_replies: take all moves that only send messages at once, before any other move.
         merged_members: merge member states that differ only in fields that cannot matter; see ``state_key``.
     """
@@ -197,7 +197,7 @@ class Search:
         return True
 
     def _check(self, number: int, source: MemberNode, move: Move, members: tuple[MemberNode, ...]) -> int:
-        """Check the cluster after *move*, and return the number of the new history."""
+        """Check the cluster after *move*, and return the position of the resulting ``History`` in the search's list."""
         after = move.target.view
         try:
             history = check_reads(self._histories[number], after, move.read_started, move.reads_answered)
@@ -213,7 +213,7 @@ class Search:
         return number
 
     def _confirm(self, state: State, failed: FailedAction) -> Counterexample:
-        """Repeat the path to a failure on new cores, so that the counterexample does not depend on any reduction."""
+        """Replay the steps to a failure on new Raft cores, to prove that no shortcut of the search caused it."""
         cluster = Cluster(self.scope)
         cluster.set_up()
         setup_steps, views = len(cluster.steps), tuple([process.view() for process in cluster.processes.values()])
@@ -226,7 +226,10 @@ class Search:
         raise RuntimeError(f"cannot reproduce {failed}: the state key omits a field that matters")
 
     def _path(self, state: State, failed: FailedAction) -> list[tuple[NodeId, Action]]:
-        """Return the actions that lead to *failed*, including the eager replies whose messages are delivered later."""
+        """Return the actions that lead to *failed*.
+
+        The search does not record the moves that only send messages, so this method adds those that the path needs.
+        """
         path = [(failed.name, failed.action)]
         needed = self._message_of(failed.action)
         current: State | None = state
@@ -242,7 +245,10 @@ class Search:
         return path[::-1]
 
     def _eager_replies(self, state: State, needed: int) -> list[tuple[Move, int]]:
-        """Return eager replies that add the *needed* messages to *state*, in order, each with its new messages."""
+        """Return moves that only send messages, and that add the *needed* messages to *state*.
+
+        The moves are in order, and each comes with the new messages that it sends.
+        """
         found: list[tuple[Move, int]] = []
         network, lost = state.network, self._lost(state.members)
         # Follow the same rounds as ``_visit``, because a later round may hold the failing move.

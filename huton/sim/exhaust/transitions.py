@@ -38,7 +38,8 @@ class MemberNode:
 
     Attributes:
         view_number: equal for all nodes with an equal ``view``.
-        local_actions: the possible actions other than deliveries, each with the tokens that permit it, or 0.
+        local_actions: the possible actions other than deliveries. Each comes with one bit (token) for each use that its
+            limit permits, or with 0 if it has no limit.
         moves: the result of each action so far, by message bit or by action; None if the result is out of bounds.
         options: the result of ``Transitions.options`` for each inbox so far.
     """
@@ -56,7 +57,7 @@ class Move(NamedTuple):
 
     Attributes:
         sent: the messages that the action sends.
-        tokens: the tokens of which the action uses one, or 0.
+        tokens: one bit for each permitted use of the action, of which this move spends one; 0 if there is no limit.
         observation: equal for two moves that the cluster's checks cannot tell apart.
     """
 
@@ -70,10 +71,10 @@ class Move(NamedTuple):
 
 
 class Options(NamedTuple):
-    """The moves that a member can make with given messages and tokens.
+    """The moves that a member can make, given the messages in the network and the remaining uses of limited actions.
 
     Attributes:
-        changes: the moves that change the member's state, use a token, or take part in a read.
+        changes: the moves that change the member's state, use a limited action, or take part in a read.
         replies: the other moves, which only send messages.
         replies_sent: all messages that ``replies`` send.
     """
@@ -90,7 +91,7 @@ class Transitions:
         exact_keys: whether member states are only merged if all their fields are equal.
 
     Attributes:
-        tokens: all tokens.
+        tokens: one bit for each permitted use of each limited action.
         core_runs: the number of actions that ran on a Raft core.
     """
 
@@ -118,7 +119,7 @@ class Transitions:
         self._spare: tuple[MemberNode, Process] | None = None
 
     def node(self, process: Process) -> MemberNode:
-        """Return the node for the current state of *process*."""
+        """Return the one ``MemberNode`` that stands for the current state of *process* in this search."""
         name = process.config.id
         key = (name, process.key(exact=self._exact_keys))
         node = self.nodes.get(key)
@@ -131,7 +132,7 @@ class Transitions:
         return node
 
     def network(self, packets: Iterable[Packet]) -> int:
-        """Return the network that holds *packets*."""
+        """Return the set of the messages *packets* as an integer, with one bit per message."""
         network = 0
         for packet in packets:
             bit = self._bits.get(packet)
@@ -151,7 +152,9 @@ class Transitions:
         return self._late[view.name][view.disk.hard_state.term]
 
     def options(self, node: MemberNode, network: int) -> Options:
-        """Return the moves that a member in the state *node* can make with the messages and tokens of *network*.
+        """Return the moves that a member in the state *node* can make next.
+
+        *network* has one bit for each message that can arrive, and one for each remaining use of a limited action.
 
         Raises:
             FailedAction: one of the moves breaks a rule.

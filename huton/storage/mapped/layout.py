@@ -50,7 +50,7 @@ RECORD_BYTES_MAX: Final = 32 << 10
 
 
 class Header(NamedTuple):
-    """Describes one state: an LMDB transaction, plus the changes in a run of records.
+    """The header of a node's file of recent changes. It describes one state: an LMDB transaction, plus those changes.
 
     Attributes:
         is_linearizable: whether the state contains every committed write; see ``Replica.may_read_alone``.

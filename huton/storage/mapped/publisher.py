@@ -61,7 +61,7 @@ class ChangePublisher:
         self._end = RECORDS_OFFSET
 
     def publish(self, revision: int, data_version: int, *, is_linearizable: bool) -> None:
-        """Make the overlay's current state visible to the readers. Call this before any reply reveals that state."""
+        """Make the node's current state visible to other processes. Call this before any reply reveals that state."""
         overlay = self._overlay
         has_new_base = overlay.base_count != self._base_count
         if self._fd is None and not has_new_base:
@@ -111,7 +111,7 @@ class ChangePublisher:
         fcntl.lockf(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def _rewrite_records(self) -> None:
-        """Replace all records with the contents of the overlay."""
+        """Replace all records in the file with the changes that the node currently buffers in memory."""
         base = self._overlay.base
         if not isinstance(base, LmdbStateReader):
             raise StorageError("the state is not stored in LMDB")

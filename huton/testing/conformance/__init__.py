@@ -1,4 +1,4 @@
-"""The contract that huton's API keeps, as checks that run against any store: nodes, clients and your own."""
+"""Checks that a store behaves as huton's API promises. They accept nodes, remote clients and your own stores."""
 
 from huton.testing.conformance.locks import check_locks
 from huton.testing.conformance.store import check_local_reads, check_store
