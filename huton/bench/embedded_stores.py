@@ -10,11 +10,13 @@ import multiprocessing
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, contextmanager, suppress
+from functools import partial
 from inspect import isawaitable
 from itertools import cycle
 from multiprocessing.connection import Connection
 from pathlib import Path
 from random import Random
+from resource import RUSAGE_SELF, getrusage
 from time import perf_counter
 from typing import Any, Final
 
@@ -218,20 +220,31 @@ def _run_worker(opener: Opener, connection: Connection, keys: int, load: bool, o
             for start in range(0, keys if load else 0, LOAD_BATCH_KEYS):
                 numbers = range(start, min(keys, start + LOAD_BATCH_KEYS))
                 await _resolve(store.load(dict.fromkeys(map(key_name, numbers), VALUE)))
-            # Read each key once, so that the rounds measure neither disk reads nor page faults.
-            read = store.operations.get("get_local", store.operations["get"])
-            for key in dict.fromkeys(sample):
-                read(key)
+            _warm_up(store, sample)
             connection.send(0)
             while (request := await receive()) is not None:
                 operation, seconds = request
-                connection.send(await _measure(store.operations[operation], chunks, seconds, writes=operation == "set"))
+                measure = partial(_measure, store.operations[operation], chunks, seconds, writes=operation == "set")
+                disk_reads = getrusage(RUSAGE_SELF).ru_majflt
+                rate = await measure()
+                if operation != "set" and getrusage(RUSAGE_SELF).ru_majflt > disk_reads:
+                    # The system has evicted some of the store's pages, so the round has measured the disk.
+                    _warm_up(store, sample)
+                    rate = await measure()
+                connection.send(rate)
 
     with suppress(KeyboardInterrupt):  # The parent reports it.
         if on_trio:
             trio.run(serve)
         else:
             asyncio.run(serve())
+
+
+def _warm_up(store: Store, keys: list[bytes]) -> None:
+    """Read each of *keys* once, so that the next round measures neither disk reads nor page faults."""
+    read = store.operations.get("get_local", store.operations["get"])
+    for key in dict.fromkeys(keys):
+        read(key)
 
 
 async def _resolve(result: Any) -> object:

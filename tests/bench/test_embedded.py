@@ -30,9 +30,12 @@ def test_a_long_stall_counts_for_every_timer_that_it_delays() -> None:
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_stalls_during_checkpoints_are_reported(tmp_path: Path) -> None:
+def test_stalls_during_checkpoints_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The benchmark recognizes checkpoints by the node's log messages."""
-    assert any(name.endswith("during checkpoints") for name in measure_stalls(tmp_path, 1.0))
+    monkeypatch.setattr("huton.bench.embedded_stalls.LOADS", [("load", 1, 1000, True)])
+    monkeypatch.setattr("huton.bench.embedded_stalls.VALUE", bytes(10_000))  # Each write causes a checkpoint.
+
+    assert list(measure_stalls(tmp_path, 2.0)) == ["load", "load: during checkpoints"]
 
 
 @pytest.mark.slow
