@@ -1,7 +1,7 @@
 """Direct access to a replica: functions that execute commands and wait for reads, and the protocols that they need.
 
 The Redis and HTTP servers use this module directly. The Python API uses it through ``huton.api.interface.Backend``.
-Callers validate their own arguments, build commands (``huton.kv.commands``) and read the state (``huton.kv.machine``).
+Callers validate their own arguments, build commands (``huton.kv.commands``) and read the state (``huton.kv.keyspace``).
 The node (``huton.node.backend``) and the simulator (``huton.sim.tcp.redis_server``) implement the protocols.
 """
 
@@ -31,7 +31,7 @@ from huton.kv.commands import (
     decode_result,
     encode_command,
 )
-from huton.kv.machine import KeyValue, get_entry, get_expiry, remaining_ns
+from huton.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns
 from huton.kv.results import FailureResult, TransactionResult
 from huton.kv.transactions import is_too_large
 from huton.replica import CommandSource, Overtaken

@@ -22,21 +22,11 @@ from huton.kv.commands import (
     encode_result,
 )
 from huton.kv.expiry import next_sweep_time
-from huton.kv.keyspace import KeyValue, count_keys, get_entry, get_expiry, get_value, list_buckets, remaining_ns, scan
+from huton.kv.keyspace import KeyValue
 from huton.kv.results import check_result_size
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = [
-    "KeyValue",
-    "KeyValueMachine",
-    "count_keys",
-    "get_entry",
-    "get_expiry",
-    "get_value",
-    "list_buckets",
-    "remaining_ns",
-    "scan",
-]
+__all__ = ["KeyValue", "KeyValueMachine"]
 
 _SET_PREFIX: Final = encode_command(Set(b"", b"", b""))[:2]
 """The first bytes of every encoded ``Set``."""

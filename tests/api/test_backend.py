@@ -24,7 +24,7 @@ from huton.kv.commands import (
     TransactionCommand,
     decode_command,
 )
-from huton.kv.machine import get_value
+from huton.kv.keyspace import get_value
 from huton.replica import CommandSource, Overtaken
 from tests.api.fake_backend import FakeBackend, run_now
 

@@ -19,7 +19,7 @@ from huton.api.retries import ATTEMPTS_MAX
 from huton.api.transactions import Transaction
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown
 from huton.eventloop.thread_guard import Closed
-from huton.kv.machine import KeyValue, scan
+from huton.kv.keyspace import KeyValue, scan
 from huton.statemachine import StateReader
 from tests.api.fake_backend import FakeBackend, run_now
 from tests.node.cluster import local_cluster

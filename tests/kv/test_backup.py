@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from huton.errors import CorruptRecord, FormatTooNew
 from huton.kv.backup import BackupReader, backup_blocks, restored_records
 from huton.kv.commands import Clear, Command, Delete, Set, SetWithOptions, Sweep, encode_command
-from huton.kv.machine import KeyValue, KeyValueMachine, count_keys, list_buckets, scan
+from huton.kv.keyspace import KeyValue, count_keys, list_buckets, scan
+from huton.kv.machine import KeyValueMachine
 from huton.kv.ttl import pack_time
 from huton.raft.types import DATA_VERSION
 from huton.statemachine import ApplyContext, StateReader

@@ -37,9 +37,18 @@ from huton.kv.commands import (
     decode_result,
     encode_command,
 )
-from huton.kv.keyspace import scan_with_expired
+from huton.kv.keyspace import (
+    KeyValue,
+    count_keys,
+    get_entry,
+    get_expiry,
+    get_value,
+    list_buckets,
+    scan,
+    scan_with_expired,
+)
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, ExpireCondition
-from huton.kv.machine import KeyValue, KeyValueMachine, count_keys, get_entry, get_expiry, get_value, list_buckets, scan
+from huton.kv.machine import KeyValueMachine
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
 from huton.raft.types import DATA_VERSION
 from huton.statemachine import ApplyContext

@@ -15,7 +15,8 @@ import pytest
 import trio
 
 from huton.kv.commands import KEYS_MAX, Clear, Command, SetWithOptions, Sweep, encode_command
-from huton.kv.machine import KeyValue, KeyValueMachine, count_keys, scan
+from huton.kv.keyspace import KeyValue, count_keys, scan
+from huton.kv.machine import KeyValueMachine
 from huton.server.common.paging import KeyRange, read_page
 from huton.server.common.reply_budget import ReplyBudget
 from huton.server.redis.commands.keys import random_key

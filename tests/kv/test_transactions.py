@@ -33,7 +33,7 @@ from huton.kv.commands import (
     encode_command,
 )
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs, RangeUnchanged, ValueIs
-from huton.kv.machine import count_keys, get_entry, get_value, list_buckets, scan
+from huton.kv.keyspace import count_keys, get_entry, get_value, list_buckets, scan
 from huton.kv.results import (
     NOT_A_NUMBER,
     RESULT_TOO_LONG,

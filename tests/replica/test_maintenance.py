@@ -9,8 +9,8 @@ from itertools import count as numbers
 import pytest
 
 from huton.kv.commands import ENCODED_SWEEP, Clear, Command, Set, SetWithOptions, encode_command, frees_space
-from huton.kv.keyspace import HAS_CLEARED_KEY
-from huton.kv.machine import KeyValueMachine, count_keys
+from huton.kv.keyspace import HAS_CLEARED_KEY, count_keys
+from huton.kv.machine import KeyValueMachine
 from huton.raft.effects import Persist
 from huton.raft.events import DiskSpaceChanged, Persisted, Timeout
 from huton.raft.types import NodeId, RaftConfig, RequestId

@@ -8,7 +8,7 @@ import attrs
 
 from huton.api.backend import ReadWriteBackend, linearizable_state
 from huton.kv.commands import check_range
-from huton.kv.machine import KeyValue, scan
+from huton.kv.keyspace import KeyValue, scan
 from huton.statemachine import StateReader
 
 if TYPE_CHECKING:

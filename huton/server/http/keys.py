@@ -29,7 +29,7 @@ from huton.kv.commands import (
     check_value,
 )
 from huton.kv.conditions import AtRevision
-from huton.kv.machine import get_entry
+from huton.kv.keyspace import get_entry
 from huton.kv.results import ChangeResult, DeleteResult, GetResult, TransactionResult
 from huton.server.http.locks import pop_fencing_token
 from huton.server.http.messages import HttpProblem, Request, Response

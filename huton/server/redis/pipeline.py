@@ -13,7 +13,7 @@ from typing import Final
 from huton.api.backend import linearizable_state, read_entries
 from huton.errors import InvalidRequest, RequestError
 from huton.kv.commands import check_key, check_keys
-from huton.kv.machine import get_entry
+from huton.kv.keyspace import get_entry
 from huton.server.redis.command_spec import ReadCommand, SetCommand, WriteCommand
 from huton.server.redis.connection import CommandRun
 from huton.server.redis.resp import Command, Reply

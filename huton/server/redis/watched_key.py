@@ -8,7 +8,7 @@ import attrs
 
 from huton.api.backend import ReadWriteBackend
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs
-from huton.kv.machine import get_entry, get_expiry, remaining_ns
+from huton.kv.keyspace import get_entry, get_expiry, remaining_ns
 from huton.statemachine import StateReader
 
 __all__ = ["WatchedKey", "read_watched_key"]

@@ -23,7 +23,7 @@ from huton.kv.commands import (
     decode_result,
     encode_command,
 )
-from huton.kv.machine import get_entry
+from huton.kv.keyspace import get_entry
 from huton.replica import Answer, LocalReadReady
 from huton.sim.consistency.history import Operation
 from huton.sim.rng import UINT32_RANGE

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton.api.backend import put, read_entries
-from huton.kv.machine import list_buckets, scan
+from huton.kv.keyspace import list_buckets, scan
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.reply_budget import ReplyBudget
 from huton.server.redis import connection as resp_connection

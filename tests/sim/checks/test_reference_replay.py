@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from huton.kv.commands import Command, Delete, Increment, Set, encode_command
-from huton.kv.machine import KeyValueMachine, get_value
+from huton.kv.keyspace import get_value
+from huton.kv.machine import KeyValueMachine
 from huton.sim.checks.reference_replay import ReferenceReplay
 from huton.statemachine import ApplyContext
 from huton.storage.overlay import Overlay

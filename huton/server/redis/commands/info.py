@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from huton.errors import NoLeader
-from huton.kv.machine import count_keys
+from huton.kv.keyspace import count_keys
 from huton.server.redis.command_spec import ADMIN, SERVER, LocalCommand
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.server_state import ServerState

@@ -7,7 +7,7 @@ from typing import Final
 
 from huton.api.backend import linearizable_state, submit, submit_transaction
 from huton.errors import InvalidRequest, Overloaded
-from huton.kv import machine
+from huton.kv import keyspace
 from huton.kv.commands import (
     Clear,
     Delete,
@@ -88,7 +88,7 @@ async def delete(session: RedisSession, command: Command) -> Reply:
 @SERVER.register(b"DBSIZE", alone, 1, "Count the keys of this bucket", SLOW_READ, in_transaction=False)
 async def count(session: RedisSession, command: Command) -> Reply:
     """Handle ``DBSIZE``: reply with the number of keys in the selected bucket."""
-    return machine.count_keys(await linearizable_state(session.backend), session.bucket)
+    return keyspace.count_keys(await linearizable_state(session.backend), session.bucket)
 
 
 @SERVER.register(b"FLUSHDB", WriteCommand, -1, "Delete all keys of this bucket", DELETE)
@@ -103,7 +103,7 @@ async def clear(session: RedisSession, command: Command) -> Reply:
 async def clear_all(session: RedisSession, command: Command) -> Reply:
     """Handle ``FLUSHALL [ASYNC | SYNC]``: delete all keys of all buckets."""
     _check_flush_mode(command)
-    for bucket in machine.list_buckets(await linearizable_state(session.backend)):
+    for bucket in keyspace.list_buckets(await linearizable_state(session.backend)):
         await submit(session.backend, Clear(bucket), DeleteResult)
     return OK
 
@@ -145,8 +145,8 @@ def _sample_key(state: StateReader, bucket: bytes, random_bits: Callable[[int], 
     prefix, weight, bytes_read = b"", 1, 0
     while True:
         ends = [
-            *machine.scan(state, bucket, prefix, limit=1),
-            *machine.scan(state, bucket, prefix, limit=1, reverse=True),
+            *keyspace.scan(state, bucket, prefix, limit=1),
+            *keyspace.scan(state, bucket, prefix, limit=1, reverse=True),
         ]
         bytes_read += sum(len(entry.value) for entry in ends)
         if not ends or ends[0] == ends[1] or bytes_read > PAGE_BYTES_MAX:
@@ -159,7 +159,7 @@ def _sample_key(state: StateReader, bucket: bytes, random_bits: Callable[[int], 
             after = first[:common_length] + bytes(
                 [branches[-1][common_length] + 1] if len(branches[-1]) > common_length else [0]
             )
-            found = machine.scan(state, bucket, start=after, limit=1)[0]
+            found = keyspace.scan(state, bucket, start=after, limit=1)[0]
             bytes_read += len(found.value)
             branches.append(found.key)
         weight *= len(branches)

@@ -11,7 +11,7 @@ from typing import Final
 from huton.api.backend import linearizable_state, put
 from huton.errors import CompareFailed, Overloaded
 from huton.kv.commands import check_key
-from huton.kv.machine import KeyValue, get_entry
+from huton.kv.keyspace import KeyValue, get_entry
 from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.redis.commands.expiry import change_expiry
 from huton.server.redis.numbers import add_float

@@ -25,7 +25,7 @@ from huton.kv.commands import (
     check_keys,
     decode_command,
 )
-from huton.kv.machine import KeyValue, remaining_ns
+from huton.kv.keyspace import KeyValue, remaining_ns
 from huton.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
 from huton.replica import CommandSource
 from huton.server.redis.command_spec import (

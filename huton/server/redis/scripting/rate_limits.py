@@ -19,7 +19,7 @@ from huton.kv.commands import (
     check_key,
 )
 from huton.kv.conditions import AtRevision, ValueIs
-from huton.kv.machine import get_entry
+from huton.kv.keyspace import get_entry
 from huton.kv.results import GetResult, IncrementResult
 from huton.server.redis.commands.expiry import MILLISECOND_NS, SECOND_NS, parse_ttl_ns
 from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX, read_entry
