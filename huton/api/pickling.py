@@ -70,7 +70,7 @@ class NodeHandle:
         cluster_id: the receiver refuses any other cluster, because an address or path can mean something else there.
         request_timeout: see ``Config``.
         directory: the absolute path of a shared data directory; None if the receiver connects to ``addresses``.
-        limits: the directory's values of ``LIMITS``.
+        limits: the values of the settings in ``LIMITS`` with which the shared directory was opened.
         addresses: the peer addresses of the members.
         needs_token, needs_tls: which credentials the receiver must take from its environment.
     """
@@ -93,7 +93,10 @@ def allow_pickling(backend: NodeBackend, config: Config | ClientConfig) -> None:
 
 
 def receive_backend(handle: NodeHandle) -> object:
-    """Return the backend for an unpickled node or bucket. Do not connect yet: schedulers unpickle tasks too."""
+    """Return the backend for an unpickled node or bucket. It connects only on first use.
+
+    A scheduler may unpickle a task without ever running it.
+    """
     # The backend needs the background thread of huton.bridge, which is a higher layer.
     return import_module("huton.bridge.received").ReceivedBackend(handle)
 
@@ -108,7 +111,7 @@ def _reduce_bucket(bucket: Bucket) -> tuple[type[Bucket], tuple[object, bytes]]:
 
 
 def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHandle:
-    """Return the handle of *backend*.
+    """Return the ``NodeHandle`` with which another process can reach the cluster of *backend*.
 
     Raises:
         TypeError: no other process can reach the node.

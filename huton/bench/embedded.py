@@ -79,7 +79,7 @@ class Target:
     at_least: bool = False
 
     def ratios(self, times: Mapping[Case, Sequence[float]]) -> list[float]:
-        """Return the ratio in each round."""
+        """Return the measured ratio of the cases' times to the peers' times, for each round of the benchmark."""
         ratios = [1.0] * len(times[self.cases[0]])
         for case, peer in zip(self.cases, self.peers, strict=True):
             ratios = [

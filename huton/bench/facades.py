@@ -90,7 +90,7 @@ def _measure_shared(config: Config, calls: int) -> tuple[DurationsNs, ...]:
 
 
 def stop_shared_node(data_dir: Path) -> None:
-    """Stop the shared node of *data_dir*, if any. It would linger for a few seconds and disturb other measurements."""
+    """Stop the shared node of *data_dir*, if any. Otherwise it lingers and disturbs other measurements."""
     with suppress(FileNotFoundError, ProcessLookupError):
         pid = int((data_dir / OWNER_FILE).read_text())
         os.kill(pid, signal.SIGTERM)

@@ -39,7 +39,7 @@ These methods then run in the calling thread, so that they do not block the trio
 
 
 class Attachment(Protocol):
-    """Connects a ``NodeLoop`` to the event loop that serves its node. ``NodeAttachment`` documents the members."""
+    """Connects a ``NodeLoop`` to the event loop that serves its node. ``NodeAttachment`` documents the methods."""
 
     @property
     def is_shared(self) -> bool: ...

@@ -27,7 +27,7 @@ Change = tuple[bytes, bytes | None]
 
 
 def yield_gil() -> None:
-    """Let a thread that waits for the GIL run.
+    """Let another thread run, if one is waiting for the GIL.
 
     Otherwise an event loop would wait 5 ms after each of its system calls, and longer behind compiled code, which is
     never preempted. LMDB releases the GIL in each write, but usually takes it back before a waiting thread wakes up.

@@ -18,6 +18,6 @@ def is_data_directory(path: Path) -> bool:
 
 
 def is_claimed(path: Path) -> bool:
-    """Return whether *path* is a data directory, or whether its creation as one has begun."""
+    """Return whether *path* is a data directory, either complete or still being created."""
     # In this order, because the creation ends by renaming the temporary file.
     return (path / TEMP_FORMAT_FILE).exists() or is_data_directory(path)
