@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from huton.api.local import LocalBackend
     from huton.api.server_context import ServerContext
     from huton.rpc.shared_directory import SharedDirectory
+from huton.config import NO_ADDRESS
 
 __all__ = ["Node", "make_server_context", "serve_shared_directory", "serve_shared_stream"]
 
@@ -53,8 +54,12 @@ class Node:
         self._turns = Turns(backend)
 
     def __repr__(self) -> str:
+        # Schedulers log their tasks' arguments, so describing an unpickled node must not connect it.
+        if (destination := getattr(self._backend, "pickled_destination", None)) is not None:
+            return f"<huton node at {destination}, unpickled>"
+        address = "" if self.address == NO_ADDRESS else f" at {self.address}"
         where = ", in another process" if self._backend.is_remote else ""
-        return f"<huton node {self.name!r} at {self.address}{where}>"
+        return f"<huton node {self.name!r}{address}{where}>"
 
     @property
     def name(self) -> str:

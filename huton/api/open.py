@@ -19,6 +19,7 @@ from huton.api.arguments import TIMEOUT_S_MAX
 from huton.api.node import Node
 from huton.api.pickling import allow_pickling
 from huton.api.simulation_hook import simulated_process
+from huton.api.unopened import explains_misuse
 from huton.config import (
     Address,
     Config,
@@ -49,6 +50,7 @@ NOT_READY_WARNING_S: Final = 5.0
 """How long ``open`` waits for the node to become ready before it logs a warning."""
 
 
+@explains_misuse
 @asynccontextmanager
 async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncIterator[Node]:  # as in shelve
     """Open the database in the directory *path*, and create it if the directory is missing or empty.

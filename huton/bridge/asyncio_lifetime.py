@@ -15,7 +15,7 @@ from huton.bridge.forks import NodeLoop
 from huton.bridge.lifecycle import NodeRunner
 from huton.bridge.lifetime import BaseContext, release_runner
 from huton.bridge.trio_thread import TrioLoop
-from huton.errors import WrongProcess
+from huton.errors import ConfigError, WrongProcess
 from huton.eventloop.thread_guard import Closed
 
 __all__ = ["AsyncClosable", "AsyncNodeContext"]
@@ -29,6 +29,7 @@ class AsyncNodeContext(BaseContext[N]):
     Awaiting this object opens the node without a block. The caller then closes the node itself.
     """
 
+    _usage = "write `async with ... as node` or `node = await ...`; without an event loop, use huton.sync"
     _task: asyncio.Task[object] | None = None
     _cancelled: asyncio.Task[object] | None = None
 
@@ -50,9 +51,11 @@ class AsyncNodeContext(BaseContext[N]):
         try:
             node = await from_asyncio.call(runner.loop, runner.open)
             return self._attach(node, config, runner)
-        except BaseException:
+        except BaseException as error:
             self._detach()
             release_runner(runner)
+            if isinstance(error, ConfigError):
+                error.__traceback__ = None  # The caller's argument is wrong, so the node's frames do not help.
             raise
 
     async def __aexit__(

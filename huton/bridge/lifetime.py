@@ -19,12 +19,13 @@ from typing import Final, Generic, Self, TypeVar
 
 from huton.api.node import Node
 from huton.api.simulation_hook import simulated_process
+from huton.api.unopened import Unopened
 from huton.bridge import threads as from_threads
 from huton.bridge.forks import NodeAttachment, NodeLoop
 from huton.bridge.lifecycle import NodeRunner
 from huton.bridge.trio_thread import TrioLoop
 from huton.config import Config
-from huton.errors import InvalidRequest, WrongProcess
+from huton.errors import ConfigError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
 
@@ -36,7 +37,7 @@ COLLECT_TIMEOUT_S: Final = 1.0
 """How long garbage collection waits for an unreferenced node to close. Closing then continues in the background."""
 
 
-class BaseContext(Generic[N]):
+class BaseContext(Unopened, Generic[N]):
     """The base class of the blocking and the asyncio context manager.
 
     Args:
@@ -71,6 +72,8 @@ class BaseContext(Generic[N]):
 class NodeContext(BaseContext[N]):
     """The context manager that opens a ``huton.sync`` node. If the node fails, leaving the block raises the error."""
 
+    _usage = "write `with ... as node`"
+
     def __init__(
         self, facade: Callable[[Node, NodeLoop], N], config: Callable[[], Config | ClientConfig], timeout: float | None
     ) -> None:
@@ -87,9 +90,11 @@ class NodeContext(BaseContext[N]):
             except TimeoutError:
                 raise TimeoutError(f"the node did not open within {timeout:g} s; opening was cancelled") from None
             return self._attach(node, config, runner)
-        except BaseException:
+        except BaseException as error:
             self._detach()
             release_runner(runner)
+            if isinstance(error, ConfigError):
+                error.__traceback__ = None  # The caller's argument is wrong, so the node's frames do not help.
             raise
 
     def __exit__(

@@ -46,6 +46,11 @@ class ReceivedBackend:
         self._handle = handle
         self._connection = _Connection.of(handle)
 
+    @property
+    def pickled_destination(self) -> str:
+        """The data directory or the addresses, for ``Node.__repr__``. Reading this property does not connect."""
+        return self._handle.directory or ",".join(self._handle.addresses)
+
     def __reduce__(self) -> tuple[object, ...]:
         return receive_backend, (self._handle,)
 

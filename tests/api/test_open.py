@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import pickle
 import shutil
 import subprocess
 import sys
@@ -255,3 +256,37 @@ def test_directory_becomes_the_first_member_of_a_cluster(tmp_path: Path) -> None
         for agent in agents.values():
             agent.kill()
             agent.wait()
+
+
+def test_using_an_unopened_node_names_the_right_call(tmp_path: Path) -> None:
+    """Python's own errors would only name a private class."""
+    untyped: Any = huton
+    for context in (untyped.open(tmp_path), untyped.aio.open(tmp_path)):
+        with pytest.raises(AttributeError, match=r"no attribute 'bucket'.*async with.*huton\.sync"):
+            context.bucket("b")
+        with pytest.raises(TypeError, match=r"async with.*huton\.sync"), context:
+            pass
+
+    async def main() -> None:
+        await untyped.open(tmp_path)
+
+    with pytest.raises(TypeError, match="cannot be awaited: on trio, write `async with"):
+        trio.run(main)
+
+
+def test_wrong_directory_has_a_short_traceback(tmp_path: Path) -> None:
+    """The frames of the node's thread say nothing about the caller's mistake."""
+    (tmp_path / "notes.txt").touch()
+    with pytest.raises(huton.ConfigError) as caught:
+        huton.sync.open(tmp_path)
+
+    assert len(caught.traceback) <= 3
+
+
+def test_repr_shows_no_false_address_and_does_not_connect(tmp_path: Path) -> None:
+    """A scheduler that logs an unpickled node must not start the node's process."""
+    with huton.sync.open(tmp_path) as db:
+        assert repr(db) == "<huton node 'main', in another process>"
+        received = pickle.loads(pickle.dumps(db))
+
+    assert repr(received) == f"<huton node at {tmp_path}, unpickled>"

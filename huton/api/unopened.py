@@ -1,0 +1,67 @@
+"""Helpful errors for a program that uses the result of ``open`` without entering or awaiting it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from functools import wraps
+from types import TracebackType
+from typing import TYPE_CHECKING, ClassVar, NoReturn, ParamSpec
+
+from huton.api.node import Node
+
+__all__ = ["Unopened", "explains_misuse"]
+
+P = ParamSpec("P")
+
+
+class Unopened:
+    """The base class of the context managers that open a node. ``_usage`` says how to use the subclass correctly."""
+
+    _usage: ClassVar[str]
+
+    if not TYPE_CHECKING:  # Type checkers must still report these mistakes.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            raise AttributeError(f"this object is not an open node, and has no attribute {name!r}: {self._usage}")
+
+        def __enter__(self) -> NoReturn:
+            raise TypeError(f"this context manager is asynchronous: {self._usage}")
+
+        def __exit__(self, *exc_info: object) -> None:
+            """Do nothing. Python calls ``__enter__`` only if this method exists."""
+
+
+class _TrioContext(Unopened):
+    """Delegates ``async with`` to *inner*."""
+
+    _usage = (
+        "on trio, write `async with huton.open(path) as db`; on asyncio, use huton.aio.open; "
+        "without an event loop, use huton.sync.open"
+    )
+
+    def __init__(self, inner: AbstractAsyncContextManager[Node]) -> None:
+        self._inner = inner
+
+    async def __aenter__(self) -> Node:
+        return await self._inner.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        return await self._inner.__aexit__(kind, error, traceback)
+
+    def __await__(self) -> NoReturn:
+        raise TypeError(f"huton.open cannot be awaited: {self._usage}")
+
+
+def explains_misuse(
+    function: Callable[P, AbstractAsyncContextManager[Node]],
+) -> Callable[P, AbstractAsyncContextManager[Node]]:
+    """Decorate ``huton.open``, so that any use of its result other than ``async with`` names the right call."""
+
+    @wraps(function)
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> AbstractAsyncContextManager[Node]:
+        return _TrioContext(function(*args, **kwargs))
+
+    return wrapper
