@@ -275,7 +275,7 @@ class _TypedCodec:
 
 
 def _is_checked_class(value_type: object) -> bool:
-    """Return whether the values of *value_type* must be its instances, unlike those of ``float`` or a TypedDict."""
+    """Return whether a valid value must be an instance of *value_type*. For ``float`` or a TypedDict it need not be."""
     return isinstance(value_type, type) and (
         issubclass(value_type, (str, bytes, msgspec.Struct)) or is_dataclass(value_type) or attrs.has(value_type)
     )

@@ -81,7 +81,7 @@ class ReceivedBackend:
 
 
 class _Connection:
-    """This process's connection for one handle.
+    """This process's connection to the cluster that one unpickled ``NodeHandle`` describes.
 
     Attributes:
         opened: the latest runner and its backend. A forked child keeps the parent's until the child's first call.
@@ -99,7 +99,7 @@ class _Connection:
         return cls._by_handle.setdefault(handle, cls(handle))
 
     def open(self) -> tuple[NodeRunner, RpcBackend]:
-        """Return the runner and its backend. Connect first if this process has no connection yet.
+        """Return the ``NodeRunner`` that keeps the connection open, and its backend. Connect first if necessary.
 
         Raises:
             HutonError: connecting failed; the next call tries again.
