@@ -20,6 +20,8 @@ REPO_ROOT = Path(__file__).parents[2]
 ALLOWED_IMPORTS = {"__future__", "attr", "attrs", "bisect", "collections", "enum", "huton", "typing"}
 """The modules that the core may import. None of them provides time, randomness or I/O."""
 
+ALLOWED_HUTON_IMPORTS = {"huton.errors", "huton.base.lazy_exports"}
+
 
 @pytest.mark.parametrize("module", sorted(RAFT_DIR.glob("*.py")), ids=lambda path: path.stem)
 def test_core_imports_no_time_randomness_or_io(module: Path) -> None:
@@ -32,7 +34,7 @@ def test_core_imports_no_time_randomness_or_io(module: Path) -> None:
             names = [node.module or ""]
         for name in names:
             assert name.split(".")[0] in ALLOWED_IMPORTS
-            assert not name.startswith("huton") or name == "huton.errors" or name.startswith("huton.raft")
+            assert not name.startswith("huton") or name in ALLOWED_HUTON_IMPORTS or name.startswith("huton.raft")
 
 
 def test_the_same_events_give_the_same_effects() -> None:

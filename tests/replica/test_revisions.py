@@ -38,5 +38,5 @@ def test_counter_starts_at_the_entry_that_raises_the_version() -> None:
 
 def test_a_state_that_has_lost_the_count_is_refused() -> None:
     """Restarting the counter would reuse revisions."""
-    with pytest.raises(CorruptRecord, match="last revision"):
+    with pytest.raises(CorruptRecord, match="revision counter"):
         restored([], index=7, version=2)

@@ -127,7 +127,7 @@ def test_invalid_scripted_line_is_rejected(line: str, message: str) -> None:
 
 def test_scripted_lines_require_matching_options() -> None:
     """Message lines require the core tier, and client lines require ``scripted``."""
-    with pytest.raises(ScheduleError, match="require tier 'core'"):
+    with pytest.raises(ScheduleError, match="tier='core'"):
         read_schedule(HEADER.replace('"nodes"', '"tier": "wire", "nodes"') + DELIVERY)
     with pytest.raises(ScheduleError, match="require `scripted`"):
         read_schedule(HEADER.replace('"scripted": true, ', "") + CALL)

@@ -177,7 +177,7 @@ def test_only_one_generation_is_sealed_at_a_time() -> None:
     with pytest.raises(RuntimeError, match="cannot seal"):
         overlay.seal()
     overlay.drop_sealed()
-    with pytest.raises(RuntimeError, match="no generation"):
+    with pytest.raises(RuntimeError, match="not frozen any changes"):
         overlay.drop_sealed()
     assert overlay.seal() == {}
 

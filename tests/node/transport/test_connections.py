@@ -193,7 +193,7 @@ async def test_node_without_cluster_may_not_send_raft_messages(
     async with open_single_node(tmp_path) as node:
         assert isinstance(decode_reply(await send_raw(node, hello(expected=node_id(node)) + frame)), Hello)
 
-        await until(lambda: "announced no cluster" in caplog.text, "a clear error in the log")
+        await until(lambda: "belongs to no cluster" in caplog.text, "a clear error in the log")
 
 
 async def test_handshake_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -111,14 +111,14 @@ async def test_metrics_before_bootstrap(tmp_path: Path) -> None:
 
 
 async def test_latency_histograms_count_each_operation(tmp_path: Path) -> None:
-    """Each write and linearizable read is counted once, and the +Inf bucket holds the total."""
+    """Each write and each read that is not direct is counted once, and the +Inf bucket holds the total."""
     async with open_servers(tmp_path) as servers:
         before = await read(servers)
         for _ in range(5):
             await servers.node.bucket("b").set(b"k", b"v")
         async with trio.open_nursery() as nursery:
             for _ in range(3):
-                nursery.start_soon(servers.node.bucket("b").get, b"k")
+                nursery.start_soon(servers.node.bucket("b").get_entry, b"k")
         found = await read(servers)
         for name, least in (("commit", 5), ("read", 3), ("sync", 5), ("apply", 5)):
             family = f"huton_{name}_seconds"
