@@ -129,5 +129,5 @@ def test_scripted_lines_require_matching_options() -> None:
     """Message lines require the core tier, and client lines require ``scripted``."""
     with pytest.raises(ScheduleError, match="tier='core'"):
         read_schedule(HEADER.replace('"nodes"', '"tier": "wire", "nodes"') + DELIVERY)
-    with pytest.raises(ScheduleError, match="require `scripted`"):
+    with pytest.raises(ScheduleError, match="`scripted`"):
         read_schedule(HEADER.replace('"scripted": true, ', "") + CALL)

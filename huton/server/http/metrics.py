@@ -70,7 +70,11 @@ def _format_metrics(metrics: Metrics) -> Iterator[str]:
         yield from family.lines()
     for name, help, histogram in (
         ("huton_commit_seconds", "Latency of completed writes from this node's clients.", metrics.commit),
-        ("huton_read_seconds", "Latency of linearizable reads from this node's clients.", metrics.read),
+        (
+            "huton_read_seconds",
+            "Latency of linearizable reads from this node's clients, except direct reads.",
+            metrics.read,
+        ),
         ("huton_sync_seconds", "Duration of log writes, including fsync.", metrics.sync),
         ("huton_apply_seconds", "Duration of node loop iterations that applied writes.", metrics.apply),
     ):
