@@ -22,9 +22,14 @@ NODE_CLOSED_REASON: Final = "the node was closed"
 
 
 class HeldLocks:
-    """The locks that are held or awaited through one node. Closing the node releases them."""
+    """The locks that are held or awaited through one node. Closing the node releases them.
+
+    Attributes:
+        turns: the ``huton.api.turns.Turns`` whose locks are registered here; None until ``transact`` needs it.
+    """
 
     def __init__(self) -> None:
+        self.turns: object = None
         self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
         self._closing = False
 

@@ -20,7 +20,6 @@ from huton.api.metrics import Metrics
 from huton.api.retries import RetryPolicy, run_with_retries
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transactions import Transaction
-from huton.api.turns import Turns
 from huton.api.views import View
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
@@ -51,7 +50,6 @@ class Node:
 
     def __init__(self, backend: NodeBackend) -> None:
         self._backend = backend
-        self._turns = Turns(backend)
 
     def __repr__(self) -> str:
         # Schedulers log their tasks' arguments, so describing an unpickled node must not connect it.
@@ -241,7 +239,7 @@ class Node:
 
     def tries(self, timeout: float | None = None) -> RetryPolicy:
         """Return the retry policy for ``transact``. It gives up after *timeout* seconds."""
-        return RetryPolicy(self._backend, self._turns, timeout)
+        return RetryPolicy(self._backend, timeout)
 
     async def wait_ready(self) -> None:
         """Wait until the node belongs to a cluster that has a leader, and has caught up with that leader.

@@ -80,13 +80,11 @@ class RetryPolicy:
 
     Args:
         backend: the node.
-        turns: those queues, which all callers of the node share.
         timeout: seconds after which no further attempt is made.
     """
 
-    def __init__(self, backend: NodeBackend, turns: Turns, timeout: float | None = None) -> None:
+    def __init__(self, backend: NodeBackend, timeout: float | None = None) -> None:
         self._backend = backend
-        self._turns = turns
         timeout = check_timeout(timeout)
         self._deadline = inf if timeout is None else backend.clock.now() + timeout * 1e9
         self._attempts = 1
@@ -95,6 +93,10 @@ class RetryPolicy:
         # The names of the locks on which the next attempt needs turns, oldest first, and the turns requested so far.
         self._names: list[bytes] = []
         self._requested: list[Turn] = []
+
+    @property
+    def _turns(self) -> Turns:
+        return Turns.of(self._backend)
 
     def new_attempt(self, holding: FencingToken | None) -> Transaction:
         """Return the transaction for the next attempt. Any thread may call this method."""

@@ -102,10 +102,6 @@ class Turns:
     def __init__(self, backend: NodeBackend) -> None:
         self.are_supported = False
         self._backend = backend
-        self._reset()
-
-    def _reset(self) -> None:
-        self._held_locks = self._backend.held_locks
         # Identifies this process in the locks' queues; empty until its first request.
         self._token = b""
         # By lock name, the turns that are running or waiting, oldest first. Each queue has a task that serves it.
@@ -114,6 +110,17 @@ class Turns:
         self._contended_elsewhere: dict[bytes, int] = {}
         # None while a poll is in progress.
         self._next_poll_at: int | None = 0
+
+    @staticmethod
+    def of(backend: NodeBackend) -> Turns:
+        """Return the turns for the current event loop.
+
+        A forked child has its own, and so does each trio run that uses an unpickled node.
+        """
+        held_locks = backend.held_locks
+        if not isinstance(held_locks.turns, Turns):
+            held_locks.turns = Turns(backend)
+        return held_locks.turns
 
     @property
     def are_in_use(self) -> bool:
@@ -139,8 +146,6 @@ class Turns:
 
     def poll_soon(self) -> None:
         """Find out in the background which locks other processes have requested, unless a recent poll has."""
-        if self._held_locks is not self._backend.held_locks:
-            self._reset()  # This process is a forked child, and the queues belong to its parent.
         now = self._backend.clock.now()
         if self._next_poll_at is not None and now >= self._next_poll_at:
             if now >= self._next_poll_at + POLL_VALID_NS:
@@ -188,7 +193,7 @@ class Turns:
         lease = self._backend.new_lease(Acquire(name, self._token, LEASE_NS, "", LABEL, waits=True), scope.cancel)
         try:
             with _ignore_errors(), scope:
-                self._held_locks.add(lease, scope)
+                self._backend.held_locks.add(lease, scope)
                 await self._acquire(lease, queue)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(lease.keep_alive)
@@ -203,7 +208,7 @@ class Turns:
             if releasing.cancelled_caught:
                 _end_all(queue)
         finally:
-            self._held_locks.remove(lease)
+            self._backend.held_locks.remove(lease)
 
     async def _acquire(self, lease: LockLease, queue: dict[Turn, None]) -> None:
         """Acquire the lock of *lease*.

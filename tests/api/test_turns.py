@@ -19,6 +19,7 @@ import trio
 
 import huton
 from huton.api.retries import ATTEMPTS_MAX, TURN_S
+from huton.api.turns import Turns
 from huton.kv.locks import scan_locks
 from huton.kv.queries import TurnsQuery
 from huton.server.http.locks import locks_json
@@ -217,7 +218,7 @@ async def hang_in_turn(node: Any, has_turn: list[bool]) -> None:
 
     async def function(transaction: Any) -> None:
         add(transaction)
-        if any(turn.granted.is_set() for queue in node._turns._queues.values() for turn in queue):
+        if any(turn.granted.is_set() for queue in Turns.of(node._backend)._queues.values() for turn in queue):
             has_turn.append(True)
             await trio.sleep_forever()
 

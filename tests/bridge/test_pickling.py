@@ -9,8 +9,9 @@ import multiprocessing
 import os
 import pickle
 import shutil
+import threading
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ import trio
 import trustme
 
 import huton
+from huton.api.retries import OPTIMISTIC_ATTEMPTS
 from huton.bridge.received import _Connection
 from huton.config import load_tls
 
@@ -129,6 +131,35 @@ def test_trio_objects_work_in_any_trio_run(node: huton.sync.Node) -> None:
     received = pickle.loads(trio.run(pack))
 
     assert [trio.run(use, received), trio.run(use, received)] == [b"1", b"2"]
+
+
+def test_trio_node_takes_turns_in_two_trio_runs_at_once(node: huton.sync.Node) -> None:
+    received, in_turn, other_run_ended = send(node._inner), threading.Event(), threading.Event()
+    attempts = []
+
+    async def increment(transaction: huton.Transaction) -> None:
+        attempts.append(transaction.bucket("b").increment("k"))
+        if len(attempts) <= OPTIMISTIC_ATTEMPTS:
+            await received.bucket("b").increment("k")
+        else:
+            in_turn.set()
+            await trio.to_thread.run_sync(other_run_ended.wait, 10)
+
+    with ThreadPoolExecutor(1) as pool:
+        first_run = pool.submit(trio.run, received.transact, increment)
+        assert in_turn.wait(10)
+        trio.run(received.transact, lambda transaction: transaction.bucket("b").increment("other"))
+        other_run_ended.set()
+        first_run.result()
+
+    assert node.bucket("b").get("k") == b"%d" % (OPTIMISTIC_ATTEMPTS + 1)
+
+
+def test_node_is_pickled_without_its_locks_and_turns(node: huton.sync.Node) -> None:
+    idle = pickle.dumps(node)
+    node.transact(lambda transaction: transaction.bucket("b").increment("k"))
+    with node.lock("lock"):
+        assert pickle.dumps(node) == idle
 
 
 def test_credentials_come_from_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
