@@ -174,8 +174,10 @@ class RetryPolicy:
         with trio.move_on_after(max(0, self._deadline - self._backend.clock.now()) / 1e9):
             # All callers take their turns in the same order, so they cannot deadlock.
             for name in sorted(self._names):
-                self._requested.append(self._turns.request(name))
-                await self._requested[-1].granted.wait()
+                self._requested.append(turn := self._turns.request(name))
+                await turn.granted.wait()
+                if turn.has_failed:
+                    return  # Without a quorum, each further lock would take another request timeout.
 
     def _end_turns(self) -> None:
         while self._requested:

@@ -66,11 +66,13 @@ class Turn:
     Attributes:
         granted: set when the caller may proceed.
         scope: the scope in which the queue waits for this turn to end.
+        has_failed: whether the turn ended because its lock could not be acquired, renewed or released.
     """
 
     def __init__(self, queue: dict[Turn, None]) -> None:
         self.granted: Final = trio.Event()
         self.scope: Final = trio.CancelScope()
+        self.has_failed = False
         self._queue = queue
         queue[self] = None
 
@@ -184,7 +186,7 @@ class Turns:
                 await self._serve_with_lock(name, queue)
         finally:
             del self._queues[name]
-            _end_all(queue)
+            _fail_all(queue)
 
     async def _serve_with_lock(self, name: bytes, queue: dict[Turn, None]) -> None:
         """Hold the lock *name* while the callers in *queue* proceed one at a time. If that fails, let all proceed."""
@@ -202,11 +204,11 @@ class Turns:
                     nursery.cancel_scope.cancel()
                 is_served = True
             if not is_served:
-                _end_all(queue)
+                _fail_all(queue)
             with _ignore_errors(), trio.move_on_after(LEASE_NS / 1e9) as releasing:
                 await lease.release()
             if releasing.cancelled_caught:
-                _end_all(queue)
+                _fail_all(queue)
         finally:
             self._backend.held_locks.remove(lease)
 
@@ -240,8 +242,9 @@ class Turns:
                 return
 
 
-def _end_all(queue: dict[Turn, None]) -> None:
+def _fail_all(queue: dict[Turn, None]) -> None:
     for turn in tuple(queue):
+        turn.has_failed = True
         turn.end()
 
 

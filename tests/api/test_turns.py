@@ -287,22 +287,25 @@ def test_caller_that_gives_up_does_not_delay_the_others(runtime: Any) -> None:
     assert commits.longest_pause < LATENCY_S
 
 
-def test_waiting_callers_get_an_error_when_the_quorum_is_lost() -> None:
+@pytest.mark.parametrize("keys", ["n", pytest.param("abcde", marks=pytest.mark.slow)])
+def test_waiting_callers_get_an_error_when_the_quorum_is_lost(keys: str) -> None:
     failed_at: list[float] = []
 
-    async def caller(node: Any) -> None:
+    async def caller(node: Any, own_keys: str) -> None:
         with suppress(huton.NoLeader, huton.OutcomeUnknown):
-            await keep_committing(node, Commits(float("inf")))
+            await keep_committing(
+                node, Commits(float("inf")), lambda transaction: [add(transaction, key) for key in own_keys]
+            )
         failed_at.append(cluster.now)
 
     async def program(node: Any) -> None:
         async with trio.open_nursery() as nursery:
-            for _ in range(10):
-                nursery.start_soon(caller, node)
+            for number in range(10):
+                nursery.start_soon(caller, node, keys[number : number + 1] or keys)
 
     with simulated() as (cluster, _, first, second):
         cluster.start(program, on=(first, second))
-        cluster.sleep(1.5)
+        cluster.sleep(1.5 if len(keys) == 1 else 4)
         cluster.partition(*cluster.names)
         lost_at = cluster.now
 
