@@ -408,9 +408,7 @@ class Node(AsyncClosable):
         return await call(self._loop, self._inner.behind)
 
     async def report(self) -> dict[str, MemberReport]:
-        """Return a ``MemberReport`` for each member, by name.
-
-        Its replication progress and health as the leader sees it.
+        """Return each member's replication progress and health as the leader sees them, by member name.
 
         Raises:
             NoLeader, OutcomeUnknown: the leader does not reply.

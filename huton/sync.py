@@ -394,9 +394,7 @@ class Node(Closable):
         return call(self._loop, timeout, self._inner.behind)
 
     def report(self, *, timeout: float | None = None) -> dict[str, MemberReport]:
-        """Return a ``MemberReport`` for each member, by name.
-
-        Its replication progress and health as the leader sees it.
+        """Return each member's replication progress and health as the leader sees them, by member name.
 
         Raises:
             NoLeader, OutcomeUnknown: the leader does not reply.

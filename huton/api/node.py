@@ -268,9 +268,7 @@ class Node:
         return {name: report.behind for name, report in (await self.report()).items()}
 
     async def report(self) -> dict[str, MemberReport]:
-        """Return a ``MemberReport`` for each member, by name.
-
-        Its replication progress and health as the leader sees it.
+        """Return each member's replication progress and health as the leader sees them, by member name.
 
         Raises:
             NoLeader, OutcomeUnknown: the leader does not reply.

@@ -38,7 +38,7 @@ POLL_INTERVAL_NS: Final = 10_000_000
 """The minimum time between two polls for the turn locks of other processes. Only transactions trigger polls."""
 
 POLL_INTERVAL_ROUND_TRIPS: Final = 10
-"""While no key is contended, polls are also this many of their own round trips apart, but at most ``LINGER_NS``."""
+"""While no key is contended, the next poll waits this many times the last poll's duration, up to ``LINGER_NS``."""
 
 LINGER_NS: Final = 200_000_000
 """How long a lock still counts as contended after the last poll that showed it.
