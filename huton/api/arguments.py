@@ -114,7 +114,9 @@ def parse_write_ttl(ttl: Ttl | None) -> tuple[int | None, bool]:
 
 
 def parse_expire_when(when: ExpireWhen | None) -> ExpireCondition | None:
-    """Convert the *when* argument of ``Bucket.expire`` to the condition's older name, which the Raft log stores.
+    """Convert *when*, the condition argument of ``Bucket.expire``, to the spelling that the Raft log stores.
+
+    Each condition has a current and an older spelling, and the log uses the older one: "no-ttl" becomes "endless".
 
     Raises:
         InvalidRequest: *when* is not a known condition.

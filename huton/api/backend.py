@@ -96,7 +96,8 @@ class WriteBackend(Protocol):
 class ReadWriteBackend(WriteBackend, Protocol):
     """The interface for reading and writing one replica.
 
-    Its callers run either in trio tasks or in coroutines that ``huton.eventloop.reactor`` drives.
+    Its methods are called either from trio tasks, or from coroutines that run on huton's own event loop
+    (``huton.eventloop.reactor``).
     """
 
     @property
@@ -231,8 +232,8 @@ async def put(
 ) -> int:
     """Write the keys and values in *items* atomically, and return the revision of the write.
 
-    The options are the fields of ``SetWithOptions``, and the caller has already validated them. Where possible, this
-    function uses the commands of data format version 1, which are shorter and which older members support.
+    The caller has already validated the options; the ``SetWithOptions`` command documents them. Where possible, this
+    function sends a simpler command from data format version 1, which is shorter and which older members support.
 
     Raises:
         InvalidRequest: there are no items or too many, or a key or value is invalid.

@@ -442,7 +442,10 @@ class Bucket:
     # ------------------------------------------------------------------ internals
 
     async def _skip_empty_batch(self) -> int:
-        """Return 0. Like every other call, a call without keys can be cancelled, and fails on a closed node."""
+        """Handle a write that was given no keys: write nothing, and return 0.
+
+        Like any other write, this call can be cancelled, and fails if the node is closed.
+        """
         await self._backend.checkpoint()
         return 0
 

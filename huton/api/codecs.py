@@ -52,7 +52,7 @@ class Coder(Generic[V, K]):
         codec: converts the values.
         text_keys: whether keys are returned as str. Bytes that are not UTF-8 become surrogate escapes, as in
             ``os.fsdecode``, so every stored key can be listed and passed back.
-        is_builtin: whether the codec is one of huton's. Tracebacks then omit its frames.
+        is_builtin: whether the codec is built into huton. If so, error tracebacks omit the codec's stack frames.
     """
 
     codec: Codec[V]
@@ -275,7 +275,10 @@ class _TypedCodec:
 
 
 def _is_checked_class(value_type: object) -> bool:
-    """Return whether a valid value must be an instance of *value_type*. For ``float`` or a TypedDict it need not be."""
+    """Return whether ``isinstance`` can check that a value is of *value_type*.
+
+    It can for a dataclass, for example. It cannot for a TypedDict, or for ``float``, which also accepts an int.
+    """
     return isinstance(value_type, type) and (
         issubclass(value_type, (str, bytes, msgspec.Struct)) or is_dataclass(value_type) or attrs.has(value_type)
     )

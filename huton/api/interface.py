@@ -48,7 +48,10 @@ class Reader(Protocol):
 
 
 class TransactionBackend(WriteBackend, Protocol):
-    """The part of a ``Backend`` that a transaction needs. ``huton.api.backend.submit`` executes a command on it."""
+    """The part of a ``Backend`` that a transaction needs: queries, and the submission of commands.
+
+    To execute a command, pass this object to ``huton.api.backend.submit``.
+    """
 
     def query(self, query: Query[R], min_revision: int | None = None) -> Awaitable[R]:
         """Evaluate *query* linearizably, and return its result.
@@ -62,9 +65,9 @@ class TransactionBackend(WriteBackend, Protocol):
         ...
 
     def query_at(self, query: Query[R], revision: int) -> R:
-        """Evaluate *query* synchronously, on a state at *revision* or later.
+        """Evaluate *query* without await, on a state that includes all writes up to *revision*.
 
-        *revision* is a revision that an earlier query has already seen.
+        The caller must have obtained *revision* from an earlier query.
         """
         ...
 
@@ -73,10 +76,12 @@ class Backend(TransactionBackend, Reader, Protocol):
     """Executes the commands, queries and watches of buckets."""
 
     def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
-        """Return the result of ``query`` with a ``ValueQuery`` if it is available without waiting, else ``DECLINED``.
+        """Read the value of *key* if that is possible without waiting. Otherwise, return ``DECLINED``.
 
-        Any thread may call this method, with validated arguments. If *min_revision* is 0, the result is also valid for
-        ``get_local``. See docs/direct-reads.md.
+        The result is the same as that of ``query`` with a ``ValueQuery``. With a *min_revision* of 0, the value may be
+        stale, so the call can also serve ``get_local``.
+
+        Any thread may call this method. The arguments must already be validated. See docs/direct-reads.md.
         """
         ...
 
@@ -85,7 +90,7 @@ class Backend(TransactionBackend, Reader, Protocol):
         ...
 
     def checkpoint(self) -> Awaitable[object]:
-        """Yield to other tasks and check for cancellation, in a call that does not otherwise wait."""
+        """Yield to other tasks and check for cancellation. Async methods call this if they have nothing to wait for."""
         ...
 
     def new_cursor(self, bucket: bytes, prefix: bytes, since: int, *, previous: bool, cluster_id: str | None) -> Cursor:
@@ -97,7 +102,7 @@ class Backend(TransactionBackend, Reader, Protocol):
 
 
 class NodeBackend(Backend, Protocol):
-    """The backend of a whole node. ``Node`` documents its own methods and attributes of the same names."""
+    """The backend of a whole node. For methods and attributes that ``Node`` also has, see the documentation there."""
 
     @property
     def name(self) -> str: ...
@@ -135,7 +140,10 @@ class NodeBackend(Backend, Protocol):
         ...
 
     def new_snapshot(self) -> Snapshot:
-        """Return the object that will hold the state that a new ``View`` reads. Its ``open`` captures that state."""
+        """Return an empty ``Snapshot`` for a new ``View``, the public object for reads at one point in time.
+
+        The snapshot captures the node's data only when its ``open`` method is called.
+        """
         ...
 
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]: ...

@@ -63,9 +63,9 @@ class ExitGuard:
 
 
 def current_guard(manager: object) -> ExitGuard:
-    """Return the guard of the ``with`` statement that is entering *manager*.
+    """Return the ``ExitGuard`` that cleans up if the ``with`` statement now entering *manager* is interrupted.
 
-    If the caller enters *manager* without a ``with`` statement, return a new guard.
+    If the context manager *manager* is entered without a ``with`` statement, return a new guard.
     """
     latest = _latest_guard.get()
     guard = None if latest is None else latest()
@@ -142,8 +142,9 @@ def _exit(guard: ExitGuard, method: Callable[..., object], *exc_info: object) ->
 def _start_exit(guard: ExitGuard, method: Callable[..., Awaitable[object]], *exc_info: object) -> Awaitable[object]:
     """Return the coroutine that runs ``__aexit__``, and make *guard* clean up if that coroutine is dropped unfinished.
 
-    Until now, the guard has held a weak reference to the bound ``__aexit__`` method. It must switch to the coroutine,
-    because ``async with`` drops the method before it awaits the coroutine.
+    *guard* detects an interrupted ``async with`` through a weak reference, which so far points to the bound
+    ``__aexit__`` method. ``async with`` drops that method before it awaits the coroutine, so this function points the
+    weak reference at the coroutine instead.
     """
     coroutine: Coroutine[object, object, object] | None = None
     try:

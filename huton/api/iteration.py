@@ -58,7 +58,11 @@ def page_query(
 
 
 async def read_page(backend: Backend, query: PageQuery) -> Page:
-    """Read one page of keys linearizably. If the node refuses *query*, use a scan instead; see ``SCAN_LIMITS``."""
+    """Read one page of keys linearizably.
+
+    An older node does not support *query* and refuses it. The page is then read with an ordinary scan, whose size comes
+    from ``SCAN_LIMITS``.
+    """
     with suppress(InvalidRequest):
         return await backend.query(query)
     for limit in SCAN_LIMITS:
@@ -120,7 +124,10 @@ class _Position(Generic[T]):
 
 
 class PageIterator(_Position[T], Iterator[T]):
-    """Yields ``select(item)`` for each item in the range of *query*. *read* evaluates a query."""
+    """Iterates over the key range of *query*, and yields ``select(item)`` for each key-value pair.
+
+    It fetches one page of pairs at a time, by calling *read* with that page's query.
+    """
 
     def __init__(self, read: Callable[[PageQuery], Page], query: PageQuery, select: Callable[[Item], T]) -> None:
         super().__init__(query, select)

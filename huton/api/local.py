@@ -113,7 +113,7 @@ class InProcessBackend(ReplicaBackend, ABC):
 
 
 class LocalBackend(InProcessBackend):
-    """The backend of the real node *core*.
+    """The backend of *core*, a real (not simulated) node that runs in this process.
 
     Attributes:
         warning_log, connection_stats: used by the node's Redis and HTTP servers, if there are any.

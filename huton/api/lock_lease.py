@@ -107,7 +107,8 @@ class LockLease:
     async def acquire(self, *, wait: bool = True) -> bool:
         """Request the lock, and return whether it was acquired.
 
-        If the lock is taken and the lock command's ``waits`` flag is set, wait in the lock's queue.
+        If the lock is taken, this call waits in the lock's queue, provided that the lease was created with an
+        ``Acquire`` command that has ``waits=True``.
 
         Args:
             wait: if False, return after one request even if ``waits`` is set. The request keeps its place in the
@@ -132,7 +133,7 @@ class LockLease:
                 await self._sleeper.wake_at(self._sleeper.now() + RETRY_NS)
 
     async def wait_until_available(self) -> None:
-        """Wait until another request for the lock may succeed. The lease must be in the lock's queue."""
+        """Wait until it is worth requesting the lock again. An earlier request must have joined the lock's queue."""
         await self._wait_for_lock(self._command.name, self._command.token)
 
     async def _try_acquire(self) -> bool:

@@ -25,7 +25,8 @@ class HeldLocks:
     """The locks that are held or awaited through one node. Closing the node releases them.
 
     Attributes:
-        turns: the ``huton.api.turns.Turns`` whose locks are registered here; None until ``transact`` needs it.
+        turns: the queues in which conflicting transactions wait (``huton.api.turns.Turns``). These queues use locks,
+            which are registered here too. None until ``transact`` first needs the queues.
     """
 
     def __init__(self) -> None:

@@ -246,7 +246,7 @@ class Lock:
         return LockAcquisition(caller, seconds)
 
     def _find_block(self, caller: object) -> LockBlock | None:
-        """Return the object that tracks the lock's ``with`` block which the thread or task *caller* is leaving.
+        """Return the record of the ``with lock`` block that *caller*, a thread or task, is leaving.
 
         Another thread may have entered that block, because some frameworks enter and leave a block in different
         threads.
@@ -425,7 +425,7 @@ class LockBlock:
 
 
 def _open_blocks() -> list[LockBlock]:
-    """Return the locks' ``with`` blocks that were entered in the current context and have not ended."""
+    """Return the ``with lock`` blocks that were entered in the current ``contextvars`` context and are still open."""
     blocks = [reference() for reference in _entered_blocks.get()]
     return [block for block in blocks if block is not None and block in block.lock._blocks]
 
@@ -462,9 +462,9 @@ class _TrioBlock(LockBlock):
 async def _acquire_within(lease: LockLease, clock: Clock, wait_s: float) -> None:
     """Try to acquire the lock, waiting in its queue for at most *wait_s* seconds.
 
-    The timeout does not cancel the requests before and after that wait, because a missing reply would not prove that
-    the lock is taken. So if this function returns without the lock, the cluster has just confirmed that another caller
-    holds it.
+    This function requests the lock before and after that wait. The timeout does not apply to those requests, because
+    only a reply can show that the lock is taken. So if the function returns without the lock, the cluster has just
+    confirmed that another caller holds it.
 
     Raises:
         RequestError: see ``LockLease.acquire``.

@@ -251,7 +251,10 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         return False
 
     async def _follow(self) -> None:
-        """Apply changes until the mirror or its node is closed. Never raises, because it runs in a task of the node."""
+        """Apply the watch's changes to the mirror until the mirror or its node is closed.
+
+        This method never raises, because it runs as one of the node's background tasks, which must not fail.
+        """
         reason: Exception = Closed("the node of this mirror is closed")
         try:
             while True:
@@ -294,6 +297,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
 
 def close_when_collected(owner: object, close: Callable[[], object]) -> None:
-    """Call *close* when *owner* is garbage collected. Do nothing in a simulation, which must be deterministic."""
+    """Call *close* when *owner* is garbage collected.
+
+    In a simulation this function does nothing, because the timing of garbage collection is not deterministic.
+    """
     if simulated_process.get() is None:
         finalize(owner, close).atexit = False

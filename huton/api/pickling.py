@@ -93,9 +93,9 @@ def allow_pickling(backend: NodeBackend, config: Config | ClientConfig) -> None:
 
 
 def receive_backend(handle: NodeHandle) -> object:
-    """Return the backend for an unpickled node or bucket. It connects only on first use.
+    """Return the backend for an unpickled node or bucket.
 
-    A scheduler may unpickle a task without ever running it.
+    The backend connects only on first use, because a task scheduler may unpickle a task without ever running it.
     """
     # The backend needs the background thread of huton.bridge, which is a higher layer.
     return import_module("huton.bridge.received").ReceivedBackend(handle)

@@ -107,7 +107,7 @@ class RetryPolicy:
         return self._attempt
 
     def finish(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
-        """Leave the queues for contended keys, because the call has ended.
+        """Clean up after the ``transact`` call has ended: leave any queues that it joined for contended keys.
 
         Any thread may call this method. *call_soon* runs a function in the node's event loop.
         """
@@ -155,7 +155,10 @@ class RetryPolicy:
             turn.limit(min(max(TURN_S, 2 * previous_s), TURN_S_MAX))
 
     def _new_names(self, attempt: _Attempt) -> list[bytes]:
-        """Return the contended keys that the call must also queue for after the failed *attempt*, as lock names."""
+        """Return the additional queues that the ``transact`` call must join because *attempt* failed.
+
+        Transactions that conflict on a key wait in a queue for that key. Each queue is identified by a lock name.
+        """
         if attempt.deferred_for or attempt.changed is None or not self._turns.are_supported:
             return attempt.deferred_for
         name = turn_lock_name(attempt.changed)
@@ -169,7 +172,10 @@ class RetryPolicy:
         return bool(self._requested) and not any(turn.is_over for turn in self._requested)
 
     async def _take_turns(self) -> None:
-        """Queue for each contended key, and wait for this call's turn in each queue, at most until its timeout."""
+        """Join the queue for each key that this call conflicts on, and wait to reach the front of each queue.
+
+        Stop waiting when the timeout of the ``transact`` call expires.
+        """
         self._end_turns()
         with trio.move_on_after(max(0, self._deadline - self._backend.clock.now()) / 1e9):
             # All callers take their turns in the same order, so they cannot deadlock.
@@ -184,9 +190,11 @@ class RetryPolicy:
             self._requested.pop().end()
 
     def _names_to_defer_for(self, attempt: _Attempt) -> list[bytes]:
-        """Return the lock names of the contended keys that *attempt* overwrites without having queued for them.
+        """Return the queues that the transaction *attempt* would jump if it committed now.
 
-        If there are any, the attempt must not commit, because it would overtake the callers in those queues.
+        Transactions that conflict on a key wait in a queue for that key, identified by a lock name. The result has the
+        names for the keys that *attempt* reads and writes without having joined their queues. Unless the result is
+        empty, the attempt must not commit.
         """
         if (
             not self._turns.are_in_use
@@ -210,10 +218,10 @@ def _is_key_in(subject: Subject, scanned: Subject) -> bool:
 
 
 class _Attempt(TransactionBuffer):
-    """The reads and writes of one attempt of a ``transact`` call, whose retries *policy* controls.
+    """The reads and writes of one attempt of a ``transact`` call. *policy* decides when that call retries.
 
-    ``begin`` and ``commit`` also do the policy's work, so that asyncio and threads need no extra calls into the event
-    loop.
+    Conflicting transactions queue for the contended key. ``begin`` polls for such queues, and ``commit`` checks and
+    leaves them. Doing that here saves asyncio and threaded callers extra calls into the node's event loop.
 
     Attributes:
         began_at: when the transaction was opened.

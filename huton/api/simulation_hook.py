@@ -25,7 +25,7 @@ class SimulationHook(Protocol):
         ...
 
     def loop(self) -> Any:
-        """Return the simulated replacement for the trio thread of ``huton.aio`` and ``huton.sync``."""
+        """Return the simulated loop that replaces the background trio thread of ``huton.aio`` and ``huton.sync``."""
         ...
 
 

@@ -339,8 +339,9 @@ class TransactionBuffer:
     def _may_have_changed(self, now: ReadPoint, earlier_count: int) -> bool:
         """Return whether any key or range that the transaction read earlier may have changed by the time *now*.
 
-        The first *earlier_count* of the transaction's conditions list those keys and ranges. Rechecking each of them
-        after every read would take quadratic time, so this method scans the changes made since the last check instead.
+        The transaction records one condition for each key or range that it reads, and the first *earlier_count*
+        conditions belong to the earlier reads. Rechecking all of them after every read would take quadratic time. So
+        this method instead looks at the changes that were made since the last check.
         """
         limit = min(CHANGES_MIN + earlier_count + self._read_count, KEYS_MAX)
         try:

@@ -3,14 +3,14 @@
 With optimistic retries alone, the caller that is closest to the leader wins every race. So contenders queue instead:
 
 - Within a process, they wait in a FIFO queue for each contended key.
-- Between processes, each of those queues waits for a replicated lock (``huton.kv.turns``). While it holds the lock, it
-  gives one turn to every caller that was waiting when it got the lock. Each caller therefore has one turn per round,
-  however the callers are spread over processes.
-- A caller that wins every race never sees a conflict. So each process also polls for the locks that other processes
-  have requested, and ``huton.api.retries`` makes its callers join those queues.
+- The processes compete for one replicated lock per key (``huton.kv.turns``). The process that gets the lock gives one
+  turn to each caller that is in its queue at that moment. So all callers get turns equally often, no matter how they
+  are spread over processes.
+- A caller that wins every race never sees a conflict, so it would never queue. Each process therefore polls for the
+  locks that other processes have requested, and ``huton.api.retries`` makes local callers queue for those keys too.
 
-Turns only schedule attempts; a commit's conditions alone decide whether it succeeds. If anything fails, the waiting
-callers proceed without a turn.
+Turns only decide when a transaction runs. Its commit still checks that the data it read is unchanged. If the queuing
+fails, the waiting callers proceed without a turn.
 """
 
 from __future__ import annotations
@@ -65,8 +65,9 @@ class Turn:
 
     Attributes:
         granted: set when the caller may proceed.
-        scope: the scope in which the queue waits for this turn to end.
-        has_failed: whether the turn ended because its lock could not be acquired, renewed or released.
+        scope: the cancel scope in which the queue's task waits during this turn. Cancelling it ends the turn.
+        has_failed: whether the turn ended because the key's cluster-wide lock could not be acquired, renewed or
+            released.
     """
 
     def __init__(self, queue: dict[Turn, None]) -> None:
@@ -82,7 +83,7 @@ class Turn:
         return self not in self._queue
 
     def limit(self, seconds: float) -> None:
-        """End the turn after *seconds*, in case the caller hangs."""
+        """End this caller's turn after *seconds*, so that a caller that hangs does not block the rest of the queue."""
         self.scope.relative_deadline = seconds
 
     def end(self) -> None:
@@ -115,9 +116,10 @@ class Turns:
 
     @staticmethod
     def of(backend: NodeBackend) -> Turns:
-        """Return the turns for the current event loop.
+        """Return the ``Turns`` object (the queues for contended keys) of *backend*, and create it on first use.
 
-        A forked child has its own, and so does each trio run that uses an unpickled node.
+        Each event loop has its own object. So a forked child gets a new one, as does each trio run that uses an
+        unpickled node.
         """
         held_locks = backend.held_locks
         if not isinstance(held_locks.turns, Turns):
@@ -147,7 +149,10 @@ class Turns:
         return Turn(self._queues[name])
 
     def poll_soon(self) -> None:
-        """Find out in the background which locks other processes have requested, unless a recent poll has."""
+        """Start a background query for the keys that transactions in other processes are queuing for.
+
+        Do nothing if such a query ran recently.
+        """
         now = self._backend.clock.now()
         if self._next_poll_at is not None and now >= self._next_poll_at:
             if now >= self._next_poll_at + POLL_VALID_NS:
@@ -189,7 +194,10 @@ class Turns:
             _fail_all(queue)
 
     async def _serve_with_lock(self, name: bytes, queue: dict[Turn, None]) -> None:
-        """Hold the lock *name* while the callers in *queue* proceed one at a time. If that fails, let all proceed."""
+        """Hold the lock *name* while the transactions in *queue* run one at a time.
+
+        If the lock cannot be acquired, renewed or released, let all waiting transactions run at once.
+        """
         scope, is_served = trio.CancelScope(), False
         # All requests name the same node, so that several dead waiters in a row delay the queue only once.
         lease = self._backend.new_lease(Acquire(name, self._token, LEASE_NS, "", LABEL, waits=True), scope.cancel)
@@ -213,9 +221,9 @@ class Turns:
             self._backend.held_locks.remove(lease)
 
     async def _acquire(self, lease: LockLease, queue: dict[Turn, None]) -> None:
-        """Acquire the lock of *lease*.
+        """Acquire the lock of *lease* on behalf of the transactions that wait in *queue*.
 
-        Once the lock looks free, let the first caller in *queue* proceed without waiting for the lock to be granted.
+        To save time, the first of them may start as soon as the lock appears to be free, before the cluster grants it.
         """
         backend, first = self._backend, None
         while not await lease.acquire(wait=False):
@@ -230,7 +238,10 @@ class Turns:
                 first.granted.set()
 
     async def _give_turns(self, name: bytes, queue: dict[Turn, None]) -> None:
-        """Let the callers in *queue* proceed one at a time. Go on with newer callers while no other process waits."""
+        """Let the transactions that are now in *queue* run one at a time.
+
+        Then repeat with those that have joined since, unless another process is waiting for the lock *name*.
+        """
         while queue:
             for turn in tuple(queue):
                 if not turn.is_over:
@@ -250,7 +261,11 @@ def _fail_all(queue: dict[Turn, None]) -> None:
 
 @contextmanager
 def _ignore_errors() -> Iterator[None]:
-    """Keep an error from ending the node. The callers' own requests report any problem with the cluster."""
+    """Suppress errors in the background tasks that queue conflicting transactions, so they cannot stop the node.
+
+    Unexpected errors are logged. Cluster errors, such as a lost quorum, are dropped, because each transaction gets the
+    same error from its own requests.
+    """
     try:
         yield
     except* (HutonError, trio.ClosedResourceError):

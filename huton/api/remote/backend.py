@@ -184,7 +184,10 @@ class RpcBackend:
 
 @attrs.frozen
 class _LockWrites:
-    """The ``WriteBackend`` for lock commands, which need a newer RPC version than other commands."""
+    """Sends lock commands to a remote node.
+
+    They have their own ``WriteBackend`` because they need a newer version of the RPC protocol than other commands.
+    """
 
     backend: RpcBackend
     value_bytes_max: int = 0

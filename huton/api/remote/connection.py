@@ -24,7 +24,7 @@ HANDLES_MIN_VERSION: Final = 2
 
 @attrs.frozen(eq=False)
 class RpcConnection:
-    """The state of an ``RpcBackend`` that belongs to one process.
+    """The connections and other per-process state that an ``RpcBackend`` uses to reach a node in another process.
 
     Attributes:
         client: the connection for calls from trio tasks.
@@ -69,7 +69,8 @@ class RpcConnection:
     def _checked_blocking_client(self) -> BlockingClient:
         """Return the blocking client, or raise ``Closed`` if this connection is closed.
 
-        Without this check, the blocking client would reconnect, and could restart the process of a shared node.
+        Without this check, a call after closing would make the client reconnect. For a shared data directory,
+        reconnecting could even restart the background process that runs the node.
         """
         if self.client.guard.is_closed:
             raise Closed("this node is closed")

@@ -65,7 +65,10 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
 
 
 async def release_directory(config: Config) -> None:
-    """Ask the process of a shared node to exit, and wait until it has. Return at once if it still has clients."""
+    """Ask the background process that serves a shared data directory to exit, and wait until it has exited.
+
+    If other clients still use that process, return at once.
+    """
     with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True), suppress(HutonError, OSError):
         connection = SharedDirectory(config.data_dir).connect(RELEASE_FILE)
         if connection is not None:
@@ -90,7 +93,7 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
 async def _run_backend(
     client: RpcClient, blocking_client: BlockingClient, mapped_reader: MappedReader | None
 ) -> AsyncIterator[RpcBackend]:
-    """Keep the two clients connected during the block, and release this process's locks at the end."""
+    """Keep the async and the blocking RPC client connected during the block, then release this process's locks."""
     errors: list[BaseException] = []
     try:
         async with trio.open_nursery() as nursery:

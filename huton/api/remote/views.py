@@ -1,4 +1,4 @@
-"""The snapshot of a view on a node in another process."""
+"""Point-in-time reads (views) of a node that runs in another process."""
 
 from __future__ import annotations
 
