@@ -182,9 +182,10 @@ class Config:
             belong to a cluster or use ``join``. Ignored once the data directory belongs to a cluster.
         restore: a backup file from which to bootstrap a new single-member cluster, which other nodes can then join.
             Ignored once the data directory belongs to a cluster.
-        take_over: declare this data directory the authoritative copy of the member. The node then runs even if another
-            copy is running, if the other members know that this directory is outdated, or if another cluster expects a
-            member with this name at this address. Read docs/disaster-recovery.md first.
+        take_over: declare this data directory the authoritative copy of the member. The node then runs in three cases
+            in which it would otherwise refuse to: another copy is running, the other members know that this directory
+            is outdated, or another cluster expects a member with this name at this address. Read
+            docs/disaster-recovery.md first.
         tls: the certificates with which members authenticate each other and encrypt their traffic.
         peer_secret: a shared secret with which members authenticate each other. It is never sent over the network.
         allow_members: the member names to accept besides this node's own; empty accepts any name. Names are not
@@ -351,22 +352,27 @@ class DirectoryConfig(Config):
 
     @property
     def listens(self) -> bool:
-        """Whether the node listens on ``bind``. Otherwise it opens no TCP port."""
+        """Whether the caller of ``open`` passed a ``bind`` address. If not, the node opens no TCP port."""
         return "bind" in self.given
 
     @property
     def adopts_name(self) -> bool:
-        """Whether ``name`` applies only to a new directory, so that an existing one keeps its name."""
+        """Whether the node takes its name from an existing data directory, because the caller passed no ``name``."""
         return "name" not in self.given
 
     @property
     def bootstraps_implicitly(self) -> bool:
-        """Whether ``expect`` is 1 by default, and not because the caller said how to form or join a cluster."""
+        """Whether the node forms a single-node cluster only because that is the default.
+
+        This is the case if the caller of ``open`` passed none of ``join``, ``restore`` and ``expect``.
+        """
         return not self.join and self.restore is None and "expect" not in self.given
 
 
 def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, object]) -> DirectoryConfig:
-    """Validate the arguments of ``open``, and return them as a ``DirectoryConfig``. A setting of None is omitted.
+    """Validate the arguments of ``open``, and return them as a ``DirectoryConfig``.
+
+    A setting whose value is None is treated as if the caller had not passed it.
 
     Raises:
         ConfigError: the path or a setting is invalid.

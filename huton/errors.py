@@ -165,7 +165,7 @@ class OutcomeUnknown(RequestError):
 
 
 class SessionExpired(OutcomeUnknown):
-    """The write's session has expired, so the cluster no longer knows whether the write happened."""
+    """The client's session has expired, so the cluster no longer knows whether the client's write happened."""
 
 
 class CommandFailed(RequestError):
@@ -236,13 +236,13 @@ class NameTaken(RemoteError):
 
 
 class RunsElsewhere(NameTaken):
-    """Another process is running as this member: one data directory is a copy of the other."""
+    """Two processes are running as the same cluster member, because one's data directory is a copy of the other's."""
 
 
 class OutdatedCopy(RemoteError):
     """The data directory is an outdated copy.
 
-    It lacks votes or log entries that this member had already stored, according to the other members.
+    The other members know that this member once stored Raft votes or log entries that the directory does not contain.
     """
 
 

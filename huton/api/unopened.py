@@ -16,7 +16,11 @@ P = ParamSpec("P")
 
 
 class Unopened:
-    """The base class of the context managers that open a node. ``_usage`` says how to use the subclass correctly."""
+    """The base class of the context managers that open a node.
+
+    It raises a helpful error if a program uses the context manager as if it were the node, or in a plain ``with``. Each
+    subclass sets ``_usage`` to the advice that the error message gives.
+    """
 
     _usage: ClassVar[str]
 
@@ -29,7 +33,7 @@ class Unopened:
             raise TypeError(f"this context manager is asynchronous: {self._usage}")
 
         def __exit__(self, *exc_info: object) -> None:
-            """Do nothing. Python calls ``__enter__`` only if this method exists."""
+            """Do nothing. Without this method, a plain ``with`` would fail before ``__enter__`` explains why."""
 
 
 class _TrioContext(Unopened):
@@ -58,7 +62,7 @@ class _TrioContext(Unopened):
 def explains_misuse(
     function: Callable[P, AbstractAsyncContextManager[Node]],
 ) -> Callable[P, AbstractAsyncContextManager[Node]]:
-    """Decorate ``huton.open``, so that any use of its result other than ``async with`` names the right call."""
+    """Decorate ``huton.open``, so that using its result without ``async with`` raises an error that names the fix."""
 
     @wraps(function)
     def wrapper(*args: P.args, **kwargs: P.kwargs) -> AbstractAsyncContextManager[Node]:

@@ -136,7 +136,11 @@ class View:
 
 
 class _ViewReader:
-    """The ``Reader`` of a view's buckets. It refers to the view, so that the view stays open while they are in use."""
+    """Performs the reads for the buckets that a ``View`` returns.
+
+    A view is closed when it is no longer referenced. This object keeps a reference to the view, so that the view stays
+    open while one of its buckets is in use.
+    """
 
     def __init__(self, view: View) -> None:
         self._view = view

@@ -70,7 +70,7 @@ class WatchCursor:
     Attributes:
         cluster_id: the cluster that the revision of the last batch belongs to.
         watcher: woken when ``next_batch`` may have a batch. Set by ``open``.
-        page_keys: the maximum number of keys in one page of a reset.
+        page_keys: the maximum number of keys per batch while the cursor sends the bucket's current contents.
     """
 
     watcher: Watcher

@@ -1,4 +1,4 @@
-"""The result of a fast path that cannot answer a read."""
+"""``DECLINED``, the value that an optimized read returns if the caller must use the ordinary read instead."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ __all__ = ["DECLINED", "Declined"]
 
 
 class Declined(Enum):
-    """The type of ``DECLINED``."""
+    """The type of the sentinel ``DECLINED``, which tells the caller of an optimized read to use the ordinary read."""
 
     DECLINED = "declined"
 

@@ -118,7 +118,7 @@ def decode_text(data: bytes) -> str:
 
 
 def read_text(file: Path | Traversable) -> str:
-    """Return the text in *file*, with Markdown fence lines replaced by empty lines.
+    """Return the text in *file*. Lines that open or close a Markdown code block are replaced by empty lines.
 
     Raises:
         ValueError: see ``decode_text``.

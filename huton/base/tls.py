@@ -72,7 +72,10 @@ def load_tls(cert: Path, key: Path, ca: Path, revoked: Path | None = None) -> Tl
 
 
 def load_server_tls(cert: Path, key: Path) -> ssl.SSLContext:
-    """Return a server context for TLS 1.2 or later that requires no client certificate. See ``load_tls``."""
+    """Return a server context for TLS 1.2 or later that requires no client certificate.
+
+    *cert* and *key* are PEM files, as in ``load_tls``.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     _load_cert(context, cert, key)

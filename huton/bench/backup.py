@@ -144,8 +144,8 @@ def _read_keys(file: Path) -> Iterator[tuple[bytes, BackupKey]]:
 def check_point_in_time(file: Path, first: int, keys: int) -> None:
     """Check that the backup in *file* is a point-in-time snapshot.
 
-    Each write since revision *first* went to a different key, so no write was overwritten. The backup must therefore
-    contain every revision from *first* up to the backup's own revision, and no later revision.
+    Since revision *first*, the benchmark has written to *keys* keys in turn, so no write has overwritten another. The
+    backup must therefore contain every revision from *first* up to the backup's own revision, and no later revision.
     """
     with file.open("rb") as stream:
         last = BackupReader(stream).revision

@@ -44,7 +44,7 @@ class BenchCase:
 
     Attributes:
         clients: the number of clients. By default, they are spread over all nodes.
-        at: "leader" or "follower", to connect all clients to one node with that role.
+        at: if "leader" or "follower", all clients connect to a single node that has that role.
     """
 
     operation: str

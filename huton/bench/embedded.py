@@ -1,7 +1,8 @@
 """Compare the embedded API with diskcache, SQLite, bare LMDB and redis-py.
 
-All stores are open at the same time, and are measured one after another in short rounds. A ratio is the median of the
-ratios within each round, so a change in the machine's speed affects both of its sides.
+All stores are open at the same time, and are measured one after another in short rounds. To compare two stores, the
+benchmark divides their times within each round, and reports the median of those ratios. A change in the machine's speed
+therefore affects both stores alike.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ OPERATIONS: Final = ("get_local", "get", "set")
 
 @attrs.frozen
 class Case:
-    """One operation on one store.
+    """A benchmark case: one operation, measured on one of the key-value stores that are compared.
 
     Attributes:
         processes: the number of processes that call the store at the same time.
@@ -65,11 +66,13 @@ class Case:
 
 @attrs.frozen
 class Target:
-    """A limit on the ratio between the times per call of some cases and of their peers.
+    """A performance goal: a limit on the time that an operation takes, relative to a baseline such as SQLite.
 
     Attributes:
-        cases, peers: the ratio is the product of the times of *cases*, divided by the product of the times of *peers*.
-        at_least: whether *limit* is a minimum instead of a maximum.
+        cases: the benchmark cases that the goal applies to. If there are several, their times per call are multiplied.
+        peers: the baseline cases, whose times are multiplied likewise. The ratio is the first product divided by the
+            second.
+        at_least: whether *limit* is the minimum of the ratio instead of its maximum.
     """
 
     name: str
@@ -79,7 +82,7 @@ class Target:
     at_least: bool = False
 
     def ratios(self, times: Mapping[Case, Sequence[float]]) -> list[float]:
-        """Return the measured ratio of the cases' times to the peers' times, for each round of the benchmark."""
+        """Return the time of this target's cases divided by the time of its baseline cases, for each round."""
         ratios = [1.0] * len(times[self.cases[0]])
         for case, peer in zip(self.cases, self.peers, strict=True):
             ratios = [
@@ -122,7 +125,10 @@ TARGETS: Final = (
 
 
 def _table_cases() -> Iterator[Case]:
-    """Yield the cases of the full table, which varies one dimension at a time."""
+    """Yield the benchmark cases of the full results table.
+
+    The cases cover one process, two processes and a large data set, but not two processes on a large data set.
+    """
     peers = (DISKCACHE, SQLITE, LMDB, REDIS)
     operations = {CHECKPOINTED: OPERATIONS[:2], **dict.fromkeys(peers, OPERATIONS[1:])}
     for names, processes, large in (
@@ -139,10 +145,12 @@ def _table_cases() -> Iterator[Case]:
 
 
 def measure_embedded(directory: Path, rounds: int, seconds: float, *, large_keys: int, quick: bool) -> dict[str, Any]:
-    """Measure each case in *rounds* rounds of *seconds* each. If *quick* is true, measure only ``TARGETS``.
+    """Measure each benchmark case in *rounds* rounds of *seconds* each.
+
+    If *quick* is true, measure only the cases that are needed to check the performance goals in ``TARGETS``.
 
     Raises:
-        BenchError: a peer is not installed, or a measurement failed.
+        BenchError: one of the stores to compare with is not installed, or a measurement failed.
     """
     for module in ("diskcache",) if quick else ("diskcache", "redis"):
         if find_spec(module) is None:
@@ -171,7 +179,10 @@ def measure_embedded(directory: Path, rounds: int, seconds: float, *, large_keys
 def _start_workers(
     stack: ExitStack, directory: Path, cases: Iterable[Case], large_keys: int
 ) -> Mapping[tuple[str, bool], list[stores.Worker]]:
-    """Open and fill the stores that *cases* need. Return the workers by store and data set."""
+    """Start the worker processes that *cases* need, and fill their stores with keys.
+
+    Return lists of workers, keyed by (store name, whether the store has the large data set).
+    """
     workers: dict[tuple[str, bool], list[stores.Worker]] = defaultdict(list)
     openers: dict[tuple[str, bool], stores.Opener] = {}
     for case in cases:
@@ -205,7 +216,10 @@ def _prepare(stack: ExitStack, store: str, directory: Path) -> stores.Opener:
 
 
 def _measure(case: Case, workers: Sequence[stores.Worker], seconds: float) -> float:
-    """Return the time per call in µs. For several processes, it is the inverse of their combined rate."""
+    """Run *case* and return the time per call in µs.
+
+    If several processes call the store at once, the result is the inverse of their combined calls per second.
+    """
     if case.store == PYTHON:
         started_at = perf_counter()
         subprocess.run([sys.executable, "-c", case.operation], check=True)  # noqa: S603  # a fixed statement

@@ -112,7 +112,8 @@ async def _run_load(
 def delay_percentiles(delays_s: Sequence[float]) -> dict[str, float]:
     """Return the p50, p99 and maximum delay in ms of a timer that is due once in every ``TICK_S``.
 
-    A delay of 50 ms is measured once, but would have delayed 50 such timers. Each of those timers is counted.
+    The benchmark has only one timer, so a 50 ms stall of the event loop appears only once in *delays_s*. But 50 timers
+    would have been due during that stall, so this function counts a delay for each of them.
     """
     samples = sorted(late - missed * TICK_S for late in delays_s for missed in range(int(late / TICK_S) + 1))
     return {

@@ -105,7 +105,7 @@ async def open_trio(config: huton.Config) -> AsyncIterator[Store]:
 
 @asynccontextmanager
 async def open_diskcache(directory: Path) -> AsyncIterator[Store]:
-    """Open a cache with the default settings, which do not sync writes."""
+    """Open a ``diskcache`` cache with its default settings, which do not sync writes to disk."""
     import diskcache
 
     with diskcache.Cache(str(directory)) as cache:
@@ -141,7 +141,7 @@ async def open_sqlite(directory: Path) -> AsyncIterator[Store]:
 
 @asynccontextmanager
 async def open_lmdb(directory: Path) -> AsyncIterator[Store]:
-    """Open an environment that syncs every commit. Each call has its own transaction."""
+    """Open an LMDB environment that syncs every commit. Each read or write runs in its own transaction."""
     with lmdb.open(str(directory), map_size=1 << 32) as environment:
 
         def load(items: dict[bytes, bytes]) -> None:
@@ -190,7 +190,10 @@ class Worker:
 
 @contextmanager
 def start_worker(opener: Opener, keys: int, *, load: bool, on_trio: bool) -> Iterator[Worker]:
-    """Run a worker on a store of *keys* keys for the duration of the block. If *load* is true, write the keys first."""
+    """Run a worker process for the duration of the ``with`` block.
+
+    The worker calls a store that holds *keys* keys. If *load* is true, the worker first writes those keys.
+    """
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
     process = context.Process(target=_run_worker, args=(opener, theirs, keys, load, on_trio))

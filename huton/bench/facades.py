@@ -90,7 +90,10 @@ def _measure_shared(config: Config, calls: int) -> tuple[DurationsNs, ...]:
 
 
 def stop_shared_node(data_dir: Path) -> None:
-    """Stop the shared node of *data_dir*, if any. Otherwise it lingers and disturbs other measurements."""
+    """Stop the background process that ``shared=True`` started for *data_dir*, if there is one.
+
+    The process would otherwise keep running for a while and disturb other measurements.
+    """
     with suppress(FileNotFoundError, ProcessLookupError):
         pid = int((data_dir / OWNER_FILE).read_text())
         os.kill(pid, signal.SIGTERM)

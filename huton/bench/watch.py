@@ -85,7 +85,7 @@ def _mean(times: list[float]) -> float:
 
 
 class _Load:
-    """Writes each key once a second.
+    """The benchmark's write load, which writes each key once a second.
 
     Attributes:
         bucket: the bucket to write to.
@@ -97,7 +97,7 @@ class _Load:
         self.written = dict.fromkeys([b"%04d" % number for number in range(KEYS)], 0)
 
     def prefixes(self) -> Iterator[bytes]:
-        """Yield the prefix of each watcher."""
+        """Yield a key prefix for each watcher to follow: every single key, then b"" for watchers of all keys."""
         yield from self.written
         yield from [b""] * BUCKET_WATCHERS
 

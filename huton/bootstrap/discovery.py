@@ -28,7 +28,7 @@ class _Peer:
         member: the node's id and address.
         seen_at: when the node was last seen directly, or first mentioned by another node, in nanoseconds.
         notice_at: when its last status message (``BootstrapNotice``) arrived; None if none has arrived.
-        is_available: whether that message makes the node eligible for a bootstrap proposal.
+        is_available: whether the node can be an initial member of a new cluster, according to that message.
         data_version: the newest data format version that the node supports, according to that message.
     """
 
@@ -84,7 +84,7 @@ class KnownNodes:
         return min(known, default=DATA_VERSION)
 
     def exclude(self, node: NodeId) -> None:
-        """Do not propose *node* as an initial cluster member until it sends another ``BootstrapNotice``."""
+        """Do not propose *node* as an initial cluster member until it sends its next status message."""
         peer = self._peers.get(node)
         if peer is not None:
             peer.is_available = False

@@ -37,7 +37,9 @@ __all__ = [
 
 @attrs.frozen
 class PeerSeen:
-    """A handshake with ``member`` succeeded, in either direction. The protocol responds with this node's status.
+    """The event that a handshake with ``member`` succeeded, on an incoming or an outgoing connection.
+
+    The bootstrap protocol responds by sending this node's status to ``member``.
 
     Attributes:
         cluster_id: the cluster that ``member`` belongs to, or None.
@@ -90,7 +92,7 @@ class MessageReceived:
 
 @attrs.frozen
 class Saved:
-    """The write that ``SavePromise`` or ``SaveClusterInfo`` requested has been synced to disk."""
+    """The event that reports that the write requested by ``SavePromise`` or ``SaveClusterInfo`` is synced to disk."""
 
 
 @attrs.frozen
@@ -152,7 +154,7 @@ class Bootstrapped:
     """This node now durably belongs to a cluster, and the protocol has finished.
 
     Attributes:
-        members: the current members, which may include nodes that are not in ``cluster_info``.
+        members: the current members. ``cluster_info`` lists only the initial members, so this may include other nodes.
     """
 
     cluster_info: ClusterInfo

@@ -1,7 +1,8 @@
 """Compute the initial state and the id of a cluster that replaces a lost one.
 
 The state comes from a backup, or from the disk of one old member. The new cluster starts with a single node, and other
-nodes join it. So every joining member receives the state as a snapshot, and no member ever runs without that state.
+nodes join it. Each of them receives the state as a Raft snapshot when it joins, so no member ever runs without the
+state.
 
 If the new cluster is created from a member's disk, its id starts with the first half of the old cluster's id. The next
 part of the id is a generation number, which counts the replacements. The new cluster's members can therefore recognize
@@ -59,7 +60,7 @@ The counter wraps around to 0 when it reaches this number.
 
 
 def initial_state_records(groups: Iterable[BucketChunk], revision: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the state records that a new cluster starts with, so that it contains the keys in *groups*.
+    """Yield the initial state of a new cluster that holds the keys in *groups*, as (key, value) storage records.
 
     The records are unique but unordered.
 
@@ -82,7 +83,7 @@ def next_cluster_info(previous: ClusterInfo, me: Member, randbytes: Callable[[in
 def has_replaced(cluster_id: bytes, other: bytes) -> bool:
     """Return whether the cluster *cluster_id* was created to replace the lost cluster *other*.
 
-    This is also true if *other* was replaced several times in a row, and *cluster_id* is a later replacement.
+    Indirect replacements count too: if B replaced A and C replaced B, then C has also replaced A.
     """
     if cluster_id[:LINEAGE_BYTES] != other[:LINEAGE_BYTES]:
         return False

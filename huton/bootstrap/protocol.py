@@ -160,7 +160,8 @@ class BootstrapProtocol:
     def previous_cluster_id(self) -> bytes | None:
         """The id of an existing cluster that mistakes this node for one of its members, or None.
 
-        That member had this node's name but a different data directory.
+        This happens if that cluster has a member with this node's name but a different data directory, for example
+        because this node has lost its disk.
         """
         return None if self._single_node is None else self._single_node.stale_identity.cluster_id
 
@@ -231,7 +232,9 @@ class BootstrapProtocol:
                 )
 
     def _candidates(self, now: int) -> tuple[Member, ...]:
-        """Return the members to propose: this node and the ``expect - 1`` available peers with the smallest names.
+        """Return the initial members to propose for a new cluster of ``expect`` nodes.
+
+        They are this node and the ``expect - 1`` available peers with the smallest names.
 
         Return () if too few peers are available.
         """
@@ -250,8 +253,8 @@ class BootstrapProtocol:
     def _yield_to(self, notice: BootstrapNotice) -> None:
         """Abort this node's bootstrap proposal if *notice* shows that a competing proposal takes precedence.
 
-        That is the case if this node's proposal includes the sender of *notice*, but the sender has accepted another
-        proposal, whose proposer has a smaller id than this node.
+        *notice* is a peer's status message. This node aborts if its own proposal includes the peer, but the peer has
+        already accepted a proposal whose proposer has a smaller id than this node.
         """
         proposal = self._local_proposal()
         if proposal is None or notice.member.id not in (member.id for member in proposal.members):

@@ -45,7 +45,8 @@ class BootstrapResponder:
         me: this node.
         cluster_info: the cluster id and the initial configuration.
         members: the last known members. If this lists no node besides *me*, the initial members are used.
-        take_over: the operator has declared this data directory authoritative: see ``StaleIdentityCheck``.
+        take_over: if true, keep serving requests and only warn when another cluster mistakes this node for one of its
+            members. See ``StaleIdentityCheck``.
     """
 
     has_promised: Final = False

@@ -15,10 +15,11 @@ NUMBERED_PREFIX_BYTES: Final = 10
 
 
 def complete_salvaged_state(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield *records*, and recreate the missing bucket and revision records that are needed to interpret them.
+    """Yield the *records* that were rescued from a corrupt database, and recreate the metadata that is missing.
 
-    A bucket whose own record is lost is named ``lost-<number>``. Buckets in the format of data version 1 keep their
-    names, because each of their keys contains the name.
+    The metadata includes the current revision, and one record per bucket that holds the bucket's name and number. If a
+    bucket's record is lost, the bucket is named ``lost-<number>``. Buckets stored in the oldest format (data version 1)
+    keep their names, because each of their keys contains the name.
 
     Args:
         records: the readable state records, in key order.

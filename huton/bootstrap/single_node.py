@@ -61,7 +61,7 @@ class _Rival:
     """Another node that has no cluster and might bootstrap one.
 
     Attributes:
-        seen_at: when the other node was last seen, on a clock that skips this process's stalls.
+        seen_at: when the other node was last seen. The clock does not count time during which this process was stalled.
         yielded_at: when the other node last promised to let this node bootstrap first, or reported that it will not
             bootstrap alone; None if never.
     """
@@ -77,7 +77,8 @@ class SingleNodeBootstrap:
         me: this node.
         peers: the addresses of other nodes; may include this node's own.
         is_new_address: the port was just assigned by the system, so no other node can know this address.
-        take_over: the operator has declared this data directory authoritative, so wait only for *peers*.
+        take_over: the operator has declared this data directory authoritative. The node then waits only for *peers*,
+            and not for members of an existing cluster that might dial its address.
 
     Attributes:
         stale_identity: detects whether this node was a member of an existing cluster.
@@ -103,9 +104,9 @@ class SingleNodeBootstrap:
         """Process *event*, and return the actions that the caller must execute.
 
         Args:
-            is_writing: whether the bootstrap protocol is writing to disk. If so, the write takes precedence, and probe
-                results and status messages produce no actions. Nothing is lost, because later probes report the same
-                results again.
+            is_writing: whether the bootstrap protocol is waiting for a disk write. If so, this method returns no
+                actions in response to a probe result or a peer's status message. That is safe, because peers are probed
+                repeatedly and a later probe gives the same information.
         """
         self._count_listening_time(now)
         effects: list[Effect] = []

@@ -27,7 +27,8 @@ class StaleIdentityCheck:
 
     Args:
         me: this node.
-        take_over: the operator has declared this data directory authoritative, so only warn.
+        take_over: if true, only warn and never refuse requests. The operator sets this to declare that this data
+            directory is the authoritative one.
     """
 
     def __init__(self, me: Member, *, take_over: bool = False) -> None:
@@ -52,10 +53,10 @@ class StaleIdentityCheck:
         return self._refusal is not None
 
     def on_dialed(self, now: int, event: DialedAs, cluster_id: bytes | None) -> None:
-        """Handle a connection that was meant for a different node.
+        """Handle an incoming connection whose dialer expected to reach a different node at this address.
 
-        Record it if it comes from another cluster and the expected node has this node's name. *cluster_id* is this
-        node's own cluster, or None.
+        If the dialer belongs to another cluster and expected a node with this node's name, record that its cluster
+        mistakes this node for a member. *cluster_id* is the id of this node's own cluster, or None.
         """
         mistaken = is_name_conflict(event.node, self._me.id)
         if mistaken and event.cluster_id != cluster_id:

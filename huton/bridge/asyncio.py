@@ -87,7 +87,7 @@ def _check_asyncio() -> None:
 
 
 class TaskBlock(LockBlock):
-    """The ``async with`` block of a lock in the current asyncio task. Losing the lock cancels the block."""
+    """Represents one ``async with lock:`` block in an asyncio task. If the lock is lost, the task is cancelled."""
 
     def __init__(self, lock: Lock, loop: Loop) -> None:
         self._task = current_task()
@@ -138,9 +138,9 @@ class TaskBlock(LockBlock):
 
 
 async def exit_lock_block(lock: Lock, error: BaseException | None) -> bool:
-    """Leave the caller's block of *lock* and release the lock. Return whether to suppress *error*.
+    """Release *lock* at the end of the current task's ``async with lock:`` block.
 
-    See ``LockBlock.resolve_exit``.
+    Return whether to suppress *error*, the exception that ended the block. ``LockBlock.resolve_exit`` decides this.
     """
     block = lock._find_block(current_task())
     return isinstance(block, TaskBlock) and await block.exit_block(error)

@@ -24,9 +24,11 @@ N = TypeVar("N")
 
 
 class AsyncNodeContext(BaseContext[N]):
-    """Opens a node for asyncio. If the node fails, the block is cancelled and raises its error.
+    """The context manager that opens a node for asyncio.
 
-    Awaiting this object opens the node without a block. The caller then closes the node itself.
+    If the node fails, the body of the ``async with`` statement is cancelled, and the statement raises the node's error.
+
+    A caller can also await this object instead of using ``async with``. It must then close the node itself.
     """
 
     _usage = "write `async with ... as node` or `node = await ...`; without an event loop, use huton.sync"

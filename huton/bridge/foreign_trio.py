@@ -1,6 +1,7 @@
-"""Use a connection of the background trio thread from the program's own trio run.
+"""Let code in the program's own ``trio.run`` use a connection that runs in huton's background trio thread.
 
-An unpickled trio node or bucket needs this: it has no ``async with`` block in which a connection could run.
+A node or bucket that was unpickled in a trio program needs this. Normally, the connection runs in the ``async with``
+block that opened the node. An unpickled object has no such block, so its connection runs in the background thread.
 """
 
 from __future__ import annotations
@@ -28,7 +29,11 @@ _backends: Final[trio.lowlevel.RunVar[dict[RpcBackend, RpcBackend]]] = trio.lowl
 
 
 def backend_for_caller(backend: RpcBackend, loop: TrioLoop) -> RpcBackend:
-    """Return *backend*, which runs in *loop*, or a proxy for *backend* if the caller is in another trio run."""
+    """Return a version of *backend* that the caller can use.
+
+    *backend* runs in the background trio thread *loop*. If the caller is in a different ``trio.run``, return a proxy
+    that forwards calls to that thread. Otherwise return *backend* itself.
+    """
     if loop.guard.in_loop_thread:
         return backend
     try:
@@ -43,7 +48,10 @@ def backend_for_caller(backend: RpcBackend, loop: TrioLoop) -> RpcBackend:
 
 
 class _ForwardingBackend(RpcBackend):
-    """The backend of one trio run. Its background tasks are system tasks, which end with the run."""
+    """A proxy through which the program's own ``trio.run`` uses an ``RpcBackend`` in huton's background trio thread.
+
+    The proxy starts its background tasks as trio system tasks, so they end when that ``trio.run`` ends.
+    """
 
     def __init__(self, backend: RpcBackend, loop: TrioLoop) -> None:
         client = _ForwardingClient(backend.connection.client, loop)

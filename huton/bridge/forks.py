@@ -1,8 +1,9 @@
 """Route a node's calls to the right event loop after a fork.
 
-A forked child of a process with a shared node gets an event loop and a connection of its own on its first call. So a
-server may open a shared node before it forks its workers, as ``gunicorn --preload`` and Celery do. Watches, views,
-transactions and backups have state that cannot be shared: they stay with the process that created them.
+A node opened with ``shared=True`` runs in a separate process, to which the program connects. If the program forks, the
+child gets its own event loop and connection on its first call. A server may therefore open such a node before it forks
+its workers, as ``gunicorn --preload`` and Celery do. Watches, views, transactions and backups have state that cannot be
+shared, so only the process that created them can use them.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ These methods then run in the calling thread, so that they do not block the trio
 
 
 class Attachment(Protocol):
-    """Connects a ``NodeLoop`` to the event loop that serves its node. ``NodeAttachment`` documents the methods."""
+    """The interface through which a ``NodeLoop`` proxy finds the event loop that currently serves its node.
+
+    ``NodeAttachment`` implements and documents the methods.
+    """
 
     @property
     def is_shared(self) -> bool: ...
@@ -87,7 +91,7 @@ class NodeAttachment:
         return self.runner.loop
 
     def last_loop(self) -> TrioLoop:
-        """Return the most recent event loop, without connecting."""
+        """Return the event loop that last served the node. Unlike ``loop``, do not reconnect after a fork."""
         return self.runner.loop
 
     def detach(self) -> NodeRunner | None:
@@ -154,19 +158,23 @@ class NodeLoop:
         return self._loop().submit(call)
 
     def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run *function* like ``TrioLoop.run_sync``, but run methods of ``BLOCKING_CLASSES`` in the calling thread."""
+        """Run *function* in the trio thread, and wait for its result.
+
+        There is one exception, for a node that runs in another process. The methods of its buckets, views and the node
+        itself (``BLOCKING_CLASSES``) block until that process replies, so they run in the calling thread instead.
+        """
         if self.attachment.is_shared and isinstance(getattr(function, "__self__", None), BLOCKING_CLASSES):
             self._check_process()
             return function(*args, **kwargs)
         return self._loop().run_sync(function, *args, **kwargs)
 
     def call_soon(self, function: Callable[[], None]) -> None:
-        """Schedule *function* like ``TrioLoop.call_soon``, without connecting to the node after a fork."""
+        """Schedule *function* in the trio thread. In a forked child, this does not open a new connection."""
         if (loop := self.attachment.last_loop()) is not None:
             loop.call_soon(function)
 
     def cancel(self, call: LoopCall[T]) -> None:
-        """Cancel *call* like ``TrioLoop.cancel``, without connecting to the node after a fork."""
+        """Cancel *call* in the trio thread. In a forked child, this does not open a new connection."""
         if (loop := self.attachment.last_loop()) is not None:
             loop.cancel(call)
 
@@ -174,7 +182,10 @@ class NodeLoop:
         return self.attachment.loop()
 
     def _check_process(self) -> None:
-        """Skip the check for a fork: any process may read from a node that was opened with ``shared=True``."""
+        """Do nothing, because even a forked child may read from a node that was opened with ``shared=True``.
+
+        The subclass ``_PinnedLoop`` overrides this method to refuse calls from forked children.
+        """
 
 
 class _PinnedLoop(NodeLoop):

@@ -149,8 +149,8 @@ def release_runner(runner: NodeRunner) -> None:
 def _close_unreferenced(attachment: NodeAttachment) -> None:
     """Close a node that is no longer referenced.
 
-    A new thread closes the node. The garbage collector may call this function in any thread, including a thread that
-    must keep running for the node to close.
+    The garbage collector may call this function in any thread, even in one that must keep running for the node to
+    close. Waiting there would deadlock, so this function starts a new thread that closes the node.
     """
     runner = attachment.detach()
     if runner is None:

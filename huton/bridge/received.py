@@ -34,9 +34,10 @@ TLS_VARIABLES: Final = ("HUTON_TLS_CERT", "HUTON_TLS_KEY", "HUTON_TLS_CA")
 
 
 class ReceivedBackend:
-    """The backend of an unpickled node or bucket. It forwards everything to this process's ``RpcBackend``.
+    """Serves the calls of an unpickled node or bucket, by forwarding them to this process's connection to the cluster.
 
-    It is also the ``Attachment`` of the unpickled objects of ``huton.sync`` and ``huton.aio``.
+    This class also implements ``Attachment``, through which the unpickled objects of ``huton.sync`` and ``huton.aio``
+    find the event loop that runs the connection.
     """
 
     is_remote: Final = True
@@ -77,14 +78,15 @@ class ReceivedBackend:
         return None if opened is None else opened[0].loop
 
     def detach(self) -> None:
-        """Keep the connection open, because other objects in this process share it."""
+        """Do nothing when an unpickled node is closed. Its connection stays open, because other objects share it."""
 
 
 class _Connection:
     """This process's connection to the cluster that one unpickled ``NodeHandle`` describes.
 
     Attributes:
-        opened: the latest runner and its backend. A forked child keeps the parent's until the child's first call.
+        opened: the ``NodeRunner`` that keeps the connection open, and its backend. A forked child keeps the parent's
+            pair until the child makes its first call.
     """
 
     _by_handle: Final[dict[NodeHandle, _Connection]] = {}

@@ -67,10 +67,11 @@ def call(
 
 
 def set_key(loop: Loop, bucket: Bucket, key: Key, value: bytes) -> int:
-    """Run ``bucket.set(key, value)`` like ``call``, but without a trio task if the node runs in this process.
+    """Run ``bucket.set(key, value)`` in the trio thread *loop*, and wait for the result.
 
-    Starting and finishing a task takes about a third of the CPU time of such a write. If the node is not serving or
-    asks for a retry, this function uses ``call``, which then waits or raises the appropriate error.
+    If the node runs in this process, this function submits the write without starting a trio task, because a task takes
+    about a third of a write's CPU time. If the node is not serving or asks for a retry, the function falls back to
+    running ``bucket.set`` in a task, which waits or raises the appropriate error.
     """
     start_write = getattr(bucket._backend, "start_write_from_thread", None)
     if start_write is None:
@@ -121,7 +122,7 @@ L = TypeVar("L", bound=_SyncLock)
 
 
 class ThreadBlock(LockBlock):
-    """A ``with`` block of *lock* in the current thread."""
+    """Represents one ``with lock:`` block in the current thread. It acquires and releases *lock*."""
 
     def __init__(self, lock: Lock, loop: Loop) -> None:
         super().__init__(lock, current_thread())
@@ -148,9 +149,9 @@ class ThreadBlock(LockBlock):
 
 
 def exit_lock_block(lock: Lock, error: BaseException | None) -> bool:
-    """Leave the caller's block of *lock* and release the lock. Return whether to suppress *error*.
+    """Release *lock* at the end of the current thread's ``with lock:`` block.
 
-    See ``LockBlock.resolve_exit``.
+    Return whether to suppress *error*, the exception that ended the block. ``LockBlock.resolve_exit`` decides this.
     """
     block = lock._find_block(current_thread())
     return isinstance(block, ThreadBlock) and block.exit_block(error)

@@ -323,7 +323,8 @@ class _Closable(Protocol):
 async def enter_block(manager: _Closable) -> None:
     """Enter the context manager *manager* on behalf of a caller in another thread.
 
-    If that caller has stopped waiting by the time *manager* is entered, close *manager*.
+    The caller may stop waiting before *manager* has been entered, for example after a timeout. It would then never exit
+    *manager*, so this function closes *manager* instead.
     """
     await manager.__aenter__()
     if trio.current_effective_deadline() == -inf:

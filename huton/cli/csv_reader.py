@@ -121,9 +121,10 @@ def _rows_to_records(
 class _RowReader:
     """An iterator over (line number, cells) for each non-blank row.
 
-    Files delimited by tabs or pipes may use CSV quoting, or treat quotes as ordinary characters. Both interpretations
-    agree until a cell begins with a quote. Unless ``set_quoting`` was called, the first row with such a cell determines
-    the quoting. That row must be valid in exactly one of the two interpretations.
+    In a file that is delimited by tabs or pipes, quotes may enclose cells as in CSV, or they may be ordinary
+    characters. The difference matters only when a cell begins with a quote. So unless ``set_quoting`` was called, the
+    reader parses the first row with such a cell both ways, and uses the way that gives a valid row. If both do, it
+    raises ``BadRow``.
 
     Attributes:
         is_valid: returns whether a row's cells fit the table's columns.

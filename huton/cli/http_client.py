@@ -146,7 +146,9 @@ class HttpClient:
         return self._parse_revision(self._request("PUT", _keys_path(bucket, key) + query, value))
 
     def set_many(self, bucket: str, pairs: Iterable[KeyValuePair]) -> None:
-        """Set 1 to 10,000 keys. Pairs with the same TTL, or with none, are written atomically.
+        """Set 1 to 10,000 keys.
+
+        Pairs that have the same TTL are written together in one atomic write, and so are all pairs without a TTL.
 
         Raises:
             InvalidRequest: a pair exceeds a limit, or the agent runs version 0.1. Nothing was written.
@@ -234,7 +236,9 @@ class HttpClient:
                     has_data = False
 
     def backup(self, *, local: bool = False) -> Iterator[bytes]:
-        """Yield the bytes of a backup of the cluster. The argument *local* has the same meaning as in ``Node.backup``.
+        """Yield the bytes of a backup of the cluster.
+
+        If *local* is true, back up the agent's own copy of the data, which may be out of date; see ``Node.backup``.
 
         If an error is raised, the bytes yielded so far are not a usable backup.
         """

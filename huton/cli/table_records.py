@@ -68,7 +68,10 @@ class Columns:
     json_values: bool = False
 
     def required(self) -> list[str]:
-        """Return the names of the key and value columns; each may appear as ``NAME_base64`` instead."""
+        """Return the names of the key and value columns.
+
+        A file may have a Base64-encoded column instead of either one, such as ``key_base64`` instead of ``key``.
+        """
         return [self.key] if self.value is None else [self.key, self.value]
 
     def known(self) -> list[str]:

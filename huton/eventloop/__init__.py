@@ -1,4 +1,4 @@
-"""A reactor that runs inside trio's event loop and processes the input of all connections in batches.
+"""The reactor: an I/O loop that runs as one trio task, and processes the input of all connections in batches.
 
 This package contains no cluster logic.
 """

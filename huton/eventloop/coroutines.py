@@ -1,7 +1,8 @@
 """Coroutines that are resumed directly by callbacks, without a trio task.
 
-Task overhead matters when a thousand connections have one task each, and every request wakes several. These coroutines
-await only ``CallbackFuture``; the simulator runs them on virtual time.
+With a trio task for each of a thousand connections, every request would wake several tasks, which is slow. The
+coroutines here instead await a ``CallbackFuture``, whose callback resumes them. The simulator runs the same coroutines
+on virtual time.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class CallbackFuture(Generic[T]):
 class InTask(Generic[T]):
     """An awaitable that runs *work* in a trio task and returns its result.
 
-    Only available to coroutines started by ``huton.eventloop.reactor.Reactor.run_coroutine``.
+    The node's I/O loop (the reactor) runs coroutines without a trio task, so they cannot await trio functions directly.
+    They await this object instead. It works only in coroutines that ``Reactor.run_coroutine`` started.
     """
 
     __slots__ = ("work",)
@@ -46,13 +48,14 @@ class InTask(Generic[T]):
 
 
 class Coroutine(Generic[T]):
-    """Drives one coroutine without a task.
+    """Runs one coroutine without a trio task. Callbacks resume the coroutine when its awaited result is ready.
 
     Args:
         work: the coroutine object.
         on_done: receives its return value.
         on_error: receives its exception. If None, the exception propagates to the caller of ``resume``.
-        run_in_task: called with each awaited ``InTask`` and the callback for its result.
+        run_in_task: called when the coroutine awaits an ``InTask``, a request to run a function in a real trio task. It
+            receives the ``InTask`` and a callback for the function's result.
     """
 
     __slots__ = ("_generator", "_on_done", "_on_error", "_run_in_task")

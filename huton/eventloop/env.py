@@ -44,7 +44,10 @@ class Clock(Protocol):
 
 
 class PolledSocket(Protocol):
-    """Non-blocking reads and writes on a connection. The connection's trio stream handles errors and unusual cases."""
+    """Non-blocking reads and writes directly on a connection's socket.
+
+    This is a fast path. Errors and unusual cases are left to the trio stream that wraps the same socket.
+    """
 
     def listen(self, on_readable: Callable[[], None] | None) -> None:
         """Set the callback that ``Poller.poll`` calls when the socket is readable; None removes it."""
@@ -140,8 +143,8 @@ class Offload(Protocol):
     def may_run_inline(self) -> bool:
         """Whether the event loop may run short blocking calls itself, to save the round trip to a thread.
 
-        This is true only if the node does not share its event loop with other code, and only while the calls that
-        ``run_timed`` measures are fast.
+        Two conditions must hold. The node must have the event loop to itself, so that blocking delays no other code.
+        And recent blocking calls, as measured by ``run_timed``, must have been fast.
         """
         ...
 
@@ -162,8 +165,9 @@ class Env:
         clock: the monotonic and wall-clock time.
         random: the random number generator; seeded by the system in production.
         network: listeners and connections.
-        open_storage: opens or creates a data directory, given its path, the node's name and the incarnation to use if
-            the directory is new. Raises ``StorageError``.
+        open_storage: opens or creates a data directory. Its arguments are the path, the node's name, and the
+            incarnation: an id that is stored in the directory if it is new, and identifies it from then on. Raises
+            ``StorageError``.
         offload: worker threads.
     """
 

@@ -21,7 +21,7 @@ Arrival = tuple[Receiver, bytes | Exception]
 
 
 class PolledStream:
-    """A connection that the reactor reads and writes without blocking.
+    """A connection that the reactor (the node's I/O loop) reads and writes without blocking.
 
     If the connection uses TLS or there is no poller, a trio task does the I/O instead. At most one coroutine may
     receive and one may send at a time.
@@ -29,7 +29,8 @@ class PolledStream:
     Args:
         soon: schedules a call in the current or the next reactor iteration.
         on_close: called when this object is closed.
-        arrivals: collects the data received during a poll; the reactor delivers it afterwards.
+        arrivals: holds the data that is received while the reactor polls its sockets. After the poll, the reactor
+            passes the data to the waiting coroutines.
 
     Attributes:
         stream: the underlying trio stream.
@@ -95,7 +96,10 @@ class PolledStream:
         return False
 
     def listen(self, bytes_max: int, receiver: Receiver) -> None:
-        """Arrange for *receiver* to be called with the result of the next receive. ``socket`` must not be None."""
+        """Call *receiver* once, when the next data (up to *bytes_max* bytes) is received.
+
+        Use this method only on a stream that can be polled, that is, if ``socket`` is not None.
+        """
         self._bytes_max = bytes_max
         self._start_receive(receiver)
 
@@ -117,7 +121,10 @@ class PolledStream:
         return b""
 
     def wake(self) -> None:
-        """Make a pending receive return b"" in this reactor iteration. Incoming data is left for the next receive."""
+        """Interrupt a pending ``receive``, which then returns b"" in the current iteration of the I/O loop.
+
+        No data is lost: the next ``receive`` returns any data that has arrived.
+        """
         if self._receiver is not None and self.socket is not None:
             resume, self._receiver = self._receiver, None
             self.soon(partial(resume, b""))

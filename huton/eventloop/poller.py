@@ -93,8 +93,9 @@ class _EpollPoller:
 class _EpollSocket:
     """A connection that is polled by its file descriptor.
 
-    The socket stays registered with epoll while no callback is set, because most clients send nothing until they get
-    their reply. If data does arrive, the socket is unregistered until ``listen`` sets a callback again.
+    When ``listen(None)`` removes the read callback, the socket stays registered with epoll. This saves system calls,
+    and is usually harmless because most clients send nothing until they get their reply. If data does arrive while
+    there is no callback, the socket is unregistered until ``listen`` sets a callback again.
     """
 
     __slots__ = ("_fileno", "_listener", "_poller", "_registered", "_use_large_reads")

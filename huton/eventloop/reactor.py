@@ -4,8 +4,8 @@
                     ─► send peer messages ─► send client replies ─► sync the log, if the loop may block
 
 Connection handlers are coroutines that the reactor resumes directly, without a trio task: see
-``huton.eventloop.coroutines``. No connection can starve the others: each iteration reads a bounded amount per
-connection, and runs a bounded number of rounds.
+``huton.eventloop.coroutines``. No connection can starve the others, because each iteration reads a bounded amount per
+connection, and limits how many times in a row callbacks can schedule further callbacks.
 """
 
 from __future__ import annotations
@@ -182,7 +182,10 @@ class Reactor:
         return found
 
     def poll_again(self) -> None:
-        """Poll once more in this iteration, to include input that arrived during a slow ``call_before_end`` action.
+        """Check the sockets for data once more in the current iteration.
+
+        A slow callback at the end of an iteration (see ``call_before_end``) uses this, so that data that arrived in the
+        meantime does not have to wait for the next iteration.
 
         Only the first call in each iteration has an effect.
         """
@@ -256,9 +259,10 @@ class Reactor:
     # ------------------------------------------------------------------ coroutines and streams
 
     async def run_coroutine(self, work: Awaitable[T]) -> T:
-        """Run *work* as a coroutine that the reactor resumes, and return its result.
+        """Run the coroutine *work* in the reactor instead of in the calling trio task, and return its result.
 
-        Whenever *work* awaits an ``InTask``, the calling trio task runs that ``InTask``'s function.
+        *work* cannot await trio functions directly. It can wrap such a function in an ``InTask`` and await that, and
+        the calling task then runs the function on its behalf.
         """
         helper = _TaskHelper[T]()
         coroutine = Coroutine(work, helper.set_result, helper.set_exception, helper.add)
@@ -269,7 +273,7 @@ class Reactor:
             coroutine.stop()
 
     def open_stream(self, stream: trio.abc.Stream) -> PolledStream:
-        """Wrap *stream* for use by reactor coroutines. Close the wrapper before the stream."""
+        """Wrap *stream* for the coroutines that this reactor runs. Close the wrapper before you close *stream*."""
         polled = PolledStream(stream, self.call_soon, self._remove_stream, self._arrivals)
         if self._closed:
             polled.on_reactor_closed()
@@ -283,7 +287,11 @@ class Reactor:
 
 
 class _TaskHelper(Generic[T]):
-    """The trio task that runs a reactor coroutine's ``InTask`` calls until that coroutine finishes."""
+    """Lets a trio task run async functions on behalf of a coroutine that has no task of its own.
+
+    The reactor runs the coroutine, which requests each call by awaiting an ``InTask``. The task serves these requests
+    until the coroutine finishes.
+    """
 
     def __init__(self) -> None:
         self._calls: list[tuple[InTask[Any], Callable[[Any], None]]] = []
@@ -340,7 +348,7 @@ async def _run_in_task(call: InTask[Any], resume: Callable[[Any], None]) -> None
 
 
 class ReactorWakeup:
-    """An auto-resetting event, like ``Wakeup``, on which a reactor coroutine can wait.
+    """An auto-resetting event for a coroutine that the reactor runs without a trio task. Tasks use ``Wakeup`` instead.
 
     ``set`` does not resume the coroutine directly: the reactor resumes it after the current callback has finished.
     """

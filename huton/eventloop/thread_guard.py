@@ -32,8 +32,9 @@ class ThreadGuard:
         thread_id: ``thread_id[0]`` is the id of the loop's thread. It is ``NO_THREAD`` after the node is closed and in
             a forked child, so one comparison with the current thread id detects a wrong thread, a closed node and a
             fork.
-        read_lock: held by threads while they read. Acquiring it after a state was replaced guarantees that no thread
-            still reads the old state. It is reentrant, because a signal handler may read too.
+        read_lock: other threads hold this lock while they read the node's data. After replacing a version of the data,
+            the node can acquire the lock to make sure that no thread still reads the old version. The lock is
+            reentrant, because a signal handler may read too.
     """
 
     def __init__(self) -> None:

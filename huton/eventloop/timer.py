@@ -1,4 +1,4 @@
-"""A timer whose deadline moves often and rarely expires. Moving the deadline wakes no task."""
+"""A timer for deadlines that change often and are rarely reached. Changing the deadline does not wake any task."""
 
 from __future__ import annotations
 

@@ -4,8 +4,9 @@
     "w", len(bucket) as u8, bucket, key       revision of the command that set the mark (u64), expiry (u64)
     "v"                                       the latest expiry of any mark (u64)
 
-A deleted key leaves no record, so revisions cannot show that it existed. Instead, a client marks the absent key, and
-creating the key removes the mark. A mark that is still there therefore proves that the key was not created meanwhile.
+A deleted key leaves no record. So if a key is absent both when a transaction reads it and when it commits, the key may
+still have existed in between. To rule that out, the client stores a mark on the absent key. Creating the key removes
+the mark, so a mark that is still there proves that the key was not created meanwhile.
 
 Marks expire and are removed like keys with a TTL. If the record "v" does not exist, there are no marks, so a command
 that creates a key does not need to look for a mark.
@@ -31,9 +32,9 @@ def mark_key(bucket: bytes, key: bytes) -> bytes:
 
 
 def get_mark(reader: StateReader, state_key: bytes) -> tuple[int, int]:
-    """Return the revision and expiry of the record at *state_key* that marks a key as absent.
+    """Return the (revision, expiry) of the absence mark stored at *state_key*, or ``(0, 0)`` if there is none.
 
-    An expired mark is returned too. The result is ``(0, 0)`` if there is no mark.
+    An absence mark is a record that states that a key does not exist. This function also returns expired marks.
     """
     record = reader.get(state_key)
     mark: tuple[int, int] = (0, 0) if record is None else MARK_RECORD.unpack(record)

@@ -81,7 +81,10 @@ class BucketWriter:
         self.cluster_time = context.cluster_time
 
     def expiry_after(self, ttl: int) -> int:
-        """Return the expiry time of a key with this *ttl*. Both are packed as in ``huton.kv.ttl``.
+        """Return the time at which a key expires if the current command gives it this *ttl*.
+
+        Both *ttl* and the result use the 64-bit encoding of ``huton.kv.ttl``, which is nanoseconds except for very
+        large times.
 
         Raises:
             CommandFailed: *ttl* exceeds ``LONG_TTL_NS_MAX``.
@@ -131,7 +134,11 @@ class BucketWriter:
         self._changes.record(self.revision, SET, self.name, key, new=record, old=old)
 
     def put_all(self, items: dict[bytes, bytes]) -> None:
-        """Set *items* without a TTL. The logic of ``put`` is inlined for new keys and keys that have no TTL."""
+        """Set all keys in *items*, without a TTL.
+
+        For speed, this method handles the common cases itself instead of calling ``put``: new keys, and existing keys
+        that have no TTL.
+        """
         get, put = self._state.get, self._state.put
         prefix, name, revision, changes, size = self._prefix, self.name, self.revision, self._changes, HEADER.size
         new_key_header = HEADER.pack(size, STRING_KIND, revision, revision, 1)
@@ -167,9 +174,10 @@ class BucketWriter:
         self._record_change(DELETED, key, None, record)
 
     def mark_absent(self, key: bytes, expiry: int) -> None:
-        """Store a mark stating that *key* does not exist, for a later ``StayedAbsent`` condition to check.
+        """Store a mark stating that *key* does not exist. Creating the key removes the mark.
 
-        The mark lasts at least until *expiry*, unless the key is created. See ``huton.kv.absence_marks``.
+        A transaction can later check the mark, with a ``StayedAbsent`` condition, to prove that the key was not created
+        meanwhile. Unless the key is created, the mark lasts at least until *expiry*. See ``huton.kv.absence_marks``.
         """
         state, state_key = self._state, mark_key(self.name, key)
         revision, old_expiry = get_mark(state, state_key)
@@ -202,7 +210,7 @@ class BucketWriter:
     def clear(self) -> int:
         """Remove all keys from the bucket, and return how many were removed.
 
-        Later ``Sweep`` commands reclaim their disk space in batches.
+        The keys' records stay on disk for now. Later ``Sweep`` commands delete them in batches to reclaim the space.
         """
         if self._record is None:
             return 0
