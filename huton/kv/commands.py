@@ -171,11 +171,12 @@ def encode_command(command: Command) -> bytes:
 def check_version(command: Command, version: int) -> None:
     """Check that the data version *version* supports *command*, including each part of a transaction.
 
-    Commands from before ``MARKS_SINCE`` were released without this check, so they pass in any version.
+    The data version is the version of the cluster's log and state format. Commands that were introduced before data
+    version ``MARKS_SINCE`` were released without this check, so they always pass.
 
     Raises:
-        CommandFailed: the command is too new, or has a TTL above ``TTL_NS_MAX`` before ``LONG_TTL_SINCE``. Older
-            members cannot decode such a command, and fail it with the same error.
+        CommandFailed: the command is too new for *version*, or its TTL exceeds ``TTL_NS_MAX`` and *version* is below
+            ``LONG_TTL_SINCE``. Older members cannot decode such a command, and fail it with the same error.
     """
     parts: tuple[object, ...] = (command,)
     if isinstance(command, TransactionCommand):

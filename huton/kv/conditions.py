@@ -83,7 +83,8 @@ class LockHeld(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 class StayedAbsent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=6):
     """A condition that holds if the key has not existed at any time since an earlier ``MarkAbsent`` command.
 
-    *revision* is that command's revision. The condition no longer holds once that command's TTL has passed.
+    ``MarkAbsent`` stores a temporary mark which records that the key does not exist, and *revision* is the revision of
+    that command. The condition no longer holds once the mark has expired.
     """
 
     bucket: BucketName

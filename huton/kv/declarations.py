@@ -6,9 +6,10 @@ docs/formats.md are derived from these classes. docs/adding-a-command.md has an 
 A command is encoded as an array: its tag, then its fields in order. Members replay stored logs, so never reuse a tag,
 and never change the fields or the effect of a released command.
 
-The message of a ``CommandFailed`` from a command is part of that effect. Client sessions store the message. The message
-also counts towards the size of a transaction's result, and a result that is too large fails the transaction. Members
-with different messages could therefore disagree on whether a command succeeds.
+Never change the message of a ``CommandFailed`` that a released command raises, either. The message is stored in the
+replicated state, as the result of the client's request. It also counts towards the size of a transaction's result, and
+a result that is too large fails the transaction. Members with different messages could therefore disagree on whether a
+command succeeds.
 
 Modules that declare commands must stay uncompiled, because mypyc drops the constraints from field annotations.
 """
@@ -61,8 +62,8 @@ class Operation(LogCommand, frozen=True):
         """Apply the operation to *bucket*.
 
         Raises:
-            CommandFailed: the operation failed. It must fail before its first write, because a transaction may continue
-                without a rollback.
+            CommandFailed: the operation failed. An operation must raise this before it writes anything, because the
+                enclosing transaction may continue without undoing the operation's writes.
         """
         raise NotImplementedError
 

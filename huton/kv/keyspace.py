@@ -278,12 +278,15 @@ def bucket_prefix(record: bytes | None, bucket: bytes) -> bytes:
 
 
 def numbered_prefix(number: int) -> bytes:
-    """Return the key prefix of the bucket with this *number*."""
+    """Return the prefix under which a bucket's keys are stored, given the bucket's internal *number*."""
     return b"k\0" + number.to_bytes(8, "big")
 
 
 def pack_header(create_revision: int, mod_revision: int, version: int, data_version: int, expiry: int = 0) -> bytes:
-    """Return a value header in the format of *data_version*. An *expiry* of 0 means that the key never expires."""
+    """Return the metadata header that is stored before a key's value, in the format of *data_version*.
+
+    An *expiry* of 0 means that the key never expires.
+    """
     if expiry:
         return EXPIRING_HEADER.pack(_EXPIRING_SIZE, STRING_KIND, create_revision, mod_revision, version, expiry)
     if data_version == 1:
@@ -292,9 +295,10 @@ def pack_header(create_revision: int, mod_revision: int, version: int, data_vers
 
 
 def next_header(record: bytes, revision: int) -> bytes:
-    """Return the header of the value that overwrites *record* at *revision*. Twice as fast as ``pack_header``.
+    """Return the new metadata header for a key whose stored *record* is overwritten at *revision*.
 
-    *record* must belong to a key without a TTL, that is, start with ``NO_TTL_PREFIX``.
+    This is twice as fast as ``pack_header``, but works only for a key without a TTL. The record of such a key starts
+    with ``NO_TTL_PREFIX``.
     """
     version: int = _unpack_version(record)[0]
     return _pack_next_header(record, revision, version + 1)

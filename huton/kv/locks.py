@@ -94,8 +94,8 @@ class LockRequester(msgspec.Struct, frozen=True, array_like=True):
     The time is on the cluster's replicated clock.
 
     Attributes:
-        attempt: the id of the ``AcquireAttempt`` that the requester sent. It is b"" if the request had no id, or if the
-            requester has retried with another id.
+        attempt: the unique id of the client's request for the lock (an ``AcquireAttempt`` command). It is b"" if the
+            request had no id, or if the requester has retried with another id.
     """
 
     token: bytes
@@ -113,8 +113,8 @@ class LockRequester(msgspec.Struct, frozen=True, array_like=True):
     def with_attempt(self, attempt: bytes) -> LockRequester:
         """Return this lock holder or waiter, updated after it has repeated its request with the request id *attempt*.
 
-        If *attempt* differs from the stored id, the stored id is cleared. A ``Withdraw`` of the earlier request then
-        has no effect, so it cannot undo the retry.
+        If *attempt* differs from the stored request id, the stored id is cleared. A ``Withdraw`` command undoes a
+        request only if its id is still stored, so withdrawing the earlier request cannot undo the retry.
         """
         return self if self.attempt in (b"", attempt) else LockRequester(self.token, self.node, self.label, self.since)
 
@@ -206,7 +206,7 @@ def _queue_position(queue: Sequence[LockRequester], token: bytes) -> int:
 
 
 def _count_claim_windows(requesters: Sequence[LockRequester]) -> int:
-    """Return the number of distinct nodes among the waiters *requesters*.
+    """Return the number of distinct nodes from which the waiting clients *requesters* requested a lock.
 
     A free lock is reserved for the waiters of each node in turn, for ``CLAIM_WINDOW_NS`` per node.
     """

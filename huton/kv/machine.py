@@ -70,9 +70,10 @@ class KeyValueMachine:
     def apply_batch(
         self, context: ApplyContext, commands: list[bytes], state: StateWriter, changes_bytes_max: int
     ) -> list[bytes]:
-        """Apply the leading *commands* that are unconditional ``Set`` commands on one bucket, and return their results.
+        """Apply the first few *commands* as one batch, and return their results.
 
-        Stop at the first command of another kind or for another bucket. See ``BatchApply``.
+        The batch holds only unconditional ``Set`` commands on a single bucket. It ends before the first command of
+        another kind or for another bucket. See ``BatchApply``.
         """
         if type(self) is not KeyValueMachine:
             return []  # A subclass may override ``apply``.

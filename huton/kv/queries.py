@@ -242,7 +242,7 @@ class CountQuery(Query[int], frozen=True, tag=4):
 class TtlQuery(Query[float | None], frozen=True, tag=5):
     """Query a key's remaining TTL in seconds. The result is infinity if it never expires, or None if it is missing.
 
-    A reply has the TTL in nanoseconds, and 0 for a key that never expires.
+    In the reply to a remote client, the TTL is encoded in nanoseconds, and 0 means that the key never expires.
     """
 
     bucket: BucketName
@@ -275,8 +275,8 @@ _TransactionRead = tuple[ReadPoint, int | None, Sequence[KeyValue | None]]
 class TransactionQuery(Query[_TransactionRead], frozen=True, tag=7):
     """Check *conditions* and evaluate *query* on the same state. Transactions use this query to read.
 
-    The result has three items: the state's ``ReadPoint``; the index of the first condition that did not hold, or None
-    if all held; and the entries that *query* read.
+    The result has three items: a ``ReadPoint``, which identifies the state that was read; the index of the first
+    condition that did not hold, or None if all held; and the entries that *query* read.
     """
 
     since: ClassVar[int] = 2
@@ -345,9 +345,11 @@ class PageQuery(Query[Page], frozen=True, tag=9):
 
 
 class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
-    """Query which keys the transactions of other processes are queuing for; see ``huton.kv.turns``.
+    """Query which keys the transactions of other processes are competing for.
 
-    Each such key has a lock. The result names the locks that a requester other than *token* holds or waits for.
+    Transactions that conflict on a key queue on a lock for that key, so that they run one at a time (see
+    ``huton.kv.turns``). The result lists the names of the locks of this kind that another client holds or waits for.
+    *token* identifies the client that asks.
 
     Members too old to support this query reply with ``InvalidRequest``.
     """

@@ -1,8 +1,8 @@
 """The transaction command, which evaluates conditions and then executes operations atomically.
 
 Each operation runs as a separate command and sees the effects of the earlier ones. For example, one operation can clear
-a bucket and the next can refill it. If a failure aborts the transaction, the applier discards all its writes: see
-``StateWriter``.
+a bucket and the next can refill it. If a failure aborts the transaction, the replica discards all of the transaction's
+writes: see ``StateWriter``.
 """
 
 from __future__ import annotations
@@ -56,8 +56,9 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
     ``ChangeResult(False)``. Any other failure, such as incrementing a non-numeric value, rolls back and fails the whole
     transaction. With *continue_on_error*, it fails only that operation, as in Redis' EXEC.
 
-    Each branch may use at most ``KEYS_MAX`` keys in total, and so may the ranges in the conditions. Nothing is written
-    if the result would exceed ``RESULT_BYTES_MAX``. ``huton.api.backend.submit_transaction`` submits this command.
+    *then* and *otherwise* may each use at most ``KEYS_MAX`` keys. The same limit applies to the total number of keys in
+    the ranges that the conditions check. Nothing is written if the result would exceed ``RESULT_BYTES_MAX``.
+    ``huton.api.backend.submit_transaction`` submits this command.
     """
 
     conditions: Annotated[tuple[Condition, ...], AtMostKeysMax]

@@ -1,7 +1,8 @@
-"""Pack times into 64 bits with a longer range than nanoseconds allow, because Redis accepts TTLs of 1,000 years.
+"""Pack times into 64 bits, including times that are too long to store as nanoseconds.
 
-A packed time below ``LONG_TIME_BASE`` is in nanoseconds. A larger one is ``LONG_TIME_BASE`` plus milliseconds. Packing
-preserves order, and times that fit in nanoseconds keep the encoding that older versions use.
+Redis accepts TTLs of 1,000 years, but a signed 64-bit count of nanoseconds ends at 292 years. A packed time below
+``LONG_TIME_BASE`` is in nanoseconds. A larger one is ``LONG_TIME_BASE`` plus milliseconds. Packing preserves order, and
+times that fit in nanoseconds keep the encoding that older versions use.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The locks through which ``transact`` callers take turns on a contended key; see ``huton.api.turns``.
+"""The locks that make transactions run one at a time when they conflict on a key; see ``huton.api.turns``.
 
-They are ordinary replicated locks with a reserved name prefix. No command checks them, and lock listings omit them.
+They are ordinary replicated locks with a reserved name prefix. They are advisory: no write checks whether they are
+held. Lock listings omit them.
 """
 
 from __future__ import annotations
@@ -35,9 +36,11 @@ def turn_lock_name(subject: Subject) -> bytes:
 
 
 def contended_locks(state: StateReader, now: int, token: bytes) -> list[bytes]:
-    """Return the names of the locks for contended keys that a requester other than *token* holds or waits for.
+    """Return the names of the locks on which the transactions of other clients are queuing.
 
-    *now* is the current time on the cluster's replicated clock.
+    Transactions that conflict on a key queue on a lock for that key, so that they run one at a time. Such a lock is
+    included if another client holds it or waits for it. *token* identifies the client that asks, and *now* is the
+    current time on the cluster's replicated clock.
     """
     names = []
     for name, lock in islice(scan_locks(state, TURN_PREFIX), CONTENDED_MAX):

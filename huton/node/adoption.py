@@ -14,7 +14,10 @@ __all__ = ["check_stored_cluster", "open_storage"]
 
 
 def open_storage(config: Config, env: Env, incarnation: bytes) -> Storage:
-    """Open the data directory of *config*. If *config* takes the node's name from that directory, accept any name."""
+    """Open the data directory of *config*.
+
+    The node name stored in the directory must match the configured name, unless *config* says to use the stored name.
+    """
     try:
         return env.open_storage(config.data_dir, config.name, incarnation)
     except WrongIdentity as error:

@@ -1,6 +1,7 @@
 """A node's two implementations of the read and write interface in ``huton.api.backend``.
 
-One serves trio tasks. The other serves the coroutines that the reactor (the node's I/O loop) resumes directly.
+One serves trio tasks. The other serves coroutines that run outside trio's scheduler, in the node's own I/O loop (the
+reactor).
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class TaskBackend(_NodeBackend):
 
     Attributes:
         state: returns this node's local state.
-        single_key_reader: like ``state``, but for a single ``get``; other threads may call it too.
+        single_key_reader: returns a reader that can look up one key in the local state. Any thread may call it.
     """
 
     def __init__(self, core: NodeCore) -> None:

@@ -25,7 +25,7 @@ async def stream_backup(core: Core, *, local: bool) -> AsyncGenerator[bytes, Non
 
     Blocks are produced on demand, so only one block is in memory at a time. While the backup runs, the disk has to
     retain the old version of all data that is overwritten. The backup is therefore aborted if the consumer requests no
-    block for ``view_age_max``.
+    block for ``view_age_max`` seconds (a node setting).
 
     Args:
         core: the node.

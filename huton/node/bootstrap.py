@@ -83,11 +83,15 @@ def bootstrap_protocol_for(
 
 
 class BootstrapDriver:
-    """Feeds events to the bootstrap, join or responder protocol, and executes its effects.
+    """Performs the I/O for the protocol by which a node forms a new cluster (bootstrap) or joins an existing one.
+
+    The protocol is a state machine: this class feeds it events and executes the actions that it returns. Once the node
+    belongs to a cluster, the protocol is replaced by a ``BootstrapResponder``, which replies to new nodes.
 
     Args:
         env: provides the clock and worker threads.
-        storage: stores the promise and the cluster info; nothing else may write to it before bootstrap.
+        storage: stores this node's promise to form a cluster with certain members, and then the cluster info. Nothing
+            else may write to it before bootstrap.
         me: this node.
         protocol: the protocol, initialized from the storage.
         send: tries to deliver a message.
@@ -96,7 +100,7 @@ class BootstrapDriver:
         admit: asks the cluster to admit a node.
         probe_address: probes an address, and passes the result to ``on_probe_result``.
         set_refusal: refuses all requests with the given reason; None accepts them again.
-        take_over: see ``BootstrapResponder``.
+        take_over: whether the operator has declared this data directory authoritative; see ``BootstrapResponder``.
         restore_path: the backup from which to bootstrap a single-node cluster, if any.
 
     Attributes:
@@ -169,10 +173,12 @@ class BootstrapDriver:
         self._enqueue(PeerSeen(member, hello.cluster_id))
 
     def check_hello(self, hello: Hello) -> None:
-        """Check a peer's *hello*, and notify the protocol if the peer expected a different node at this address.
+        """Check *hello*, the handshake message from a peer.
+
+        If the peer expected a different node at this node's address, notify the bootstrap protocol.
 
         Raises:
-            WrongCluster: the peer's cluster knows this node from a previous data directory.
+            WrongCluster: this node belonged to the peer's cluster, but now has a new data directory and must rejoin.
         """
         if hello.cluster_id is None:
             return

@@ -29,8 +29,10 @@ Change = tuple[bytes, bytes | None]
 def yield_gil() -> None:
     """Let another thread run, if one is waiting for the GIL.
 
-    Otherwise an event loop would wait 5 ms after each of its system calls, and longer behind compiled code, which is
-    never preempted. LMDB releases the GIL in each write, but usually takes it back before a waiting thread wakes up.
+    A busy background thread calls this so that it does not delay the event loop. Without it, the event loop would wait
+    5 ms to get the GIL back after each system call. The wait is even longer if the busy thread runs compiled code,
+    which Python never preempts. LMDB does release the GIL in each write, but that does not help: it usually takes the
+    GIL back before a waiting thread wakes up.
     """
     Event().wait(YIELD_S)
 

@@ -259,10 +259,11 @@ class NodeCore:
         return self.driver.replica.state
 
     def single_key_reader(self) -> StateReader:
-        """Return a reader for a single ``get``. Unlike ``state``, this may be called from any thread.
+        """Return a reader that can look up one key in this node's state. Any thread may call this method.
 
         Raises:
-            NoLeader, WrongProcess, Closed: as for ``state``; in other threads, the reader's ``get`` raises them.
+            NoLeader, WrongProcess, Closed: as for the ``state`` method. Outside the event loop's thread, these errors
+                are raised later, by the reader's ``get``.
         """
         if get_ident() != self.guard.thread_id[0]:
             return self._cross_thread_reader

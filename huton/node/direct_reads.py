@@ -25,10 +25,12 @@ _NO_TTL_HEADER_BYTES: Final = NO_TTL_PREFIX[0]
 
 
 class _Grant:
-    """A permission for any thread to read the current state of *replica*. Each change of that state needs a new one.
+    """A permission for any thread to read the current key-value state of *replica*.
+
+    The permission is valid only until that state changes. The node then creates a new ``_Grant``.
 
     Attributes:
-        version: differs between two of these objects whenever a reader could tell their states apart.
+        version: identifies the state. It changes with every change that a reader could notice.
         active, sealed, base: where to look up a key, in this order: the newest changes, the changes that a checkpoint
             is writing, and the state on disk.
         prefixes: the key prefixes of the buckets that have been read so far.
@@ -58,13 +60,15 @@ class _Grant:
 
 
 class DirectReads:
-    """Decides whether callers may read a node's state without asking its replica, and serves the callers in threads.
+    """Controls direct reads, which look up a key in a node's state without sending a request to its Raft replica.
 
-    Only ``try_get`` may be called from other threads.
+    This class decides when such reads are allowed. Threads of the node's process perform them with ``try_get``. All
+    other methods must be called from the node's own thread.
 
     Attributes:
-        grant: the current permission to read, or None. The driver sets it to None before each step of the replica, and
-            calls ``update`` after the step, before it executes any of the step's effects.
+        grant: the current permission to read, or None. ``ReplicaDriver`` sets it to None before the replica processes
+            an event. Afterwards the driver calls ``update`` to allow reads again, and only then executes the actions
+            that the replica has requested.
     """
 
     def __init__(self, guard: ThreadGuard) -> None:
@@ -78,9 +82,10 @@ class DirectReads:
         self._publisher: ChangePublisher | None = None
 
     def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
-        """Return the value of the validated *key*, None if there is no such key, or ``DECLINED``.
+        """Return the value of *key*, None if there is no such key, or ``DECLINED`` if it cannot be read directly now.
 
-        The read is linearizable if *min_revision* is None. Otherwise it may use any state at that revision or later.
+        The caller must have validated *key*. The read is linearizable if *min_revision* is None. Otherwise it may use
+        any state at that revision or later.
 
         Raises:
             CorruptRecord: the key's record is corrupt.
@@ -113,7 +118,10 @@ class DirectReads:
         return None if record is None or is_expired(record, grant.cluster_time) else record_value(record)
 
     def _find_prefix(self, grant: _Grant, bucket: bytes) -> bytes | None:
-        """Return the prefix of the keys in *bucket*, or None if the permission to read, *grant*, has ended."""
+        """Return the prefix under which the keys of *bucket* are stored.
+
+        *grant* is the calling thread's permission to read the node's state. Return None if it has been revoked.
+        """
         with self._read_lock:
             if self.grant is not grant:
                 return None

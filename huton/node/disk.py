@@ -1,8 +1,9 @@
 """Execute the log writes and checkpoints that ``DiskQueue`` schedules.
 
-Disk I/O runs in worker threads, with one exception: if the event loop may block and the disk is fast, the loop writes
-the log itself at the end of a reactor iteration. ``Persisted`` is posted only after ``storage.persist`` has synced and
-returned, and the first disk error stops the node (rules D3 and D6 in ``docs/disk.md``).
+Disk I/O runs in worker threads, with one exception: if the node has the event loop to itself and the disk is fast, the
+loop writes the log directly, at the end of each round of I/O. The replica is told that a write is durable (a
+``Persisted`` event) only after ``storage.persist`` has synced and returned. The first disk error stops the node (rules
+D3 and D6 in ``docs/disk.md``).
 """
 
 from __future__ import annotations
@@ -52,20 +53,20 @@ RELEASE_POLL_NS: Final = 1_000_000_000
 
 
 class DiskDriver:
-    """Executes the replica's disk effects on the storage of a bootstrapped node.
+    """Performs the disk operations that a node's Raft replica requests, such as log writes and checkpoints.
 
     Args:
         env: provides the clock and worker threads.
-        reactor: the node's reactor.
-        storage: the node's storage.
+        reactor: the node's I/O loop.
+        storage: the node's storage. The node must already belong to a cluster.
         post_event: queues an event for the replica.
-        process_events: steps the replica with all queued events and then the given ones, before it returns.
+        process_events: makes the replica process all queued events and then the given ones, synchronously.
         on_failure: stops the replica after a disk error, and returns the exception to raise. Its first argument is the
-            seq of the oldest lost ``Persist``, or 0 for none.
+            sequence number of the oldest log write that was lost, or 0 if none was.
         has_time_for_checkpoint: returns whether the current checkpoint can be slowed down without blocking anything.
             Called from any thread.
         on_stall: called after a sync has blocked the event loop for a long time.
-        on_inline_sync: called after each sync in the event loop, in the same reactor iteration.
+        on_inline_sync: called right after each sync that ran in the event loop instead of a worker thread.
 
     Attributes:
         sync_latency: the time taken to write and sync the log.
@@ -267,7 +268,7 @@ class DiskDriver:
             self._process_events(deferred)
 
     def _on_written(self, free_space: FreeSpace) -> None:
-        """Post ``Persisted`` for the batch just written, and report a full disk if *free_space* is too low."""
+        """Tell the replica that the last batch of log writes is durable. Report a full disk if *free_space* is low."""
         persisted, full = self._queue.finish_write(free_space)
         self._post_event(persisted)
         if full is not None:

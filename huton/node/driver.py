@@ -1,13 +1,14 @@
-"""Run a replica on trio: turn I/O into its events, and execute its effects.
+"""Run a Raft replica on trio and perform all I/O for it.
 
-``docs/disk.md`` defines the driver rules D1 to D6. This module enforces two of them:
+The replica is a state machine. This driver passes it events, and executes the actions ("effects") that it returns.
+``docs/disk.md`` defines six rules for a driver, D1 to D6. This module enforces two of them:
 
 - D1: effects start in list order and none is awaited. The effect handlers are therefore synchronous.
 - D6: a disk error stops the node. Every pending request fails, and ``run`` raises.
 
 ``DiskDriver`` enforces D2 and D3, the replica enforces D4, and the peer links enforce D5.
 
-All code that touches the replica runs in trio's thread without awaiting, so steps never overlap.
+All code that touches the replica runs in trio's thread without awaiting, so the replica handles one event at a time.
 """
 
 from __future__ import annotations
@@ -58,29 +59,31 @@ log = logging.getLogger("huton.node")
 
 
 class ReplicaDriver:
-    """Steps one replica with batches of client requests, peer messages and disk events.
+    """Passes client requests, peer messages and disk events to one Raft replica, in batches.
 
     Every queue is bounded:
 
-    - Writes are queued in the replica as they are submitted, and each caller waits for the result of its write.
+    - Pending writes are limited by the number of callers, because each caller waits for the result of its write.
     - Pending reads are limited by *reads_max*. The reads of one batch share one request to the replica.
     - The peer messages in one batch are limited by the size of one read from each connection.
     - The disk queue is bounded by the leader's limits on uncommitted and in-flight entries (``RaftConfig``).
 
     Args:
         env: provides the clock and worker threads.
-        reactor: runs the batches.
+        reactor: the node's I/O loop, which runs the batches.
         storage: the storage of a bootstrapped node.
         replica: the replica, recovered from the storage.
-        direct_reads: serves the reads that bypass the replica. The driver tells it about every step.
+        direct_reads: serves the reads that bypass the replica. It is notified whenever the replica handles events.
         send: tries to deliver a message, at once or in the background.
         protocol_version: returns the protocol version that a peer speaks.
-        effect_handlers: handlers for the effects that the driver does not execute itself, by effect type.
+        effect_handlers: handlers, by type, for the actions ("effects") that the replica requests and that the driver
+            does not execute itself.
         reads_max: the maximum number of pending reads.
 
     Attributes:
         disk: executes the replica's disk effects.
-        read_barrier: the equivalent of ``confirm_read`` for reactor coroutines.
+        read_barrier: an awaitable that completes once a linearizable read may be served. It is for the coroutines that
+            *reactor* runs; trio tasks call ``confirm_read`` instead.
         refusal: why requests are refused; None while they are accepted.
         commit_latency: the latency of successful writes.
         read_latency: the latency of linearizable reads.
@@ -166,7 +169,7 @@ class ReplicaDriver:
         Waits while the replica applies backpressure. If the call is cancelled, the command may still be applied.
 
         Raises:
-            RequestError: see ``Answer``.
+            RequestError: the replica answered the request with an error.
             trio.ClosedResourceError: the node is closed.
         """
         while True:
@@ -192,7 +195,7 @@ class ReplicaDriver:
         await waiter.wait()
 
     def start_write(self, command: WriteSource, callback: ResultCallback) -> None:
-        """Start a write like ``submit``, but return without waiting for the result.
+        """Start replicating and applying *command*. Unlike ``submit``, return without waiting for the result.
 
         The result is passed to *callback*, unless the node is closed.
         """

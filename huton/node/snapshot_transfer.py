@@ -64,7 +64,9 @@ T = TypeVar("T", bound=Closable)
 
 
 class ResumableSnapshots(Generic[T]):
-    """The snapshots of interrupted transfers in one direction, at most one per peer.
+    """Keeps the snapshots whose transfer was interrupted, at most one per peer, so that the transfer can resume.
+
+    An instance holds either outgoing or incoming snapshots.
 
     Args:
         offload: worker threads for disk I/O.

@@ -1,4 +1,7 @@
-"""The production ``Env``. No other node module may use the system's clocks, randomness, sockets or threads."""
+"""The production ``Env``: the object through which a node uses real clocks, randomness, sockets and threads.
+
+No other module of the node may use them directly.
+"""
 
 from __future__ import annotations
 

@@ -34,10 +34,13 @@ One wakeup then serves both.
 
 
 class ReplicaTimers:
-    """Waits for the earliest deadline of *replica*, its watchers, *outbox* and *read_batcher*.
+    """Waits for a node's next deadline, and then calls *on_deadline*.
+
+    Deadlines come from *replica* and its watchers, from delayed outgoing messages (*outbox*), and from queued reads
+    (*read_batcher*).
 
     Args:
-        on_deadline: called in a reactor iteration whenever a deadline has passed, until the disk fails.
+        on_deadline: called in the node's I/O loop whenever a deadline has passed. A disk failure ends these calls.
     """
 
     def __init__(
@@ -88,16 +91,20 @@ class ReplicaTimers:
             self._grace_until = self._env.clock.now() + STALL_GRACE_NS
 
     def replica_deadline(self) -> int | None:
-        """Return when the replica's next ``Timeout`` is due, including any grace period, or None."""
+        """Return when the replica's next ``Timeout`` event is due, or None if it has no deadline.
+
+        The result includes the grace period by which the deadline is postponed after a process stall.
+        """
         deadline = self._replica.deadline()
         if deadline is not None and deadline < self._grace_until and self._replica.raft.role is Role.FOLLOWER:
             return self._grace_until
         return deadline
 
     def schedule_rearm(self) -> None:
-        """Schedule an update of the timer's deadline for when the reactor (the node's I/O loop) next yields to trio.
+        """Schedule an update of the timer's deadline.
 
-        Further calls do nothing until that update has run.
+        The update runs the next time that the node's I/O loop (the reactor) returns control to trio. Further calls do
+        nothing until that update has run.
         """
         if self._is_armed:
             self._is_armed = False

@@ -79,7 +79,7 @@ class AddressBook:
         """Return the address to dial for *node*, or "" if none is known.
 
         Successive dial attempts alternate between two addresses. If the number *attempt* is even, return the address
-        that the node itself reported. If it is odd, return the address from gossip.
+        that the node itself reported. If it is odd, return the address that other members reported for the node.
         """
         entry = self._entries.get(node)
         if entry is None:
@@ -90,9 +90,11 @@ class AddressBook:
     def record_self_reported(self, node: NodeId, address: str, starts: int, *, takes_over: bool = False) -> bool:
         """Record the *address* that *node* itself reported, and return whether the node's entry changed.
 
-        *starts* is the number of times that the node has started. *takes_over* means that the node was started with
-        ``--take-over``, possibly from an old copy of its data directory, so *starts* may be too low. The count is then
-        raised above the stored one, because peers accept a gossiped address only if it comes with a higher count.
+        *starts* is the number of times that the node has started. Peers accept a gossiped address only if it comes with
+        a higher start count than the one they know.
+
+        *takes_over* means that the node was started with ``--take-over``, possibly from an old copy of its data
+        directory. In that case *starts* may be too low, so this method raises the count above the stored one.
         """
         self._self_reported[node] = address
         previous = self._entries.get(node)

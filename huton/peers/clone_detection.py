@@ -110,7 +110,10 @@ class CloneDetector:
         return hello.node in self._admitted and not self.is_admitted(hello)
 
     def previous_address(self, hello: Hello) -> str | None:
-        """Return the address at which an earlier process of the sender of *hello* may still be running, or None."""
+        """Return the address at which a member's previous process may still be running, or None.
+
+        *hello* is the handshake message from the member's new process.
+        """
         known = self._admitted.get(hello.node)
         if known is None or self.is_admitted(hello) or known[1] == hello.address:
             return None  # Two processes cannot listen on the same address.

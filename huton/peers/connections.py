@@ -38,7 +38,9 @@ DEFAULT_WARNING_KIND: Final = "a peer error"
 
 
 class ConnectionTable:
-    """A node's open peer connections. A connection leaves the table when ``Detach`` hands it to the I/O layer.
+    """A node's open peer connections.
+
+    A connection that is handed over for another use, such as a snapshot transfer, is removed from the table.
 
     Attributes:
         effects: the actions that the I/O layer has yet to execute.

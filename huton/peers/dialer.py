@@ -126,7 +126,7 @@ class Seed:
 
     Args:
         on_hello: called with each reply; returns whether the reply came from a process other than this one.
-        is_reachable: returns whether a peer is reachable without this seed.
+        is_reachable: returns whether this node can already reach a given peer, so that no probe is needed.
 
     Attributes:
         next_dial_at: when to probe next. It is None during a probe, and stays None if the seed is this node's own

@@ -1,8 +1,8 @@
 """Decide when a listening port closes (evicts) connections that have not authenticated yet. No I/O.
 
-The limit on a port's unauthenticated connections equals the number of connections that the port could serve. When the
-port has reached that limit, it stops accepting until a connection authenticates or the oldest connection has been open
-for ``GRACE_NS``. A burst of clients therefore waits in the kernel's backlog, and none is disconnected.
+A port allows as many unauthenticated connections as it could serve once they have authenticated. When the port has
+reached that limit, it stops accepting until a connection authenticates or the oldest connection has been open for
+``GRACE_NS`` and may be evicted. A burst of clients therefore waits in the kernel's backlog, and none is disconnected.
 
 A flood of silent connections would fill that backlog and keep real clients out. So after many recent evictions, the
 port stops waiting and evicts the oldest connection for each new one.
@@ -54,7 +54,7 @@ class PendingConnections(Generic[T]):
         return len(self._accepted_at) >= self._capacity()
 
     def must_wait(self, now: int) -> bool:
-        """Return whether the port is full and no connection may be evicted yet."""
+        """Return whether the port has reached its limit of unauthenticated connections and may not close any yet."""
         return self.full and not self._may_evict(now)
 
     def add(self, now: int, connection: T) -> list[T]:

@@ -119,7 +119,9 @@ class IdentityCheck:
             )
 
     def resolve_local_clone(self, now: int, hello: Hello) -> None:
-        """Decide which process stops when *hello* comes from another process with this node's own id.
+        """Decide whether this process or another one must stop, because both claim to be the same node.
+
+        *hello* is the handshake message from the other process.
 
         Raises:
             RunsElsewhere: the other process must stop.

@@ -78,7 +78,7 @@ class IncomingConnections:
         connections: the table of all connections.
         outgoing: the node's outgoing connections.
         address_book: the member addresses.
-        unauthenticated_max: see ``UNAUTHENTICATED_MAX``.
+        unauthenticated_max: the limit on connections whose peers are not yet identified.
     """
 
     def __init__(
@@ -193,9 +193,10 @@ class IncomingConnections:
         self._connections.write(connection, FrameKind.HANDSHAKE, encode_handshake(reply))
 
     def _on_liveness_result(self, connection: PeerConnection, hello: Hello, now: int, other: Hello | None) -> None:
-        """Resume the handshake for *hello*, after checking whether the sender's previous process is still running.
+        """Resume the handshake with a restarted peer, after checking whether its previous process is still running.
 
-        *other* is the reply from the previous process's address, or None if there was no reply.
+        *hello* is the handshake message from the new process. *other* is the reply to a probe of the previous process's
+        address, or None if there was no reply.
         """
         if connection not in self._connections:
             return

@@ -60,7 +60,8 @@ class OutgoingConnections:
     Attributes:
         links: the persistent connection on which this node sends to each peer.
         relay: forwards messages through other members to peers that cannot be dialled directly.
-        startup_check: after a restart, waits in case a peer refuses this node for using a copied data directory.
+        startup_check: holds this node back after a restart, until the peers have had a chance to detect that it runs on
+            a copy of a data directory.
     """
 
     def __init__(

@@ -137,7 +137,7 @@ class Peers:
         self._outgoing.start_startup_check(now, previous_address)
 
     def redial_all(self, now: int) -> None:
-        """Reconnect to all peers, so that they receive this node's changed ``Hello``.
+        """Reconnect to all peers after this node's handshake message (``Hello``) has changed, to send them the new one.
 
         The change may mean that this node must now reject a peer, for example because the peer belongs to another
         cluster. Such a peer is disconnected when it sends its next frame.
@@ -149,8 +149,9 @@ class Peers:
         """Open a separate connection to the member *to*, so that a bulk transfer does not delay other messages.
 
         Returns:
-            The connection, or None if *to* is not a peer. After the handshake, a ``Detach`` action hands the connection
-            over to the I/O layer. If the connection fails, *on_failure* is called instead.
+            The connection, or None if *to* is not a peer. After the handshake, this class stops managing the connection
+            and hands it to the caller's I/O code with a ``Detach`` action. If the connection fails, *on_failure* is
+            called instead.
         """
         return self._outgoing.open_side_channel(now, to, on_failure)
 

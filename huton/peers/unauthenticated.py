@@ -15,7 +15,7 @@ class UnauthenticatedPool:
     Args:
         connections: the table of all connections.
         capacity: the maximum number of connections in the pool.
-        grace_ns: see ``PendingConnections``.
+        grace_ns: how long a new connection is safe from being closed to make room, unless the port is flooded.
     """
 
     def __init__(self, connections: ConnectionTable, capacity: int, grace_ns: int) -> None:
@@ -23,7 +23,7 @@ class UnauthenticatedPool:
         self._pending: PendingConnections[PeerConnection] = PendingConnections(lambda: capacity, grace_ns)
 
     def must_wait(self, now: int) -> bool:
-        """Return whether the pool is full and no connection may be evicted yet."""
+        """Return whether the pool is full and all its connections are too new to be closed to make room."""
         if self._pending.must_wait(now):
             self._discard_closed()
         return self._pending.must_wait(now)

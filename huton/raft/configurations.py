@@ -23,7 +23,8 @@ ROLES_BY_VALUE: Final = {int(part): part for part in MemberRole}
 class ConfigurationHistory:
     """The configurations in a log, plus the one that was in effect before its first entry.
 
-    Invariant: the first configuration applies from the start of the log, the others from their indexes; indexes ascend.
+    The configurations are kept in log order. The first one applies from the start of the log, and each later one
+    applies from the index of its log entry.
 
     Attributes:
         newest: the latest configuration.
@@ -84,7 +85,7 @@ class ConfigurationHistory:
             self._update_newest()
 
     def compact(self, upto: Index) -> None:
-        """Drop the configurations older than the one in effect at index *upto*, which becomes the first."""
+        """Drop all configurations that are older than the one in effect at the log index *upto*."""
         dropped = bisect_right(self._indexes, upto) - 1
         if dropped:
             del self._indexes[:dropped]

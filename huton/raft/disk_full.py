@@ -8,7 +8,7 @@ essential writes:
 - a new leader's no-op, and the uncommitted entries before it;
 - log compaction, which frees space.
 
-Source: rule D6 in docs/disk.md; a leader that cannot take part in commits blocks the cluster, as in thesis §6.2.
+Source: rule D6 in docs/disk.md. Raft thesis §6.2 explains how a leader that cannot commit blocks the cluster.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ def handle_disk_space_changed(state: RaftState, now: int, event: DiskSpaceChange
 
 
 def defer(state: RaftState, now: int, event: PersistDeferred) -> None:
-    """Discard the writes from ``event.seq`` on and continue from the state on disk, as after a restart.
+    """Handle a log write that did not fit on the disk: discard it and all later writes.
+
+    ``event.seq`` is the sequence number of that write. The node continues from what is on disk, as after a restart.
 
     This is safe because the discarded entries were never acknowledged (rule R3 in docs/disk.md). The disk may still
     hold older entries at the same indexes, which the next write truncates. A later leader has replaced those older

@@ -1,6 +1,7 @@
 """Track durable entries, pending disk writes, and the messages that wait for those writes.
 
-A driver starts every effect immediately, so a message that must follow a sync is held here until ``Persisted``.
+The code that drives the Raft core sends each message as soon as the core emits it. So a message that must not be sent
+before a disk sync is held here, until a ``Persisted`` event reports that the sync has finished.
 
 Source: rules R1 to R4 in docs/disk.md.
 """
@@ -25,11 +26,11 @@ DEFERRED_SENDS_MAX: Final = 1024
 
 
 class PendingPersist:
-    """A ``Persist`` or ``PersistSnapshot`` in progress.
+    """A disk write in progress: a log write (``Persist``) or a snapshot installation (``PersistSnapshot``).
 
     Attributes:
-        last_index: the last durable index once the write completes. A later truncation lowers it,
-            so that a late completion never marks replaced entries durable.
+        last_index: the highest log index that will be durable once the write completes. If the log is truncated in the
+            meantime, this index is lowered. Otherwise the write would mark new entries at the same indexes as durable.
     """
 
     # Handwritten: the ``__init__`` that attrs generates is several times slower under mypyc.
@@ -41,7 +42,9 @@ class PendingPersist:
 
 @attr.s(auto_attribs=True)
 class Durability:
-    """The Raft core's view of its own disk.
+    """Tracks which of the Raft core's disk writes have been synced.
+
+    Each write is a ``Persist`` request with a sequence number. A "step" is the handling of one event by the core.
 
     Invariant: entries up to ``index`` are synced and match the current log.
 
@@ -87,12 +90,12 @@ class Durability:
         return self._pending[0].issued_at if self._pending else None
 
     def mark_hard_state_dirty(self) -> None:
-        """Record that the term or the vote changed in this step."""
+        """Record that the term or the vote has changed, so that the next disk write stores them."""
         self.hard_state_seq = self.seq + 1
         self.dirty = True
 
     def truncate(self, first: Index) -> None:
-        """Record that this step drops the entries from *first* on, before any append."""
+        """Record that the next disk write must drop the log entries from index *first* on, before it appends any."""
         self._truncate_from = first
         self.dirty = True
         self._cap_durable_index(first)
@@ -114,19 +117,19 @@ class Durability:
         self.mark_hard_state_dirty()
 
     def append(self, first_index: Index, entries: Sequence[Entry]) -> None:
-        """Record that this step appends *entries* at *first_index*."""
+        """Record that the next disk write must append *entries* to the log at *first_index*."""
         if not self.appended:
             self._first_index = first_index
         self.appended.extend(entries)
         self.dirty = True
 
     def compact(self, snapshot: Snapshot) -> None:
-        """Record that this step compacts the log up to *snapshot*."""
+        """Record that the next disk write must drop the log entries that *snapshot* covers."""
         self._compact_to = snapshot
         self.dirty = True
 
     def restore(self, snapshot: Snapshot, source: int, applied: Index) -> None:
-        """Record that this step replaces the log and the state with *snapshot*.
+        """Record that the next disk write must replace the log and the state with *snapshot*.
 
         *source* is the driver's id for the received data, and *applied* is the last entry applied to the old state.
         """
@@ -156,7 +159,10 @@ class Durability:
         )
 
     def flush(self, now: int, term: Term, vote: NodeId | None, last_index: Index) -> list[Persist | PersistSnapshot]:
-        """Return this step's disk writes in order, given the current term, vote and last log index."""
+        """Return, in order, the disk writes that result from the event that the Raft core has just handled.
+
+        *term*, *vote* and *last_index* are the node's current term, vote and last log index.
+        """
         self.dirty = False
         writes: list[Persist | PersistSnapshot] = []
         changed = self.hard_state_seq > self.seq

@@ -43,8 +43,9 @@ __all__ = [
 class Persist:
     """Write to the log atomically, sync, then report ``Persisted(seq)`` (rules D2, D3 in docs/disk.md).
 
-    In this order: store the hard state if given, drop the entries from ``truncate_from`` on if given, append
-    ``entries`` at ``first_index``, and drop the entries that ``compact_to`` replaces.
+    The driver performs these steps in order: store the term and vote (``hard_state``) if given, drop the entries from
+    ``truncate_from`` on if given, append ``entries`` at ``first_index``, and drop the entries that ``compact_to``
+    replaces.
 
     Attributes:
         seq: sequence number, consecutive from 1 in each process.
@@ -52,8 +53,8 @@ class Persist:
         truncate_from: first index to drop, or None.
         first_index: the index of ``entries[0]``; meaningless without entries.
         entries: the entries to append.
-        compact_to: the new base of the log, or None for no change. A durable checkpoint covers at least
-            that index (rule R11 in docs/disk.md).
+        compact_to: the point up to which old entries are dropped, or None to keep them. A durable checkpoint of the
+            state already covers those entries (rule R11 in docs/disk.md).
     """
 
     seq: int
@@ -74,7 +75,7 @@ class PersistSnapshot:
     Attributes:
         seq: sequence number, shared with ``Persist``.
         snapshot: the metadata of the received state.
-        source: as in ``SnapshotReceived``.
+        source: the driver's id for the received data, as in ``SnapshotReceived``.
     """
 
     seq: int
@@ -106,7 +107,10 @@ class Send(Generic[Message_co]):
 
 @attrs.frozen
 class SendSnapshot:
-    """Send the latest durable checkpoint to ``to`` as the leader of ``term``, then report ``SnapshotSent``."""
+    """Asks the driver to send the latest durable checkpoint to the member ``to``, and then to report ``SnapshotSent``.
+
+    ``term`` is the term in which this node is the leader.
+    """
 
     to: NodeId
     term: Term

@@ -45,7 +45,7 @@ adds up to half of the quota, so the log never fills the quota, however small th
 
 
 async def verify_state(env: Env, storage: Storage) -> None:
-    """Check the state for corruption, for at most ``VERIFY_BUDGET_NS``.
+    """Check the key-value state on disk for corruption. Stop after ``VERIFY_BUDGET_NS`` nanoseconds at the latest.
 
     Raises:
         CorruptRecord: the state is corrupt. The rest of the data directory may be intact.

@@ -46,13 +46,14 @@ class PeerSocket:
 
     Attributes:
         send_wakeup: set when there is data that the socket did not take at once, or the socket must be closed.
-        polled: the stream on which data is sent at once, bypassing the writer coroutine; None while that is busy.
+        polled: the stream on which ``flush`` sends data immediately. It is None while the connection's background
+            writer is still sending earlier data.
         unsent_bytes: data that the socket did not take; sent before the connection's queue.
         is_writable: whether the connection is established.
         is_closing: whether to close the socket once all data is sent.
         detached: the ``Detach`` effect, if the connection was handed over for another use, such as a snapshot.
         scope: cancels the connection's task.
-        released: set once the connection has ended, or ``stream`` has been handed to the caller of ``connect``.
+        released: set once the connection has ended, or ``PeerTransport.connect`` has handed the stream to its caller.
     """
 
     def __init__(self, reactor: Reactor) -> None:
@@ -69,7 +70,7 @@ class PeerSocket:
     def flush(self, connection: PeerConnection) -> None:
         """Send as much of the queued data of *connection* as the socket accepts now.
 
-        The writer coroutine sends the rest.
+        A background coroutine sends the rest later.
         """
         if self.polled is not None:
             self.unsent_bytes = self.polled.send_now(connection.drain())
@@ -104,7 +105,7 @@ class PeerTransport:
 
     Args:
         env: provides the clock and the network.
-        reactor: the node's reactor.
+        reactor: the node's I/O loop.
         peers: the I/O-free state machine that makes all decisions.
         save: persists the address book record, replacing the previous one.
         receive_snapshot: handles an incoming snapshot connection.

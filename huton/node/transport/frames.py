@@ -1,4 +1,7 @@
-"""Read frames from a trio stream, for connections that a task reads instead of the reactor (the node's I/O loop)."""
+"""Read protocol frames from a trio stream.
+
+This is for connections that are read by an ordinary trio task, not by the node's I/O loop (the reactor).
+"""
 
 from __future__ import annotations
 
