@@ -158,8 +158,8 @@ def _decide_pre_vote(state: RaftState, now: int) -> None:
 def handle_timeout_now(state: RaftState, now: int, event: Receive[Message]) -> None:
     """Follower: campaign immediately, without a pre-vote, because the leader is transferring leadership to this node.
 
-    The request is also accepted while this node knows of no leader. This node may have just started, or the sender may
-    be a candidate that asks this node to campaign in its place.
+    The ``TimeoutNow`` message is also accepted while this node knows of no leader. That happens if this node has just
+    started, or if the sender is a candidate that asks this node to campaign in its place.
     """
     if state.leader in (None, event.sender) and state.id in state.voters and not state.disk_full:
         state.legacy_grants = []

@@ -54,8 +54,8 @@ class Propose:
     Each request ends in exactly one ``Committed``, ``RequestRejected`` or ``ProposalUndecided``.
 
     Attributes:
-        requesters: followers that forwarded some of the commands and want a ``Stored`` message once those commands are
-            on the leader's disk.
+        requesters: the followers that forwarded some of the commands, and that want to be told (with a ``Stored``
+            message) once those commands are on the leader's disk.
     """
 
     requests: tuple[tuple[RequestId, bytes], ...]
@@ -85,7 +85,8 @@ class ChangeMembers:
     The request ends in exactly one ``ChangeFinished``.
 
     Attributes:
-        put: members with the role VOTER, LEARNER or JOINING. A new member or a lagging learner cannot be a VOTER yet.
+        put: the members to add or update, each with the role VOTER, LEARNER or JOINING. A new member or a lagging
+            learner cannot be a VOTER yet.
     """
 
     id: RequestId
@@ -127,10 +128,13 @@ class PersistFailed:
 
 @attrs.frozen
 class PersistDeferred:
-    """The disk has no space for the ``Persist`` of ``seq``, so the driver discarded that write and all later ones.
+    """The disk has no space for the log write (``Persist``) with this ``seq``.
 
-    All earlier writes have completed. A write without commands is never deferred, because it can use the disk space
-    that is reserved for essential writes. The core considers the disk full until the next ``DiskSpaceChanged``.
+    The driver has discarded that write and all later ones. All earlier writes have completed. The Raft core considers
+    the disk full until the next ``DiskSpaceChanged``.
+
+    Only writes that contain commands are deferred. Other writes can use the disk space that is reserved for essential
+    writes.
 
     Source: rule D6 in docs/disk.md.
     """
@@ -169,7 +173,7 @@ class CommitLearned:
 
 @attrs.frozen
 class CaughtUp:
-    """The ``CatchUp`` that the core requested has finished or timed out.
+    """The driver has finished bringing this node up to date, as a ``CatchUp`` effect requested, or has timed out.
 
     If ``in_time`` is true, this node has applied all entries that were committed before the catch-up started.
     """

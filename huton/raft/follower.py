@@ -78,8 +78,8 @@ def _entries_accepted_when_full(state: RaftState, message: AppendEntries) -> tup
       no-op is committed. These entries are few, because a leader with a full disk only accepts commands that free
       space.
     - Commands that free space.
-    - Up to ``reserve_bytes`` of other commands, because the leader's disk may fill up slightly later than the
-      follower's.
+    - Other commands, up to a small allowance (``state.reserve_bytes``), because the leader's disk may fill up slightly
+      later than the follower's.
     """
     reserve_bytes, count = state.reserve_bytes, 0
     for entry in message.entries:

@@ -3,10 +3,13 @@
     follower ── the write ──► leader ── AppendEntries ──► follower     both write it to their disks
                               leader ── Stored ─────────► follower     once it is durable on the leader
 
-This takes one round trip to the leader, while waiting for the leader's commit index takes two. An entry of the leader's
-term is committed once it is durable on a majority (§5.4.2), whichever node counts the copies. A follower may therefore
-know of a commit before the leader does. Later reads must see that write, so ``huton.raft.reads`` waits for
-``announced_durable_index``.
+The follower then needs one round trip to the leader, whereas waiting for the leader's commit index takes two. This is
+safe because an entry of the leader's term is committed once it is durable on a majority (§5.4.2), whichever node counts
+the copies.
+
+A follower may therefore know of a commit before the leader does. Later reads must see that write. So the leader delays
+reads until it has itself committed the highest index that it has sent in a ``Stored`` message
+(``announced_durable_index``; see ``huton.raft.reads``).
 
 Source: Paxos learners, which count acceptors themselves (Lamport, "Paxos Made Simple", §2.3).
 """

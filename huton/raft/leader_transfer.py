@@ -71,7 +71,7 @@ def reject_transfer(state: RaftState, now: int, event: TransferLeadership) -> No
 
 
 def _can_transfer_to(state: RaftState, peer: NodeId) -> bool:
-    """Return whether *peer* passes ``_is_healthy_voter`` and runs a version that supports leadership transfer."""
+    """Return whether *peer* is a healthy voter that runs a version that supports leadership transfer."""
     return _is_healthy_voter(state, peer) and state.progress[peer].data_version >= LEADER_TRANSFER_SINCE
 
 
@@ -96,7 +96,10 @@ def _pick_transfer_target(state: RaftState) -> NodeId | None:
 
 
 def abort_transfer(state: RaftState, now: int) -> list[tuple[RequestId, bytes]]:
-    """Leader: abort a transfer that has timed out, and return the commands that were held during it."""
+    """Leader: abort a leadership transfer that has timed out.
+
+    Return the commands that arrived during the transfer, which the leader held back instead of appending them.
+    """
     transfer, state.transfer = state.transfer, None
     assert transfer is not None
     if transfer.id is not None:

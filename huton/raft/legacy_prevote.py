@@ -1,9 +1,10 @@
 """Fast failover in a mixed-version cluster, where the election needs the vote of a member that runs an older version.
 
-An older member rejects all pre-votes for a whole election timeout after its last contact with the leader. A rejection
-during that time carries no information, so the candidate counts it as a grant. The candidate then marks its vote
-request as part of a leadership transfer, because the older member would ignore an ordinary request. If the older member
-has the longer log, it denies the vote, and the candidate asks it to campaign instead.
+A member that runs an older version rejects all pre-votes for a whole election timeout after its last contact with the
+leader. A rejection during that time says nothing about how the member would vote, so the candidate counts it as a
+grant. The older member would also ignore an ordinary vote request, so the candidate marks its request as part of a
+leadership transfer. If the older member has the longer log, it denies the vote, and the candidate asks that member to
+campaign instead.
 
 The rules for granting votes are unchanged. The cost is one unnecessary election if a single newer member loses contact
 with the leader without seeing a broken connection.

@@ -101,17 +101,20 @@ A new leader may need them.
 
 
 class RaftLog:
-    """The log entries ``base_index + 1 .. last_index``. A snapshot replaces the earlier ones.
+    """The Raft log in memory: the entries from ``base_index + 1`` to ``last_index``.
+
+    A snapshot replaces the earlier entries. The log knows the term of every entry, but keeps only the payloads of the
+    newest entries in memory. That range of entries is called the *window*.
 
     Invariants:
         terms never decrease along the log, so they are stored as runs;
-        the payload window is ``window_first .. last_index`` (empty if ``window_first == last_index + 1``);
+        the window is ``window_first .. last_index`` (empty if ``window_first == last_index + 1``);
         an entry that this process appended is evicted from the window only after it is applied.
 
     Args:
         recovered: the state recovered from storage; the window starts empty.
-        window_bytes_max: payload bytes of *applied* entries kept for lagging followers; beyond that the oldest are
-            evicted. Entries that no follower needs are evicted beyond ``DELIVERED_BYTES_MAX``.
+        window_bytes_max: how many payload bytes of *applied* entries to keep for lagging followers. Above this limit,
+            the oldest are evicted. For entries that no follower needs, the limit is ``DELIVERED_BYTES_MAX``.
 
     Attributes:
         configurations: the configuration history of the log.
@@ -284,7 +287,7 @@ class RaftLog:
 
     @property
     def can_evict(self) -> bool:
-        """Whether ``evict`` may have payloads to evict."""
+        """Whether the entry payloads in memory are large enough that ``evict`` may drop some of them."""
         return self._window_bytes > self._delivered_bytes_max
 
     def evict(self, applied: Index, delivered: Index) -> None:
@@ -292,9 +295,9 @@ class RaftLog:
 
         Args:
             applied: entries after this index are never evicted.
-            delivered: all known followers have the entries up to this index. These entries have a lower size limit than
-                the others, because keeping many of them would spread new allocations over memory that is not in the CPU
-                cache.
+            delivered: all known followers have the entries up to this index, so a lower size limit applies to these
+                entries. Keeping many of them would slow the node down, because new allocations would be spread over
+                memory that is not in the CPU cache.
         """
         self._evict_up_to(min(applied, delivered), self._delivered_bytes_max)
         self._evict_up_to(applied, self._window_bytes_max)

@@ -199,7 +199,7 @@ def _rejection_reason(state: RaftState, new: Configuration) -> FailureReason | N
 def _responsive_members(state: RaftState, round: int = 0) -> dict[NodeId, bool]:
     """Return the members that have replied within the last election timeout.
 
-    The reply must be to a heartbeat with the round number *round* or higher.
+    The leader numbers its rounds of heartbeats. Only replies to round *round* or a later one count.
     """
     timeout_ns = state.config.election_timeout_ns
     responsive = {
@@ -319,9 +319,11 @@ def _has_caught_up(state: RaftState, id: NodeId) -> bool:
 def track_non_member(state: RaftState, peer: NodeId) -> None:
     """Handle a pre-vote from *peer*: if *peer* is not a member, queue a notice to tell it that it was removed.
 
-    A removed node gets no more entries and would otherwise campaign forever. Any member may send the notice, because
-    the removed node may be unable to reach the leader. This node first applies all committed entries, because a lagging
-    follower or a deposed leader may not know yet that *peer* was added recently.
+    Without the notice, a removed node would campaign forever, because it gets no more entries. Any member may send the
+    notice, because the removed node may be unable to reach the leader.
+
+    Before this node sends the notice, it applies all committed entries. A lagging follower or a deposed leader could
+    otherwise mistake a recently added *peer* for a removed one.
     """
     if peer not in state.non_members and len(state.non_members) < NON_MEMBERS_MAX and _is_non_member(state, peer):
         state.non_members[peer] = False
@@ -329,9 +331,10 @@ def track_non_member(state: RaftState, peer: NodeId) -> None:
 
 
 def notify_non_members(state: RaftState, now: int, event: CaughtUp) -> None:
-    """Tell nodes that they were removed, now that this node has applied all committed entries.
+    """Tell removed nodes that they are no longer members, now that this node has caught up with the cluster.
 
-    This covers the nodes whose pre-votes arrived before the ``CatchUp`` began, and that are still not members.
+    A non-member that sends a pre-vote makes this node catch up, that is, apply all committed entries. Each node whose
+    pre-vote arrived before this catch-up began is now notified, if it is still not a member.
     """
     for peer in [peer for peer, waits in state.non_members.items() if waits]:
         del state.non_members[peer]

@@ -45,8 +45,8 @@ class PreVoteReply:
     Attributes:
         term: if granted, the requested term. Otherwise the voter's own term, which a lagging sender adopts.
         granted: whether the voter would vote for the sender.
-        removed_at: a committed index at which the requester is not a member, or 0. It is sent in a second reply,
-            after the replying node has caught up.
+        removed_at: if not 0, tells the requester that it was removed: it is not a member at this committed index. The
+            replying node first applies all committed entries, and then sends this field in a second reply.
         data_version: in a refusal, the newest data version that the voter can read. Older versions omit it.
     """
 

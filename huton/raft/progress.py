@@ -142,7 +142,10 @@ class Progress:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no entries are in flight to the follower, so that a new commit index needs its own message."""
+        """Whether the follower is in the REPLICATE state and has no entries in flight.
+
+        The leader must then send a separate message to tell the follower about a new commit index.
+        """
         return self.state is ProgressState.REPLICATE and not self.inflights
 
     def become_probe(self, next_index: Index, *, is_guess: bool = False) -> None:

@@ -1,10 +1,12 @@
 """Linearizable reads without a log entry: ReadIndex, batched by round.
 
-The leader records its commit index and opens a *round*. Its leadership is confirmed once a majority echoes this round
-or a later one. The round is the leader's own counter, never a caller's id, so an older reply cannot confirm it.
+To serve reads, the leader records its commit index and starts a numbered *round* of heartbeats. Followers echo the
+round number in their replies. Leadership is confirmed once a majority has echoed this round or a later one. The number
+comes from the leader's own counter, never from a caller's id, so an older reply cannot confirm a new round.
 
-A forwarded read counts as an echo from its sender, because the sender forwards it after the read began, and includes
-its own term. If the leader and the sender form a majority, as in a cluster of three, the read needs no round.
+A member that forwards a read counts as having echoed the round, because its message is sent after the read began and
+includes the member's term. If the leader and that member form a majority, as in a cluster of three, the read needs no
+round.
 
 A follower may have committed more than the leader knows of (``huton.raft.follower_commit``). Reads wait until the
 leader has committed those entries too.

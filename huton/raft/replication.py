@@ -210,13 +210,15 @@ def handle_append_reply(state: RaftState, now: int, event: Receive[Message]) -> 
 
 
 def handle_rejection(state: RaftState, progress: Progress, reply: AppendEntriesReply) -> None:
-    """Move the follower's next index back to the index that the follower's rejection suggests, unless *reply* is stale.
+    """Leader: handle a rejected AppendEntries by moving the follower's next index back, as the *reply* suggests.
 
-    A reordered or duplicated rejection is stale, because the follower may have received more entries in the meantime.
-    While probing, the leader normally accepts only a rejection of the latest probe.
+    A reordered or duplicated rejection is ignored, because the follower may have received more entries in the meantime.
+    While the leader is probing for the point where the two logs match, it normally also ignores all rejections except
+    that of its latest probe.
 
-    The exception is a follower that needs compacted entries. Probes to that follower start at the log's base index,
-    which compaction keeps advancing. The leader therefore accepts a rejection of any probe since probing began.
+    The exception is a follower that needs compacted entries. Probes to that follower start at the beginning of the
+    leader's log, which compaction keeps moving forward, so the probe may change before its rejection arrives. The
+    leader therefore accepts a rejection of any probe that it has sent since probing began.
     """
     if progress.is_snapshotting or reply.round < progress.snapshot_round:
         return

@@ -46,10 +46,11 @@ def handle_checkpointed(state: RaftState, now: int, event: Checkpointed) -> None
 
 
 def compact(state: RaftState) -> None:
-    """Drop the oldest log entries as part of this step's disk write, at least as fast as the log grows.
+    """Drop the oldest log entries, at least as fast as the log grows.
 
-    Normally this only happens in steps that append entries. On a full disk nothing is appended, so every step drops
-    entries instead, until the log is compacted up to the last checkpoint.
+    The compaction becomes part of the disk write for the event that the Raft core is processing. Normally the log is
+    only compacted when an event appends entries. On a full disk nothing is appended, so every event drops entries
+    instead, until the log is compacted up to the last checkpoint.
     """
     appended = len(state.durability.appended)
     if not (appended or state.disk_full) or state.restoring is not None:

@@ -352,7 +352,10 @@ class RaftState:
             )
 
     def finish_change(self, reason: FailureReason | None = None) -> None:
-        """Report the result of the membership request, if any, that produced the latest configuration."""
+        """Report the result of the request that produced the latest cluster configuration, if a request is waiting.
+
+        *reason* says why the membership change failed, or is None if it succeeded.
+        """
         if self.change_request is not None:
             self.effects.append(ChangeFinished(self.change_request, reason))
             self.change_request = None

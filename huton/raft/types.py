@@ -165,7 +165,7 @@ class Configuration:
 
     Attributes:
         members: sorted by id.
-        version: the data version of log and state, which every member can read.
+        version: the data version, which is the format of the log and the state. Every member can read this version.
     """
 
     members: tuple[Member, ...]
@@ -217,9 +217,9 @@ class Snapshot:
 
 @attrs.frozen
 class SizeMark:
-    """One point in the sparse index of a log's size.
+    """The cumulative payload size of the log at the entry ``index``.
 
-    It holds the total payload bytes between the first point of that sparse index and the log entry ``index``.
+    The log records such a mark only at some entries. Sizes are in bytes, and are counted from the first mark.
     """
 
     index: Index
@@ -299,7 +299,8 @@ class RaftConfig:
         log_bytes_kept: the same limit in payload bytes; the lower limit applies.
         compact_entries: number of entries that one compaction drops.
         data_version: the newest data version that this node can read.
-        absent_ns: how long a follower may be silent before the leader raises the data version without it.
+        absent_ns: how long a follower may be silent before the leader upgrades the cluster's data version (the format
+            of log and state) without waiting for that follower.
         was_admitted: whether this node has joined or bootstrapped the cluster. If so, it accepts a removal notice even
             with an empty log. A node that is still waiting to be added ignores such notices.
     """

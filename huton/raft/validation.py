@@ -1,11 +1,13 @@
 """Reject messages that no correctly working member can send: implausible numbers, and replies to nonexistent requests.
 
 Members adopt each other's terms and times. One flipped bit in one member's memory could therefore push the whole
-cluster to the end of a counter's range, permanently. So a counter may jump freely only below ``COUNTER_JUMP_LIMIT``,
-which no single flipped bit crosses. Above that limit it may only advance in bounded steps.
+cluster to the end of a counter's range, permanently. To prevent this, a counter may make large jumps only below
+``COUNTER_JUMP_LIMIT``, a value so high that no single flipped bit takes a normal counter past it. Above that limit, a
+counter may only advance in bounded steps.
 
-No limit is a power of two. A flipped bit adds or subtracts a power of two, so the corrupt number could otherwise land
-right at a limit. One member might then adopt the number while the others reject it, which would isolate that member.
+None of the limits is a power of two. A flipped bit adds or subtracts a power of two, so with such a limit the corrupt
+number could land right next to the limit. One member might then adopt the number while the others reject it, which
+would isolate that member.
 """
 
 from __future__ import annotations

@@ -127,9 +127,11 @@ class AppliedState:
 
     @property
     def is_blocked_on_checkpoint(self) -> bool:
-        """Whether applying must wait for the checkpoint in progress.
+        """Whether a checkpoint is in progress, and no more entries can be applied until it finishes.
 
-        This is faster than ``is_full``, and gives the same result once any due checkpoint has been started.
+        Applying must wait when the changes in memory have reached a limit (``is_full``). This property is a faster way
+        to test that, because it skips the limits while no checkpoint is in progress. The two agree as long as the
+        caller has started any checkpoint that is due.
         """
         return self.checkpointing is not None and self.is_full
 
@@ -189,7 +191,8 @@ class AppliedState:
         A checkpoint is due if enough changes have accumulated, or if a restart would take long to replay them.
 
         Args:
-            disk_full: whether the disk is full. A checkpoint then lets the log and the state free space.
+            disk_full: whether the disk is full. If so, a checkpoint is due as soon as any entry has been applied,
+                because it lets the log and the state free disk space.
         """
         if self.checkpointing is not None:
             return False

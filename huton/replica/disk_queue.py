@@ -11,9 +11,10 @@ The driver, in a node or in the simulator, executes each write and reports how i
   the later one waits. A checkpoint of a state that a snapshot has replaced is skipped.
 - Commands and checkpoints are only written if there is space. Otherwise they are deferred and the replica is notified.
 
-A checkpoint is one atomic write to a copy-on-write tree, and all the copied pages must fit. After each checkpoint the
-replica therefore gets size limits for the next ones, which shrink with the free space. A checkpoint may use the
-reserve (the space kept free for essential writes), because the next checkpoint frees the pages that were replaced.
+A checkpoint is one atomic write to a copy-on-write tree, so the disk must have space for a copy of every page that the
+checkpoint modifies. After each checkpoint, the replica therefore gets size limits for the next ones. These limits
+shrink with the free space. A checkpoint may use the reserve (the space kept free for essential writes), because the
+next checkpoint frees the pages that were replaced.
 """
 
 from __future__ import annotations
@@ -131,10 +132,13 @@ class DiskQueue:
         self._writes.extendleft(reversed(self._pop_active_batch()))
 
     def defer_write(self) -> PersistDeferred | None:
-        """Defer the active batch of log writes for lack of space, and return the event for the replica, or None.
+        """Give up on the active batch of log writes, because the disk has no space for it.
 
-        Call this only after the replica has processed all earlier events, since those may queue more writes. Pass the
-        returned event to the replica immediately.
+        Normally this discards the batch and all later writes, and returns a ``PersistDeferred`` event, which the caller
+        must pass to the replica immediately. If a queued snapshot is about to replace the log, the writes before the
+        snapshot are requeued without their entries instead, and the result is None.
+
+        Call this only after the replica has processed all earlier events, since those may queue more writes.
         """
         batch = self._pop_active_batch()
         if any(isinstance(write, PersistSnapshot) for write in self._writes):
@@ -164,7 +168,7 @@ class DiskQueue:
         return bool(self._received)
 
     def add_snapshot(self, writer: SnapshotWriter, on_done: Callable[[bool], object]) -> int:
-        """Register a received snapshot, and return its ``source`` id for the replica."""
+        """Register a received snapshot, and return the id (``source``) by which the replica refers to it."""
         self._last_source += 1
         self._received[self._last_source] = ReceivedSnapshot(writer, on_done)
         return self._last_source
@@ -227,7 +231,10 @@ class DiskQueue:
         return CheckpointPersisted(self._checkpoints.popleft().snapshot, *_next_checkpoint_limits(free_space))
 
     def defer_checkpoint(self) -> DiskSpaceChanged | None:
-        """Defer the checkpoint for lack of space; it stays queued. Return the event for the replica, or None."""
+        """Postpone the checkpoint, because the disk has no space for it. The checkpoint stays queued.
+
+        Return the event that tells the replica that the disk is full, or None if the disk was full already.
+        """
         self._checkpointing = False
         return self._mark_full(0)
 
@@ -279,9 +286,10 @@ def _without_entries(persist: Persist) -> Persist:
 def free_space_after(batch: Sequence[Persist], free_space: FreeSpace) -> FreeSpace | None:
     """Return the *free_space* that remains after writing *batch*, or None if the batch must wait for disk space.
 
-    Some disk space, the *reserve*, is kept free for essential writes. Commands may use half of the reserve. That half
-    is for two kinds of entries: those that were in flight when the leader noticed the full disk, and those that a new
-    leader must commit before it serves reads.
+    Some disk space, the *reserve*, is kept free for essential writes. A batch that contains commands must wait if it
+    would reach into the second half of the reserve. The first half is available so that two kinds of entries can still
+    be written: those that were in flight when the leader noticed the full disk, and those that a new leader must commit
+    before it serves reads.
     """
     size = _commands_size(batch, free_space.page)
     if size and size > free_space.log + free_space.reserve // 2:
@@ -322,13 +330,13 @@ def checkpoint_fits(effect: Checkpoint, free_space: FreeSpace) -> bool:
 
 
 def _next_checkpoint_limits(free_space: FreeSpace) -> tuple[int, int]:
-    """Return two limits for the next two checkpoints together: the number of changes, and their size in bytes.
+    """Return the maximum number of changes, and their maximum size in bytes, that fit in *free_space*.
 
-    The limits divide the free disk space into two halves:
+    Both limits apply to the next two checkpoints combined. Each limit is based on half of the free disk space:
 
-    - One half is for page copies. A checkpoint copies every page that it modifies, and the following checkpoint frees
-      that space again.
-    - The other half is for new data, which may occupy twice its size in overflow pages.
+    - The number of changes is limited by the space for page copies. A checkpoint copies every page that it modifies,
+      and the following checkpoint frees that space again.
+    - The size is limited by the space for new data, which may occupy twice its size on disk (in overflow pages).
     """
     half = max(0, min(free_space.state + free_space.reserve, free_space.disk)) // 2
     changes_max = UNLIMITED if 2 * free_space.state_used <= half else half // max(free_space.page, 1)

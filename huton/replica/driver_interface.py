@@ -48,9 +48,10 @@ class ReplicaConfig:
     Attributes:
         raft: settings of the Raft core.
         request_timeout_ns: a request fails after this long.
-        overlay_bytes_max: bytes of applied changes held in memory before a checkpoint starts. A checkpoint also starts
-            after 4 times this size in commands or after many small commands, to keep restarts fast, and earlier if
-            disk space is low. At 4 times this size, writes and applying wait until the checkpoint completes.
+        overlay_bytes_max: how many bytes of applied changes are held in memory before a checkpoint starts. To keep
+            restarts fast, a checkpoint also starts once the applied commands total 4 times this size, or after many
+            small commands. It starts earlier if disk space is low. If the changes in memory reach 4 times this size,
+            new writes and the applying of entries wait until the checkpoint completes.
         requests_max: maximum writes in flight to the leader; further writes wait. Also the maximum of pending reads;
             further reads are rejected as overloaded.
         requests_bytes_max: bytes of commands in flight to the leader; the last command may exceed it. It is less than
@@ -62,8 +63,8 @@ class ReplicaConfig:
             session.
         history_bytes_max: memory limit of the change history that is kept for watchers.
         progress_notify_interval_ns: how often watchers without changes are notified of the current revision.
-        results_bytes_max: bytes of results in one reply to forwarded writes, from data version 5 on. The forwarding
-            node looks up the omitted results in its own state.
+        results_bytes_max: the maximum bytes of results in one reply to forwarded writes, from data version 5 on. The
+            leader omits further results, and the forwarding node looks them up in its own state.
         follower_commit: whether a follower asks to commit its callers' writes itself; see
             ``huton.raft.follower_commit``.
     """
@@ -88,7 +89,9 @@ class ReplicaConfig:
 
 @attrs.frozen
 class ClientWrite:
-    """A remote client's write. The client assigns its session and sequence number, which all attempts reuse.
+    """A remote client's write.
+
+    The client chooses the write's session and sequence number, and every retry of the write uses the same ones.
 
     Attributes:
         session: the same object for all writes of one session while the client stays connected.

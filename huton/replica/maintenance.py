@@ -1,12 +1,15 @@
 """Entries that the leader writes on its own: state machine maintenance, disk probes and session expiry.
 
-An idle client session only expires when an entry is applied, so the leader writes an entry even if no client writes.
+A client's session can only expire while an entry is being applied. So the leader writes an entry when a session is due
+to expire, even if no client is writing.
 
-The state machine reports when it needs a command (``huton.statemachine.Maintenance``), but not how many commands it
-needs. If a command leaves a backlog, for example because keys expire faster than they are removed, the next entry holds
-several commands. The leader may write one command per ``INTERVAL_NS_MIN`` for free. Further commands cost *credit*, and
-each record that callers change earns credit. Maintenance thus keeps pace with the writes that cause it, and leaves at
-least half of the capacity to callers.
+The state machine reports when it needs a maintenance command (``huton.statemachine.Maintenance``), but not how many
+commands it needs. If a command leaves a backlog, for example because keys expire faster than they are removed, the next
+entry holds several commands.
+
+A budget limits the number of commands. The leader may write one command per ``INTERVAL_NS_MIN`` for free. Further
+commands cost *credit*, which the leader earns for each record that callers' writes change. Maintenance thus keeps pace
+with the writes that cause it, and leaves at least half of the capacity to callers.
 """
 
 from __future__ import annotations
@@ -116,7 +119,7 @@ class LeaderMaintenance:
         self._maintenance_changes += changed
 
     def _client_changes(self) -> int:
-        """Return how many records callers' commands have changed."""
+        """Return how many records have been changed by ordinary writes, as opposed to maintenance commands."""
         return self._applied.overlay.change_count - self._maintenance_changes
 
     def _next_due(self) -> tuple[int, bytes, int] | None:
@@ -137,10 +140,13 @@ class LeaderMaintenance:
         return (max(min(waits), self._written_at) + self._disk_probe_interval_ns, b"", 0) if waits else None
 
     def _due_for_state(self) -> tuple[int, bytes, int] | None:
-        """Schedule the next log entry that is needed for state machine maintenance or for session expiry.
+        """Return the next log entry that state machine maintenance or session expiry needs, or None.
 
-        If the applied changes have reached their memory limit, schedule an empty entry instead. Callers' writes are
-        blocked during that time, so only this entry can reveal that the leader's disk has stalled.
+        The result is (due time, command, number of copies of the command).
+
+        If the applied changes have reached their memory limit, the result is an empty entry that tests the disk. The
+        leader only notices a stalled disk when a write does not complete, and all other writes are blocked at that
+        limit.
         """
         raft, applied = self._raft, self._applied
         if raft.stepped_at is None or not applied.revisions.is_counted or (raft.disk_full and applied.is_full):

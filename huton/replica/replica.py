@@ -147,11 +147,17 @@ class Replica:
 
     @property
     def may_read_alone(self) -> bool:
-        """Whether a read of ``state`` is linearizable without confirmation by a quorum, until ``step`` is next called.
+        """Whether this node can serve a linearizable read from ``state`` without asking other members.
 
-        No other member can be elected or commit anything while this member is the only voter in every configuration in
-        its log. Adding a voter takes a configuration entry, and only a later step can send that entry to other members.
-        The state must also hold the writes of earlier terms, and every entry that a learner may have applied.
+        That requires all of the following:
+
+        - This node is the leader, and the only voter in every configuration in its log. No other member can then be
+          elected or commit anything.
+        - ``state`` includes the writes of earlier terms.
+        - ``state`` includes every entry that a learner may have applied.
+
+        The answer is valid until the next call to ``step``, because adding a voter takes a configuration entry, and
+        only ``step`` can send that entry to other members.
         """
         raft = self.raft
         configurations, applied = raft.log.configurations, raft.applied
@@ -185,11 +191,11 @@ class Replica:
         return self._applied.has_headroom
 
     def status(self) -> RaftStatus:
-        """Return an immutable view of the core."""
+        """Return an immutable view of the Raft core's current state."""
         return self.raft.status()
 
     def knows_member(self, node: NodeId) -> bool:
-        """Return whether *node* is a member in any configuration in the log, or was one just before the log."""
+        """Return whether *node* is a member in any configuration in the log, or in the one that the log starts from."""
         return self.raft.log.configurations.has_member(node)
 
     def deadline(self) -> int | None:
@@ -339,8 +345,8 @@ class Replica:
     def _on_rejected(self, effect: core.RequestRejected) -> None:
         """Handle a proposal or a read that the Raft core has rejected.
 
-        Only a read can be rejected because this node is not the leader. ``RequestRouter`` only proposes while its
-        ``is_leader`` flag is set, and that flag is updated in every step.
+        If the reason is that this node is not the leader, the request must be a read. Writes never get that rejection,
+        because ``RequestRouter`` only proposes them while this node leads, and it learns of every role change at once.
         """
         if effect.reason in REJECTION_STATUS:
             self._requests.finish_write(effect.id, WriteOutcome(REJECTION_STATUS[effect.reason]))
@@ -350,7 +356,10 @@ class Replica:
     # ------------------------------------------------------------------- the state
 
     def _apply(self, effect: Apply) -> None:
-        """Apply committed entries in order, each atomically. Defer the rest if the memory limit is reached."""
+        """Apply committed entries in order, each atomically.
+
+        If the changes that are not yet in a checkpoint reach their limit, keep the remaining entries for later.
+        """
         index, overlay = effect.first_index, self._applied.overlay
         for position, entry in enumerate(effect.entries):
             if position and self._applied.is_full:

@@ -1,7 +1,8 @@
 """Revisions: increasing numbers assigned to commands, which users compare and use as fencing tokens.
 
-In data version 1 a command's revision is its log index. From version 2 on an entry may hold many commands, so a counter
-is used. The entry that raises the version starts the counter at its own index, so no revision is ever reused.
+How revisions are assigned depends on the cluster's data version (the format of its log and state). In version 1, a
+command's revision is its log index. From version 2 on, an entry may hold many commands, so revisions come from a
+counter. The counter starts at the index of the entry that upgrades the version, so no revision is ever reused.
 """
 
 from __future__ import annotations

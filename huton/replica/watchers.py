@@ -108,7 +108,7 @@ class Watcher:
         Pass that number to ``batch`` to get the changes. Return None in these cases:
 
         - No further command matches.
-        - The watcher is scanning the history, and has not reached a matching command yet.
+        - The watcher is searching older changes in the history, and has not found a match yet. Call ``pop`` again.
         - The watcher may have missed changes (``compacted`` is set).
         """
         if self.compacted:
@@ -146,7 +146,10 @@ class Watcher:
         return None
 
     def reset(self) -> None:
-        """Skip all changes that have been dispatched so far, and clear the ``compacted`` (missed changes) flag."""
+        """Discard the watcher's unread changes, so that it continues with new changes only.
+
+        This also clears ``compacted``, the flag that says that the watcher may have missed changes.
+        """
         self.compacted = self.progress_due = False
         self._queued.clear()
         self._scan_start = self._scan_end = 0
@@ -161,9 +164,10 @@ class Watcher:
         self.wake()
 
     def enqueue(self, number: int, end: int) -> None:
-        """Queue a matching command's changes, which start at change *number*.
+        """Queue the changes of a command that matches this watcher, and wake the watcher.
 
-        *end* is the number that the next change in the history will get.
+        Changes are numbered consecutively in the change history. *number* is that of the command's first change, and
+        *end* is the number that the next new change will get.
         """
         queued = self._queued
         self.had_changes = True
@@ -180,7 +184,8 @@ class Watcher:
     def wake(self) -> None:
         """Wake the consumer that is waiting on this watcher. If none is waiting, its next wait returns at once.
 
-        While the watcher is coalescing wake-ups, the wake-up is deferred until ``stop_coalescing``.
+        A busy watcher's wake-ups are combined (``coalescing`` is set). In that case, the wake-up is deferred until
+        ``stop_coalescing`` is called.
         """
         if self.coalescing:
             self.wake_deferred = True
@@ -360,17 +365,20 @@ class Watchers:
                 watcher.wake()
 
     def coalesce_if_busy(self, watcher: Watcher) -> None:
-        """Record that *watcher* has drained all changes. If it does so frequently, delay its next wake-up."""
+        """Record that the consumer of *watcher* has read all its changes.
+
+        If that happens frequently, delay the watcher's next wake-up, so that one wake-up covers several changes.
+        """
         before, watcher.drained_at = watcher.drained_at, self._now
         if self._now - before < COALESCE_THRESHOLD_NS and not watcher.coalescing:
             watcher.coalescing = True
             self._coalescing.append((self._now + COALESCE_NS, watcher))
 
     def _wake_coalesced(self, busy: bool) -> None:
-        """Wake some of the watchers whose wake-up delay has ended.
+        """Wake some of the watchers whose wake-ups were delayed to batch their changes, if the delay has ended.
 
-        While a write is pending (*busy*), the watchers wait twice as long as usual, because waking them would delay the
-        write.
+        While a write is pending (*busy*), the delay is twice as long as usual, because waking the watchers would slow
+        down the write.
         """
         coalescing, until = self._coalescing, self._now - COALESCE_NS if busy else self._now
         for _ in range(1 + len(coalescing) // COALESCE_WAKE_DIVISOR):
@@ -379,7 +387,7 @@ class Watchers:
             coalescing.popleft()[1].stop_coalescing()
 
     def _notify_progress(self) -> None:
-        """Send a progress notification to the next group of idle watchers."""
+        """Wake the next group of watchers that have had no changes, so that they report the current revision."""
         for watcher in self._progress_queue[: self._progress_batch]:
             if watcher in self._all:
                 watcher.progress_due = True
@@ -415,9 +423,10 @@ class Watchers:
 
 
 def _enqueue_matching(number: int, end: int, key: bytes, lengths: dict[int, dict[bytes, dict[Watcher, None]]]) -> None:
-    """Queue a command's changes, from change *number* on, for the watchers that match *key*.
+    """Queue a command's changes for each watcher whose prefix matches the changed *key*.
 
-    An empty key matches all watchers of the namespace. See ``Watcher.enqueue``.
+    An empty key matches all watchers. *lengths* holds the watchers of one namespace, by prefix length and then by
+    prefix. *number* and *end* are positions in the change history, and are passed to ``Watcher.enqueue``.
     """
     for length, prefixes in lengths.items():
         if not key:

@@ -61,7 +61,7 @@ class BlockingClient:
         timeout_s: the timeout of each request.
         describe_target: returns a description of the node, for timeout messages.
         token: the cluster's client token, or None.
-        identify: see ``ClientHandshake``.
+        identify: whether the node must report its cluster id in the handshake; see ``ClientHandshake``.
 
     Attributes:
         revision: the highest revision seen in any reply.
@@ -103,7 +103,8 @@ class BlockingClient:
         *min_version* is the oldest RPC version that supports the query.
 
         Raises:
-            RequestError: as for every local read; also ``NoLeader`` if the node does not reply.
+            RequestError: the read failed, for the same reasons as a read in the node's own process. The error is
+                ``NoLeader`` if the node does not reply.
         """
         min_revision = None if since is None else max(since, self.revision)
         return self._request(lambda request_id: QueryRequest(request_id, query, min_revision), min_version)
@@ -127,7 +128,11 @@ class BlockingClient:
     # ------------------------------------------------------------------ for subclasses that choose among nodes
 
     def _before_request(self, *, pinned: bool) -> None:
-        """Hook called before each request. If *pinned*, the request uses a view and must stay on this connection."""
+        """Hook called before each request.
+
+        *pinned* is true if the request reads from a view, a fixed state that the node keeps open for this connection.
+        Such a request cannot move to another connection.
+        """
 
     def _attempt_timeout_s(self, *, connecting: bool) -> float:
         """Return how long to wait for one handshake, or for one reply."""

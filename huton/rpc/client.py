@@ -104,7 +104,8 @@ class RpcClient(ABC):
     async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:
         """Connect, call *started*, and reconnect as needed.
 
-        When cancelled, this method must leave ``_sender`` open, so that ``run`` can send the final messages.
+        When cancelled, this method must leave the sending side of the connection (``_sender``) open. ``run`` still
+        needs it to send the client's last messages before closing.
         """
 
     @property
@@ -132,7 +133,7 @@ class RpcClient(ABC):
             min_version: the RPC version that the node must support; likewise in the methods below.
 
         Raises:
-            RequestError: as for every write.
+            RequestError: the write failed or its outcome is unknown. The subclass gives the reason.
         """
         return await self._call(partial(self.calls.write, self._clock.now(), command), min_version)
 
@@ -142,7 +143,7 @@ class RpcClient(ABC):
         The read is linearizable, unless *since* is given. Then it may use any state at revision *since* or later.
 
         Raises:
-            RequestError: as for every linearizable read.
+            RequestError: the read failed. The subclass gives the reason.
         """
         start = partial(
             self.calls.request, self._clock.now(), lambda request_id: QueryRequest(request_id, query, since)

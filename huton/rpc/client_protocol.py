@@ -101,8 +101,8 @@ class PendingCalls:
 
     Attributes:
         revision: the highest revision seen in any reply.
-        lag_count: the number of writes that a node confirmed although its own state may not include them yet.
-        resolved_lag_count: how many of those writes were followed by a linearizable read, which includes them.
+        lag_count: how many writes a node has acknowledged although it may not have applied them itself yet.
+        resolved_lag_count: how many of the writes in ``lag_count`` a later linearizable read has since covered.
         describe_target: returns the text that explains a timeout.
         version: the RPC version of the most recently connected node.
     """
@@ -258,7 +258,10 @@ class PendingCalls:
         self._outgoing.clear()
 
     def forget_cluster(self) -> None:
-        """Discard the session and the revision, because the next node belongs to another cluster."""
+        """Discard the session and the last seen revision, because the client is connecting to a different cluster.
+
+        Pending writes that were already sent fail with ``OutcomeUnknown``.
+        """
         self._session = None
         self.revision = 0
         for id, write in list(self._writes.items()):

@@ -26,10 +26,11 @@ class DialRace:
         self._opened: dict[str, Connection] = {}
 
     def run(self, addresses: Sequence[str], stagger_s: float) -> tuple[str, Connection] | None:
-        """Return the address and connection of the first member that is in contact with its cluster.
+        """Dial the *addresses*, and return the address and connection of the first usable member.
 
-        If no member is in contact, return any member that answered. If no member answered, return None. All other
-        connections are closed.
+        The dials start at most *stagger_s* seconds apart, and may overlap. A member is usable if it reports that it is
+        in contact with its cluster. If no member does, return any member that answered. If no member answered, return
+        None. All other connections are closed.
         """
         try:
             with self._changed:

@@ -2,9 +2,9 @@
 
 This module does no I/O; trio and the simulator drive it.
 
-A member *serves* if it completes a write or a linearizable read, since both need a quorum and an up-to-date copy. If
-calls are pending and no recent reply shows that the member serves, the client sends a *probe*: an empty linearizable
-read.
+The client considers a member healthy if the member completes a write or a linearizable read, since both need a quorum
+and an up-to-date copy of the data. If calls are pending and the member has not completed either recently, the client
+tests it with a *probe*: an empty linearizable read.
 
 The client searches for another member in these cases:
 
@@ -12,10 +12,10 @@ The client searches for another member in these cases:
 - The member reports that it has lost contact with its cluster.
 - The connection breaks.
 
-The client then dials the known addresses in quick succession, without waiting for earlier dials to end. The client
-keeps an existing connection until another member has answered a probe. No member can answer during an election or
-without a quorum, so these events do not make clients switch. After a switch, ``PendingCalls`` resends each pending
-write with its original session and sequence number.
+To search, the client dials the known addresses in quick succession, without waiting for earlier dials to end. The
+client keeps an existing connection until another member has answered a probe. No member can answer a probe during an
+election or without a quorum, so neither situation makes clients switch. After a switch, ``PendingCalls`` resends each
+pending write with its original session and sequence number.
 """
 
 from __future__ import annotations
@@ -136,8 +136,8 @@ class Failover:
     Attributes:
         current: the connection on which calls are sent, or None.
         welcome: the status that the current member last reported; None before the first connection.
-        refusal: the error with which a member refused the client's credentials, or with which the client refused
-            every member, if any.
+        refusal: the error if a member has rejected the client's credentials, or if the client has rejected every
+            member. Otherwise None.
     """
 
     def __init__(

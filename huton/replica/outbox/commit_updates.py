@@ -1,9 +1,12 @@
-"""Delay commit updates, the empty AppendEntries that only carry a new commit index, until other traffic replaces them.
+"""Delay commit updates, in the hope that a later message makes them unnecessary.
 
-The leader produces a commit update after each commit. If a client writes sequentially, sending each update at once
-would wake each follower once more per write, just as the next write arrives. The delay is safe, because the network may
-also delay messages (rule D5 in docs/disk.md). The delay only affects local reads on a follower: replies to linearizable
-reads and to forwarded writes carry the commit index themselves.
+A *commit update* is an empty AppendEntries that only tells a follower the new commit index. The leader produces one
+after each commit. If a client writes sequentially, sending each update at once would wake each follower once more per
+write, just as the next write arrives.
+
+The delay is safe, because the network may also delay messages (rule D5 in docs/disk.md). It only affects reads of a
+follower's local state. Linearizable reads and forwarded writes do not wait, because the leader's replies to them carry
+the commit index.
 """
 
 from __future__ import annotations

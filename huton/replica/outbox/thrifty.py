@@ -1,10 +1,13 @@
 """Thrifty replication: delay and batch AppendEntries for followers outside the fastest quorum.
 
-A commit or a round of leadership confirmation only needs the fastest majority. With sequential requests, the other
-followers would still wake and sync for each one, and the leader would process their replies. So a follower whose last
-reply arrived after a majority had already replied is marked as *delayed*. If a faster follower fails or slows down, one
-request takes up to ``FLUSH_INTERVAL_NS`` longer, and then the delayed follower replaces that follower in the quorum.
-The delay is safe, because the network may also delay or lose messages (rule D5 in docs/disk.md).
+To commit an entry or to confirm its leadership, the leader only needs replies from the fastest majority. With
+sequential requests, the other followers would still wake and sync for each request, and the leader would process their
+replies. To save that work, the leader marks a follower as *delayed* if its last reply arrived after a majority had
+already replied. Messages to a delayed follower are held and sent in batches.
+
+If one of the fast followers fails or slows down, one request takes up to ``FLUSH_INTERVAL_NS`` longer. A delayed
+follower then takes its place in the quorum. The delay is safe, because the network may also delay or lose messages
+(rule D5 in docs/disk.md).
 
 The term *thrifty* comes from the Paxos literature.
 """

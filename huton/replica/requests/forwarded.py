@@ -3,10 +3,13 @@
 Writes are queued while the leader has no capacity. Each member limits the bytes that it has in flight. Early huton
 versions have no such limit, so the leader rejects their excess writes.
 
-Sessions prevent a write from being applied twice. But a rejection, which means "not appended, and never will be", must
-also stay true when the network loses, duplicates or reorders messages. So a forwarded write names the term of its
-intended leader. That leader accepts it only during that term, and accepts each sender's attempt ids only in ascending
-order. A node never leads a term again after stepping down (rule R10 in docs/disk.md).
+When the leader rejects a write, it promises that the write was not appended and never will be. That promise must hold
+even if the network loses, duplicates or reorders messages. Sessions are not enough for this: they only prevent a write
+from being applied twice. So these rules apply:
+
+- A forwarded write names the term of its intended leader, and that leader accepts it only during that term. A node
+  never leads a term again after stepping down (rule R10 in docs/disk.md).
+- Each attempt to send a write has an id, and the leader accepts each sender's ids only in ascending order.
 """
 
 from __future__ import annotations
@@ -206,15 +209,16 @@ class ForwardedRequests:
         return self._last_id
 
     def reply_write(self, id: RequestId, outcome: WriteOutcome) -> None:
-        """Queue the reply for the forwarded proposal *id*, which ended without this node having applied it."""
+        """Queue the reply to the forwarded write *id*, which was rejected or whose outcome is unknown."""
         self._add_write_reply(self._requests.pop(id), outcome)
 
     def reply_applied(
         self, id: RequestId, outcome: WriteOutcome, applied: tuple[Index, Term], *, send_all: bool
     ) -> None:
-        """Queue the reply for the proposal *id*, whose entry has just been *applied*.
+        """Queue the reply to the forwarded write *id*, whose log entry this node has just applied.
 
-        Unless *send_all* is true, omit results that would make the message too large.
+        *applied* is the index and term of that entry. If the write's result would make the reply message too large, the
+        result is omitted, unless *send_all* is true.
         """
         request = self._requests.pop(id)
         sender = request.sender

@@ -1,7 +1,7 @@
 """Read-your-writes: hold a forwarded write's result until this node has applied the write.
 
-A caller can then see its own write in any later read, even a local one. If the node lags, it releases the result after
-1 s anyway. The node then returns further results without delay, until it has caught up or 10 s have passed.
+A caller can then see its own write in any later read, even a local one. If the node has not applied the write after 1
+s, it releases the result anyway. The node then stops holding results until it has caught up or 10 s have passed.
 """
 
 from __future__ import annotations

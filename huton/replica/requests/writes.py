@@ -1,8 +1,8 @@
 """The pending writes of this node's callers: queueing, retries and results.
 
 Any member accepts any write. The write waits until a leader is known and has capacity, and is retried with the next
-leader until it times out. Its session ensures that it is applied only once. It ends in exactly one result, at the
-latest at its deadline. Only a ``RetriedCommand`` with an unknown outcome gets a new deadline.
+leader until it times out. Its session ensures that it is applied only once. Each write gets exactly one result, at the
+latest at its deadline. The exception is a ``RetriedCommand``: its deadline is extended while its outcome is unknown.
 
 ``WriteQueue`` limits how much is in flight to the leader.
 """
@@ -154,7 +154,7 @@ class PendingWrite:
         sent_to: the leader of the current attempt; None while the write is queued.
         attempt_id: the id of the latest attempt.
         attempts: the ids of all attempts that may have been appended to a log, as far as this node knows.
-        sent_separately: whether its batch was grouped by whether the commands free disk space.
+        sent_separately: whether commands that free disk space were batched apart from others in the latest attempt.
     """
 
     # Handwritten: the ``__init__`` that attrs generates is several times slower under mypyc.
@@ -259,8 +259,8 @@ class WriteQueue:
         Args:
             capacity: the byte limit; the last write may exceed it.
             reject: called for each write that is too large or cannot be encoded.
-            group_key: a function of the encoded command. The batch ends where its value changes. If None, any commands
-                can share a batch.
+            group_key: computes a key from an encoded command. The batch ends before the first command whose key
+                differs. If None, any commands can share a batch.
         """
         # Hot path: look up attributes once.
         config = self._config
@@ -498,8 +498,8 @@ class PendingWrites:
     def _is_rejected_by(self, now: int, leader: Leadership) -> bool:
         """Return whether the node *leader* has recently rejected a write, replying that it is not the leader.
 
-        The rejection only counts for one election timeout, because a flipped bit may have caused it. If the node still
-        acts as the leader after that time, writes are sent to it again.
+        The rejection only counts for one election timeout, because it may be the result of memory corruption. If the
+        node still acts as the leader after that time, writes are sent to it again.
         """
         return leader == self._rejected_by and now - self._sent_at < self._config.raft.election_timeout_ns
 
@@ -624,8 +624,7 @@ class PendingWrites:
         otherwise.
 
         Args:
-            find: looks up a session in the local state. The session has the outcomes up to its last applied sequence
-                number.
+            find: looks up a session by id in the local state. The session holds the cached results of its writes.
         """
         if self.finished_out_of_order is None:
             return
@@ -654,7 +653,10 @@ class PendingWrites:
     def _handle_not_appended(
         self, id: RequestId, write: PendingWrite, attempt_id: RequestId, status: OutcomeStatus
     ) -> None:
-        """Retry or fail a write after an attempt that had no effect. Another attempt may have applied the write."""
+        """Retry or fail a write after the attempt *attempt_id* did not take effect.
+
+        The write may have been sent more than once, so a different attempt may still have applied it.
+        """
         match status:
             case OutcomeStatus.OVERLOADED if attempt_id == write.attempt_id:
                 # Retry after a pause.
@@ -746,7 +748,9 @@ class PendingWrites:
         return sent_to != leader and sent_to[0] != self._config.raft.id
 
     def expire(self, now: int, leader: Leadership | None) -> None:
-        """Fail the writes that have timed out, end a pause after overload, and retry a lost session registration.
+        """Fail the writes that have timed out, and retry a session registration that may have been lost.
+
+        Sending pauses when the leader reports overload. This method also ends that pause when its time is up.
 
         Args:
             now: the current time.

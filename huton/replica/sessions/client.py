@@ -19,7 +19,8 @@ Those clocks may run faster than the local clock, but are assumed not to run 4 t
 def decode_session_id(result: bytes) -> int:
     """Return the session id from the result of ``REGISTER_SESSION``.
 
-    A corrupt result raises no error. It yields a wrong id, which either names no session or names another session.
+    This function does not detect a corrupt *result*. It then returns a wrong id, which may belong to another session or
+    to none.
     """
     return int.from_bytes(result[:8], "big")
 
@@ -30,7 +31,8 @@ class ClientSession:
 
     Attributes:
         id: see ``SessionTable``.
-        used_at: a local time no later than the last command that is known to be applied.
+        used_at: when the session was last used, on the local clock. This is never later than the time at which its last
+            command is known to have been applied.
         last_sequence: the highest sequence number assigned to a write.
         acked_below: all writes with lower sequence numbers have finished.
         pending: the sequence numbers of unfinished writes, ascending.

@@ -65,7 +65,7 @@ class Session:
     Attributes:
         used_at: cluster time of the session's last command.
         last_sequence: the highest applied sequence number.
-        acked_below: see ``encode_command``.
+        acked_below: the client has received the results of all commands with lower sequence numbers.
         long_bytes: the total size of the cached results that exceed ``SHORT_RESULT_BYTES_MAX``.
     """
 
@@ -241,9 +241,10 @@ class SessionTable:
         self._changed: set[int] = set()
 
     def pop_dirty_records(self) -> list[tuple[bytes, bytes | None]]:
-        """Return the session records changed since the last call, sorted, for a checkpoint. None means delete.
+        """Return the session records that have changed since the last call, so that a checkpoint can store them.
 
-        All keys sort before those of the state machine.
+        The result is a list of (key, value) pairs, sorted by key. The value is None if the record is to be deleted. All
+        these keys sort before the keys of the state machine's records.
         """
         changed, self._changed = sorted(self._changed), set()
         found = [(id, self.find(id)) for id in changed]
@@ -444,8 +445,8 @@ def _apply_atomically(
 ) -> WriteOutcome:
     """Apply *command* to *machine* atomically.
 
-    If *session* is given, a long result counts towards that session's limit on cached results. The command fails if its
-    result would exceed the limit.
+    A session caches the results of its commands for retries, and the total size of its long results is limited. If
+    *session* is given and the command's result would exceed that limit, the command fails and changes nothing.
     """
     transaction = overlay.begin()
     try:
