@@ -80,7 +80,10 @@ class KnownMembers:
             raise WrongCluster(f"expected a member of cluster {self.cluster_id}, got a node of {actual}")
 
     def found_only_other_clusters(self) -> bool:
-        """Return whether one cluster is required, and a node of another cluster has replied at every given address."""
+        """Return whether every address that the user gave has turned out to belong to the wrong cluster.
+
+        The result is always False if the user did not require a specific cluster id.
+        """
         return self._is_required and all(address in self._foreign for address in self._configured)
 
     def set_current(self, address: str, welcome: ClientWelcome) -> None:

@@ -1,4 +1,7 @@
-"""Read single keys of a node in another process, from its LMDB file and the changes that it publishes."""
+"""Read single keys directly from the files of a node that runs in another process.
+
+The reader combines the node's LMDB file with a second file, in which the node publishes its recent changes.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,8 @@ class MappedReader:
     writes nothing that another process sees. A stopped or killed reader therefore cannot affect the node.
 
     Attributes:
-        revision: the highest revision that this reader has seen. Later reads through the socket must not be older.
+        revision: the highest revision that this reader has seen. If the client later reads from the node through a
+            socket, that read must not return an older state.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -70,17 +74,22 @@ class MappedReader:
         self._reset()
 
     def _reset(self) -> None:
-        """Discard this reader's state. In a forked child, a thread of the parent may have left it half changed."""
+        """Discard this reader's state.
+
+        A forked child must do this, because a thread of the parent may have been changing the state during the fork.
+        """
         self._lock = Lock()
         self._state: _PublishedState | None = None
         self._subscription: _Subscription | None = None
         self._fork_marker = process_local_int(1)
 
     def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
-        """Return the value of the validated *key*, None if there is no such key, or ``DECLINED`` if in any doubt.
+        """Return the value of *key*, or None if there is no such key. The caller must have validated *key*.
 
-        The read is linearizable if *min_revision* is None. Otherwise it may use any state at that revision or later,
-        but not one that is older than the state of an earlier call.
+        Return ``DECLINED`` if the node's files cannot give a reliable answer. The caller must then ask the node.
+
+        The read is linearizable if *min_revision* is None. Otherwise the result may be stale, but it is never older
+        than *min_revision*, or than the result of an earlier call.
         """
         if not self._fork_marker[0]:
             self._reset()
@@ -101,15 +110,17 @@ class MappedReader:
         return DECLINED
 
     def close(self) -> None:
-        """Decline all further reads. The files are closed once no thread is reading them."""
+        """Make all further reads return ``DECLINED``. The files are closed once no thread is reading them."""
         self._is_closed = True
         self._state = self._subscription = None
 
     def _catch_up(self) -> _PublishedState:
-        """Return the latest state that the node has published. If that node has died, switch to its successor's file.
+        """Return the latest state that the node has published in its file of recent changes.
+
+        If the node's process has died, switch to the file of the process that has replaced it.
 
         Raises:
-            Unreadable, OSError: that state is not available to this call.
+            Unreadable, OSError: the latest state cannot be read at the moment.
         """
         # Do not wait for the lock: the caller may be a signal handler that has interrupted the lock's holder.
         if self._lock.locked():
@@ -155,19 +166,20 @@ class _Subscription:
         return fd
 
     def is_publisher_alive(self) -> bool:
-        """Return whether the node that writes the file still holds the file's lock.
+        """Return whether the node process that publishes the changes is alive, that is, still holds its file lock.
 
-        If it does, no other node can have opened the directory and acknowledged a write.
+        While the lock is held, no other node can have opened the data directory and acknowledged a write.
         """
         return fcntl.fcntl(self._fd, fcntl.F_GETLK, _LOCK_QUERY)[_LOCK_TYPE] == _WRITE_LOCKED
 
     def latest_state(self) -> _PublishedState:
-        """Copy the changes that are new in the node's file, and return the state that the file's header describes.
+        """Read the changes that the node has published since the last call, and return the node's latest state.
 
-        One call reads at most ``RECORD_BYTES_MAX`` bytes, which takes about as long as a request to the node.
+        One call reads at most ``RECORD_BYTES_MAX`` bytes of changes. Reading that much takes about as long as sending a
+        request to the node.
 
         Raises:
-            Unreadable: more records remain, or the node is changing the file.
+            Unreadable: more changes remain than one call may read, or the node is writing to the file.
             OSError: the LMDB file cannot be opened.
         """
         encoded = self.mapped_header[:]
@@ -203,7 +215,10 @@ class _Subscription:
 
 
 class _PublishedState:
-    """A ``StateReader`` for single keys. Its results are valid only while the file still has the header *encoded*."""
+    """A ``StateReader`` that reads single keys from one state that the node has published in a file.
+
+    *encoded* is the file's header at the time of that state. Results are valid only while the header is unchanged.
+    """
 
     __slots__ = (
         "_cache",

@@ -1,4 +1,4 @@
-"""The server side of RPC connections. The node's reactor drives their reads and writes."""
+"""The server side of RPC connections. The node's I/O loop (the reactor) performs their reads and writes."""
 
 from __future__ import annotations
 
@@ -261,9 +261,9 @@ class _ServerConnection:
     def announce(self, now: int, welcome: ClientWelcome) -> None:
         """Send this member's status, *welcome*, to the client if the status has changed and the client wants updates.
 
-        Older clients get no updates, so they fail over only when their connection ends. This method therefore closes
-        an older client's connection if both of these hold: the member has lost contact with its cluster, and the
-        client has a request that needs a quorum.
+        An older client cannot receive updates, so it switches to another member only when its connection ends. To make
+        it switch, this method closes an older client's connection if this member has lost contact with its cluster
+        while the client has a request that needs a quorum.
         """
         if self._hello is not None and self._hello.updates:
             changed = welcome is not self._welcome and welcome != self._welcome

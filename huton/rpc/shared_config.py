@@ -1,4 +1,4 @@
-"""Serialize a ``Config`` for the process that runs a shared node."""
+"""Serialize a ``Config`` for the background process that runs the node of a shared data directory."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ def _config_to_dict(config: Config) -> dict[str, Any]:  # Any: the fields have d
 
 
 def describe_settings(config: Config) -> dict[str, str]:
-    """Format the settings that all users of a shared node should agree on. Secrets appear only as a short hash."""
+    """Format the settings on which all processes that share a node should agree.
+
+    Secrets appear only as a short hash.
+    """
     described = {}
     for name, value in _config_to_dict(config).items():
         if name in SECRET_FIELDS and value is not None:

@@ -7,9 +7,9 @@
     DIR/shared.log      the owners' log
     DIR/shared.agent    marks the directory as owned by an agent, even while that agent restarts
 
-If no process listens on the socket, a client locks ``shared.next`` and passes that lock to a new process, the standby.
-So there is at most one standby, however many clients connect. The standby waits for the lock on ``shared.owner``, and
-takes over as soon as the owner exits.
+The owner is started on demand. If no process listens on ``shared.socket``, a client locks ``shared.next`` and passes
+that lock to a new process, the standby. The lock ensures that there is at most one standby, however many clients
+connect. The standby waits for the lock on ``shared.owner``, and becomes the owner as soon as that lock is free.
 
 The kernel releases these locks when a process exits, so nothing depends on process ids. A new owner replaces the
 sockets, and only the current owner may remove them, so a process cannot remove its successor's sockets.
@@ -144,7 +144,12 @@ class SharedDirectory:
     # ------------------------------------------------------------------ for owners
 
     def launch(self, config: Config, lock_fd: int, prelude: str = "") -> subprocess.Popen[bytes]:
-        """Start a standby process, which waits to take over the directory. It inherits the standby lock *lock_fd*."""
+        """Start a standby process, which will run the directory's node as soon as no other process is running it.
+
+        Args:
+            lock_fd: the file lock that allows only one standby at a time. The new process inherits it.
+            prelude: Python code that the new process runs first.
+        """
         settings = encode_settings(config, lock_fd)
         path = self.path / LOG_FILE
         with suppress(OSError):
@@ -190,7 +195,9 @@ class SharedDirectory:
         return lock_fd
 
     def claim_for_agent(self, *, shared: bool) -> None:
-        """Claim the directory for this agent. If *shared*, other processes may open it and use the agent's node.
+        """Make the current ``huton agent`` process the owner of the data directory.
+
+        If *shared* is true, other processes may open the directory and use the agent's node.
 
         Raises:
             DirectoryLocked: another process already owns the shared directory.

@@ -92,7 +92,7 @@ class ListenAddresses:
 
     @property
     def allows_dns_rebinding(self) -> bool:
-        """Whether the HTTP port is open to DNS rebinding attacks; see ``huton.server.http.auth``."""
+        """Whether a web page could reach the HTTP port through DNS rebinding; see ``huton.server.http.auth``."""
         unlocked = self.tls_for("http") is None and self.token is None and not self.http_hosts
         return self.http is not None and not self.http.is_loopback and unlocked
 

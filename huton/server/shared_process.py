@@ -1,8 +1,8 @@
 """The background process that runs the node of a shared data directory; see ``huton.rpc.shared_directory``.
 
-The first client that needs the node starts this process. While another process owns the directory, this process waits
-as a standby. It exits a few seconds after its last client disconnects, or at once if that client asks for it, as
-``huton.open`` does when it closes.
+The first client that needs the node starts this process. If another process is already running the node, this process
+waits to take over. It exits a few seconds after its last client disconnects. The last client can also ask it to exit at
+once, and a client created by ``huton.open`` does so when it closes.
 
 After SIGTERM, the process keeps running until no client is left, and then exits at once. A service manager may signal
 all processes at the same time, and the clients need the node until they have exited.
@@ -77,10 +77,11 @@ def main() -> None:
 
 
 class _SharedNodeProcess:
-    """Runs the shared node and serves the connected clients.
+    """Runs the node of a shared data directory, and serves the client processes that connect to it.
 
     Args:
-        lock: the file descriptor of the standby lock, to be passed to the next standby process.
+        lock: the descriptor of the file lock that reserves the role of standby, the process that will run the node
+            next. This process passes the lock on to the standby that it starts.
     """
 
     def __init__(self, config: Config, directory: SharedDirectory, lock: int) -> None:

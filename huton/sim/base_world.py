@@ -1,7 +1,7 @@
 """The state that checks, workloads and faults share: virtual time, members, network and the event queue.
 
-The same schedule always gives exactly the same run: time is virtual, random numbers are drawn by key, and no code
-iterates over a set.
+A schedule (the options and faults of one run) always produces exactly the same run. Three things ensure this: time is
+virtual, each random number depends only on the seed and a key that identifies its use, and no code iterates over a set.
 """
 
 from __future__ import annotations
@@ -46,18 +46,19 @@ T = TypeVar("T")
 
 
 class BaseWorld:
-    """The state of one run. ``World`` creates its parts and runs it.
+    """The state of one simulation run. The subclass ``World`` creates the run's components and executes it.
 
     Attributes:
         now: virtual time, in nanoseconds since the start of the run.
         members: the members by name, in order. ``all_names`` lists only the names.
         ids, names: map a member's name to its id, and back.
-        healed: whether the faults have ended for the members in ``healthy_quorum``, which is empty until then.
+        healed: whether the fault injection phase has ended. Faults end only for the members in ``healthy_quorum``,
+            which is empty until then.
         workloads: the clients of all workloads.
         script: the scripted client calls, and a record of the calls made.
         injected_faults: the faults injected so far, with their start times.
-        healed_at, ends_at: when the faults end, and when clients stop starting operations. A ``heal`` fault moves
-            both earlier.
+        healed_at, ends_at: when the faults end, and when clients stop starting operations. If the run injects the
+            special fault ``heal``, both times move earlier.
     """
 
     # Set by ``World``, since these parts are given the world when they are created.
@@ -150,7 +151,7 @@ class BaseWorld:
     # ------------------------------------------------------------------ faults
 
     def record_event(self, event: str, member: SimMember, other: str | None = None) -> None:
-        """Count *event*, which happened at *member*, and fire the fault triggers that wait for this event.
+        """Count *event*, which happened at *member*, and trigger any faults that are waiting for this event.
 
         *other* names the peer involved in the event, if any.
         """

@@ -61,8 +61,11 @@ class CampaignConfig:
     """The settings shared by all runs of a campaign (a series of simulation runs).
 
     Attributes:
-        profiles: the profiles (kinds of run), used in rotation by seed.
-        tier, nodes, duration_ns, beyond_model: see ``draw_schedule``.
+        profiles: the profiles (kinds of run). Consecutive seeds use them in rotation.
+        tier: "core" simulates individual messages; "wire" simulates bytes on connections.
+        nodes: the number of members, or None to derive it from the seed.
+        duration_ns: the length of each run, in virtual time.
+        beyond_model: whether faults may do more damage than the protocol tolerates.
     """
 
     profiles: tuple[str, ...] = DEFAULT_PROFILES
@@ -84,10 +87,10 @@ class CampaignConfig:
 
     @property
     def expected_events(self) -> tuple[str, ...]:
-        """The events and faults that must occur at least once in a sufficiently long campaign (a series of runs).
+        """The names of the faults and events that a long series of runs with these settings is expected to cover.
 
-        These are the faults in the campaign's profiles (kinds of run), and the events that trigger or end those faults.
-        If the profiles contain every fault that the chosen simulator tier supports, all events are expected.
+        The result lists each fault that the selected profiles (kinds of run) can inject, and each event that starts or
+        ends one of those faults. If the profiles can inject every available fault, the result lists all events.
         """
         faults = [name for name in FAULTS if TIER_BY_FAULT.get(name, self.tier) == self.tier]
         templates = [template for name in self.profiles for template in load_profile(name).templates]
@@ -99,7 +102,7 @@ class CampaignConfig:
 
 @attrs.define
 class CampaignStats:
-    """The accumulated results of a campaign.
+    """The accumulated results of a campaign (a series of simulation runs).
 
     Attributes:
         runs: the number of finished runs.

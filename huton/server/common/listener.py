@@ -55,13 +55,15 @@ RESERVED_FILES: Final = 300
 
 
 class ClientSlot:
-    """Tracks whether a connection is still unauthenticated or counts against the client limit.
+    """Tracks how one connection counts against the connection limits of its port.
+
+    A new connection counts as unauthenticated. After ``admit``, it counts against the limit on clients instead.
 
     Args:
         stats: the port's statistics.
         pending: the port's unauthenticated connections.
-        scope: cancelling it closes the connection.
-        warn: see the attribute.
+        scope: the cancel scope that closes the connection when it is cancelled.
+        warn: stored as the attribute ``warn``.
 
     Attributes:
         admitted: whether the connection counts against the client limit.
@@ -126,9 +128,11 @@ async def listen(
         tls: the TLS context for client connections, if any.
         stats: the statistics to update.
         warning_log: the rate-limited log shared by all ports of the node.
-        connections_max: the client limit. It is lowered to fit the open file limit, so that clients cannot lock out
-            peers. Connections are counted separately until *handle* calls ``ClientSlot.admit``.
-        refusal: the error sent immediately to a connection over the limit. With None, *handle* must refuse it.
+        connections_max: the maximum number of clients. It is lowered to fit the open file limit, so that clients cannot
+            use up the file descriptors needed for other cluster members. A connection counts as a client only after
+            *handle* calls ``ClientSlot.admit``. Until then, a separate limit applies.
+        refusal: the error to send immediately to a new connection if the client limit is reached. If None, *handle*
+            must refuse such connections itself.
         auth_timeout_s: how long a connection may stay unauthenticated; ``AUTH_TIMEOUT_S`` by default.
         background_tasks: tasks to run for as long as the listener runs.
         task_status: receives the bound address, with the actual port.
@@ -221,7 +225,9 @@ async def _tls_handshake(stream: trio.abc.Stream, warn: Callable[[str, str], Non
 
 
 async def send(stream: trio.abc.Stream, pieces: Sequence[bytes]) -> None:
-    """Send the *pieces* of a reply in order. A large reply has a timeout and counts against the reply memory budget.
+    """Send the *pieces* of a reply in order.
+
+    Sending a large reply has a timeout, and counts against the memory limit for replies that clients have not read.
 
     Raises:
         BrokenResourceError: the client disconnected, exceeded ``SEND_TIMEOUT_S``, or was evicted for reading slowly.

@@ -1,7 +1,8 @@
 """Limit the memory of large replies that clients have not read yet, across all connections of an event loop.
 
-A handler that may build a large reply first waits for its turn. It then reads the data and checks the budget, without
-yielding between these two steps:
+A request handler that may build a large reply first calls ``wait_turn``, which lets one such handler proceed per event
+loop iteration. The handler then reads the data and checks that it fits in the memory budget, with no ``await`` between
+these two steps:
 
     await budget.wait_turn()
     entries = bucket.get_many_local(keys)
@@ -42,7 +43,7 @@ SLOW_CLIENT_TIMEOUT_S: Final = 2.0
 
 
 class ReplyLimiter(Protocol):
-    """The part of ``ReplyBudget`` that handlers use before they build a large reply."""
+    """The methods of ``ReplyBudget`` that a request handler calls to wait for memory before it builds a large reply."""
 
     @property
     def size(self) -> int: ...

@@ -70,9 +70,10 @@ class RequestBudget:
         self._released.set()
 
     async def _wait_or_evict(self) -> None:
-        """Disconnect the longest-idle client if it has exceeded ``IDLE_TIMEOUT_S``.
+        """Wait for memory, and free some by disconnecting an idle client if possible.
 
-        Then wait until memory is released or the next client exceeds that timeout.
+        Of the clients that have reserved memory, the one that has been idle longest is disconnected if it has sent
+        nothing for ``IDLE_TIMEOUT_S``. The wait ends when memory is released or another client reaches that timeout.
         """
         if self._released.is_set():
             self._released = trio.Event()

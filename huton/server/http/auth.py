@@ -1,10 +1,12 @@
 """Check the bearer token and ``Host`` header of a request, without I/O.
 
-A node without a token must check ``Host`` to prevent DNS rebinding. The owner of ``evil.example`` can point that name
-to 127.0.0.1 after a browser has loaded a page from that site. The page can then query the user's machine and read the
-responses, because the origin is unchanged. However, the browser still sends ``evil.example`` in ``Host``. A
-cross-origin page can neither read nor write: the browser hides the responses, and the CORS preflight for ``PUT`` and
-``DELETE`` fails.
+A node without a token must check ``Host`` to prevent DNS rebinding. In that attack, a browser loads a page from
+``evil.example``, and the site's owner then points that name to 127.0.0.1. The page can now query the user's machine and
+read the responses, because its origin is unchanged. However, the browser still sends ``evil.example`` in ``Host``, so
+the node can reject the request.
+
+Ordinary cross-origin requests need no such check. The browser hides their responses from the page, and the CORS
+preflight for ``PUT`` and ``DELETE`` fails.
 """
 
 from __future__ import annotations
@@ -76,7 +78,8 @@ class AccessPolicy:
     Attributes:
         token: the required bearer token, if any.
         admin_token: if set, it is accepted everywhere and is required for admin operations.
-        hosts: see ``allowed_hosts``. Also None if a token or TLS already prevents DNS rebinding.
+        hosts: the names allowed in the ``Host`` header, besides loopback names and IP addresses. None allows any name,
+            for example because a token or TLS already prevents DNS rebinding. See ``allowed_hosts``.
     """
 
     token: bytes | None

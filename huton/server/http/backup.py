@@ -24,9 +24,9 @@ async def get_backup(context: ServerContext, request: Request) -> Response:
 
 
 async def _prefetch_first_block(blocks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-    """Fetch the first item of *blocks*, and yield ``b""`` to signal that the fetch succeeded.
+    """Yield ``b""`` once the first item of *blocks* has been fetched, then yield all items, including the first.
 
-    Then yield all blocks, including the first.
+    The empty item lets the caller detect an early failure before it sends the response headers.
     """
     async with aclosing(blocks):
         first = await anext(blocks)

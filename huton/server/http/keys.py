@@ -174,7 +174,9 @@ async def _change_with_retries(
     *,
     creates: bool = False,
 ) -> T:
-    """Apply a conditional write by read and compare-and-swap, for clusters that do not support transactions yet.
+    """Make a conditional write: read the key, check *condition*, and write with compare-and-swap.
+
+    This is the fallback for clusters whose data format is too old to support transactions.
 
     Args:
         change: performs the write, given the expected revision.

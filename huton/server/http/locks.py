@@ -108,9 +108,10 @@ def _acquired_response(fence: int, ttl: int) -> Response:
 
 
 async def delete_lock(context: ServerContext, request: Request) -> Response:
-    """Release the lock that the request identifies by the holder's ``token``, its fencing token (``fence``) or both.
+    """Release a lock. The request identifies the holder by the query parameter ``token``, ``fence`` or both.
 
-    Any client can force a release by passing only ``fence``.
+    ``token`` is the holder's private token. ``fence`` is the fencing token, which is public, so any client can force a
+    release by passing only ``fence``.
     """
     (name,) = request.path_parameters
     token, fence = _pop_token(request.query), _pop_fence(request.query)
@@ -147,8 +148,8 @@ async def list_locks(context: ServerContext, request: Request) -> Response:
 def locks_json(state: StateReader, cluster_time: int, start: bytes, maximum: int) -> list[dict[str, object]]:
     """Return the JSON form of up to *maximum* locks, starting at the lock name *start*.
 
-    Only locks that have a holder or waiters are included. The internal locks on which contending transactions queue are
-    left out.
+    Only locks that have a holder or waiters are included. Internal locks, which huton uses to run conflicting
+    transactions one at a time, are left out.
     """
     now = max(cluster_time, state.cluster_time)
     # Expired locks are removed quickly, so the scan skips only a few.

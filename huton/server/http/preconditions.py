@@ -55,7 +55,8 @@ def _is_in(revision: int | None, revisions: frozenset[int] | Literal["*"]) -> bo
 def parse_preconditions(headers: Iterable[tuple[bytes, bytes]], *, writes: bool = False) -> Preconditions:
     """Parse the preconditions in *headers*, whose names must be in lower case.
 
-    Date conditions are ignored because keys have no dates (§13.1.3). ``Range`` is ignored too, as §14.2 allows.
+    Date conditions are ignored because keys have no dates (RFC 9110 §13.1.3). ``Range`` is ignored too, as §14.2
+    allows.
 
     Args:
         writes: the request is a write. ``If-Unmodified-Since`` is then refused, unless ``If-Match`` overrides it

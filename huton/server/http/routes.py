@@ -95,7 +95,8 @@ def find_route(method: bytes, target: bytes) -> tuple[RouteHandler, tuple[bytes,
 async def dispatch(context: ServerContext, verb: bytes, handler: RouteHandler, request: Request) -> Response:
     """Call *handler* for *request*, whose HTTP method is *verb*, and convert errors to responses.
 
-    Preconditions are evaluated or refused here, so a new route cannot ignore them (RFC 9110 §13.2.1).
+    Precondition headers such as ``If-Match`` are evaluated or refused here, so that the handler of a new route cannot
+    ignore them by mistake (RFC 9110 §13.2.1).
     """
     try:
         if handler in (get_key, put_key, delete_key) or verb == b"OPTIONS":

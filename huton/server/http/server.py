@@ -77,10 +77,11 @@ async def serve_http(
     Args:
         tls: the TLS context for client connections, if any.
         token: the token that clients must send as ``Authorization: Bearer``, if any.
-        admin_token: the token for membership and leadership changes. If only *token* is set, those are disabled.
-        hosts: host names to accept in addition to loopback names, IP addresses and the advertised name. None accepts
-            any name, and so does an empty list on a non-loopback *address*. Without *tls* or *token*, accepting any
-            name allows DNS rebinding.
+        admin_token: the token for membership and leadership changes. If *token* is set and *admin_token* is not, the
+            server refuses such changes.
+        hosts: names to accept in the ``Host`` header, in addition to loopback names, IP addresses and the node's
+            advertised name. Any name is accepted if *hosts* is None, or if it is empty and *address* is not a loopback
+            address. Unless *tls* or *token* is set, accepting any name allows DNS rebinding attacks.
         task_status: receives the bound address, with the actual port.
 
     Raises:

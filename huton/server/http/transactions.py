@@ -24,7 +24,7 @@ __all__ = ["put_transaction"]
 class TransactionItem(JsonEntry, frozen=True, forbid_unknown_fields=True):
     """One line of a transaction request: a key to compare, write or delete.
 
-    The line has the format of an entry in a key listing, with additional fields.
+    The line has the same JSON fields as an entry in the response that lists a bucket's keys, plus the fields below.
 
     Attributes:
         mod_revision: the revision that the key must have, or 0 if it must not exist. None skips the comparison.

@@ -3,8 +3,8 @@
     id: 1815                                                       the revision to resume from
     data: {"revision":1815,"reset":false,"complete":true,"changes":[{"kind":"set","key":"ada",...}]}
 
-Each event is one batch. A browser that reconnects sends the last ``id`` and resumes from there. The stream ends when
-this member loses contact with its cluster.
+Each event holds one batch of changes. A browser that reconnects sends the last ``id`` that it received, and the stream
+resumes from there. The stream ends when this member loses contact with its cluster.
 """
 
 from __future__ import annotations
@@ -93,9 +93,10 @@ def retry_later_response(reason: str) -> Response:
 async def _stream_events(
     cursor: WatchCursor, context: ServerContext, *, send_retry: bool
 ) -> AsyncGenerator[bytes, None]:
-    """Open the watch and yield the cluster id, then yield the server-sent events.
+    """Open the watch *cursor*, and yield its changes as server-sent events.
 
-    Each event is built only after the previous event has been sent.
+    The first item is not an event but the cluster id. It tells the caller that the watch has opened. Each event is
+    built only after the previous event has been sent.
     """
     await cursor.open()
     try:

@@ -55,7 +55,7 @@ class PipelineBudget:
 
     Attributes:
         size: the buffered bytes.
-        blocked_senders: the cancel scopes of the blocked sends to those clients, oldest first.
+        blocked_senders: a cancel scope for each send that is blocked because its client is not reading, oldest first.
     """
 
     def __init__(self) -> None:
@@ -91,8 +91,9 @@ class StreamTransport:
     Args:
         session: the client's session.
         polled_stream: the connection.
-        pipeline_budget: the server's read-ahead budget.
-        slot: counts the connection against the client limit, from the first reply after authentication on.
+        pipeline_budget: limits the input that the server buffers from clients that are not reading their replies.
+        slot: counts the connection against the server's client limit, starting with the first reply after the client
+            has authenticated.
     """
 
     def __init__(
@@ -121,7 +122,7 @@ class StreamTransport:
 
     @property
     def call_soon(self) -> Callable[[Callable[[], None]], None]:
-        """A function that schedules a callback in the current reactor iteration."""
+        """A function that schedules a callback in the current iteration of the node's I/O loop (the reactor)."""
         return self._polled_stream.soon
 
     def wake(self) -> None:
@@ -196,7 +197,7 @@ class StreamTransport:
             raise broken
 
     async def _read_ahead_loop(self, sending: trio.CancelScope) -> None:
-        """Buffer incoming data, up to the read-ahead limits."""
+        """Buffer the client's input while a send to that client is blocked, until the buffer limits are reached."""
         if self._buffered_bytes:
             self._pipeline_budget.blocked_senders[sending] = None
         try:

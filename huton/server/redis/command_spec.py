@@ -95,7 +95,8 @@ class SetCommand:
     """A command that sets keys and replies with OK. Consecutive commands of this kind in a pipeline share one write.
 
     Attributes:
-        items: returns the key-value pairs of a command that has no other arguments.
+        items: a function that returns the key-value pairs to set. The command must have no other arguments, such as
+            options.
     """
 
     items: Callable[[Command], Sequence[tuple[bytes, bytes]]]
@@ -106,8 +107,8 @@ class WriteCommand:
     """A command that makes exactly one write.
 
     Attributes:
-        submit: executes the command. It must submit the write before it first suspends, because the connection's next
-            command is submitted at that point.
+        submit: the async function that executes the command. It must submit its write before it first suspends. The
+            next pipelined command starts as soon as this one suspends, so a later write would be out of order.
     """
 
     submit: CommandHandler
@@ -177,8 +178,9 @@ class CommandGroup:
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as the command *name*, and leaves the function unchanged.
 
-        *kind* is ``LocalCommand``, ``read_key``, ``read_keys``, ``WriteCommand``, ``alone`` or ``Dispatch``. It
-        determines the function's signature. ``CommandSpec`` describes the other arguments.
+        *kind* says how the command is executed, and determines the signature that the decorated function must have. It
+        is one of ``LocalCommand``, ``read_key``, ``read_keys``, ``WriteCommand``, ``alone`` and ``Dispatch``.
+        ``CommandSpec`` describes the other arguments.
         """
 
         def decorate(function: F) -> F:

@@ -1,6 +1,6 @@
 """Look up Redis commands, and describe them to clients with the ``COMMAND`` command.
 
-A module registers its commands when this module imports it. See ``CommandGroup.register``.
+Each module of commands registers them with ``CommandGroup.register`` when it is imported from here.
 """
 
 from __future__ import annotations

@@ -156,8 +156,9 @@ class RedisConnection:
     def _has_next(self) -> bool:
         """Return whether a received command is waiting to be executed.
 
-        The parser holds back input from an unauthenticated client. After a successful AUTH, this method first parses
-        that input with the higher size limits for authenticated clients.
+        For an unauthenticated client, the parser parses one command at a time and keeps the remaining input unparsed.
+        If the client has just authenticated, this method first parses that remaining input, using the higher size
+        limits for authenticated clients.
         """
         if self._replied < len(self._commands):
             return True
@@ -171,9 +172,9 @@ class RedisConnection:
         return bool(self._commands)
 
     def queue_replies(self, replies: Sequence[Reply]) -> None:
-        """Queue *replies* to the first commands of the group that ``next_run`` last returned.
+        """Queue *replies* for sending. They answer, in order, the commands that ``next_run`` last returned.
 
-        If some commands of that group are still unanswered, ``next_run`` returns them again.
+        If there are fewer replies than commands, the next call of ``next_run`` returns the unanswered commands again.
         """
         stats = self.session.server.stats
         for reply in replies:

@@ -1,8 +1,9 @@
 """A fast path for the most common requests: a single GET or SET without options or pipelining.
 
-The general connection handler parses and batches each command, and is resumed once for the request and once for the
-result. That overhead costs more than the command itself. The fast path uses plain callbacks instead, while the handler
-stays suspended. The fast path passes anything unusual to the handler. Both give the same replies to GET and SET.
+The general connection handler is a coroutine that parses and batches commands. It is resumed twice per command: once
+for the request and once for the result. That overhead costs more than a GET or SET itself. The fast path therefore uses
+plain callbacks while the handler stays suspended, and passes anything unusual back to the handler. The client gets the
+same replies either way.
 """
 
 from __future__ import annotations
@@ -45,10 +46,11 @@ SET_RESULT_PREFIX: Final = encode_result(RevisionResult(0))[:-1]
 
 
 class FastPath:
-    """The fast path of one connection.
+    """Serves one connection's single GET and SET commands with callbacks, bypassing the general connection handler.
 
     Args:
-        connection: receives the commands and unsent replies that the fast path cannot handle.
+        connection: the connection's protocol state. The fast path queues there any command that it cannot execute, and
+            any reply that it cannot send immediately.
         transport: the client's transport.
     """
 

@@ -1,7 +1,7 @@
-"""Execute a run (a group of adjacent pipelined commands) in order, with batching.
+"""Execute a group of adjacent pipelined commands in order, with batching. Such a group is called a run.
 
-A run of reads shares one linearizable read. A run of writes is submitted in order without waiting for each result, and
-adjacent commands that only set keys share one atomic write.
+If the commands are reads, they share one linearizable read. If they are writes, they are submitted in order without
+waiting for each result, and adjacent commands that only set keys share one atomic write.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ Each job starts when the previous job first suspends.
 async def execute_run(session: RedisSession, run: CommandRun, in_order: OrderedRunner) -> Sequence[Reply]:
     """Execute one or more commands from the start of *run* (a group of pipelined commands), and return their replies.
 
-    This function awaits only the session's backend, the memory budget for replies, and *in_order*.
+    *in_order* is a function that runs jobs concurrently, starting them in order. ``execute_run`` awaits nothing except
+    *in_order*, the session's backend, and the memory budget for replies.
     """
     action, command = run[0]
     # Single commands get shortcuts, because clients that do not pipeline send one at a time.
@@ -130,9 +131,9 @@ async def _execute_writes(
 
 
 async def _submit_next(session: RedisSession, batches: Sequence[WriteBatch], index: int) -> None:
-    """Submit ``batches[index]``, unless an earlier batch failed validation.
+    """Submit ``batches[index]``, a batch of pipelined writes, unless an earlier batch was rejected as invalid.
 
-    The commands of that earlier batch must be retried before any later command is submitted.
+    The commands of a rejected batch are retried one by one. To preserve the order, later batches must wait for that.
     """
     if index == 0 or (batches[index - 1].started and batches[index - 1].validation_error is None):
         await batches[index].submit(session)

@@ -1,8 +1,8 @@
 """The Redis server: accept connections and run their handlers.
 
-The node's reactor resumes connection handlers directly, without waking a trio task. A handler executes the received
-commands in order, writes all replies, and then reads more input. The connection's trio task handles only operations
-that block; see ``huton.server.redis.client_io``.
+Each connection has a handler coroutine, which executes the received commands in order, writes all replies, and then
+reads more input. The node's I/O loop (the reactor) resumes these coroutines directly, without waking a trio task. Each
+connection also has a trio task, which performs only the operations that block; see ``huton.server.redis.client_io``.
 """
 
 from __future__ import annotations
@@ -98,7 +98,8 @@ def _version() -> str:
 class _ReactorReplyBudget:
     """Adapts a ``ReplyBudget`` (the memory limit for large replies) for handlers that do not run in a trio task.
 
-    The reactor resumes those handlers directly, so this adapter does the waiting in the connection's trio task.
+    The node's I/O loop (the reactor) resumes those handlers directly, so they cannot await trio operations. This
+    adapter waits on their behalf in the connection's trio task.
     """
 
     def __init__(self, reply_budget: ReplyBudget) -> None:

@@ -39,7 +39,7 @@ class RedisSession:
         protocol: the RESP version of replies, 2 or 3.
         authenticated: whether the client has authenticated. Always true if the server has no password.
         closing: whether to close the connection after sending the pending replies.
-        partial_command_bytes: the memory that the incomplete command will need, if there is one.
+        partial_command_bytes: the memory that a partly received command will need, if there is such a command.
         messages: encoded push messages that have not been sent yet.
         wake: wakes the connection handler so that it sends the push messages.
         transport: the connection's transport, while its handler is running.
@@ -47,7 +47,7 @@ class RedisSession:
             three attributes are managed by ``huton.server.redis.commands.transactions``.
         queued_bytes: the total size of the queued commands.
         transaction_aborted: whether a command was rejected while queueing.
-        watched: the watches, by bucket and key.
+        watched: the keys that the client watches with WATCH, indexed by bucket and key.
     """
 
     def __init__(self, server: ServerState, client_id: int, warn: Callable[[str, str], None] | None = None) -> None:

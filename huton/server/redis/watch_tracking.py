@@ -1,6 +1,7 @@
 """Detect changes to a key under WATCH even if they cancel out, such as creating the key and deleting it again.
 
-The conditions of a transaction compare only the current state, so they miss such changes. Two more checks detect them:
+EXEC submits a transaction with conditions on the watched keys. Those conditions compare only the current state, so they
+miss changes that cancel out. Two more checks detect such changes:
 
 1. From WATCH on, this node follows the changes that it applies (``KeyWatches``). EXEC makes a linearizable read, and
    then checks whether a watched key was written.
@@ -102,10 +103,10 @@ class KeyWatches:
         return conditions
 
     async def _mark_absent(self, absent: list[KeyWatch]) -> int | None:
-        """Ask the cluster to track whether any of the *absent* keys gets created. Return the request's revision.
+        """Ask the cluster to track whether any of the watched keys in *absent*, which do not exist, gets created.
 
-        Return None if *absent* is empty, if the cluster's data format version is too old, or if the cluster's storage
-        is full.
+        Return the revision at which the tracking starts. Return None, and track nothing, if *absent* is empty, if the
+        cluster's data format is too old, or if the cluster's storage is full.
         """
         if not absent or self._backend.data_version < COMMAND_SINCE[MarkAbsent]:
             return None

@@ -30,7 +30,10 @@ class WatchedKey:
 
 
 def read_watched_key(backend: ReadWriteBackend, state: StateReader, bucket: bytes, key: bytes) -> WatchedKey:
-    """Read the validated *key* from *state*, which must come from *backend*."""
+    """Read *key* from *state*, and return its value, its TTL, and conditions that hold while it is unchanged.
+
+    The caller must have validated *key*, and must have obtained *state* from *backend*.
+    """
     entry, expiry = get_entry(state, bucket, key), get_expiry(state, bucket, key)
     if entry is None or expiry is None:
         return WatchedKey(None, None, [AtRevision(bucket, key, (0,))])

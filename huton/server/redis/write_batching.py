@@ -43,7 +43,9 @@ BATCH_BYTES_MAX: Final = 262_144
 
 @attrs.define
 class WriteBatch:
-    """One write, made of either one ``WriteCommand`` or several merged ``SetCommand`` items.
+    """Pipelined Redis commands that are submitted to the cluster as one write.
+
+    A batch holds either one ``WriteCommand``, or one or more ``SetCommand`` items, which only set keys.
 
     Attributes:
         commands: at least one command.

@@ -1,7 +1,7 @@
 """The invariants that the simulator checks during a run, one class per invariant.
 
-``CHECKS`` is the default set. To test a custom state machine, add your own checks:
-``simulate(schedule, checks=(*CHECKS, Conserved))``.
+``CHECKS`` is the default set. To test a custom state machine, add a check class of your own, for example
+``simulate(schedule, checks=(*CHECKS, Conserved))`` for a class named ``Conserved``.
 """
 
 from __future__ import annotations

@@ -76,7 +76,10 @@ class StaleEpochIgnored(Check):
 
 
 class ReadYourWritesCheck(Check):
-    """A member applies a write locally before it acknowledges the write, unless the member is lagging."""
+    """A member applies a write to its own state before it acknowledges the write to the client.
+
+    A member that has fallen far behind the leader is exempt, because it waits only a limited time to catch up.
+    """
 
     name = "own-writes"
     source = "huton/replica/requests/read_your_writes.py"

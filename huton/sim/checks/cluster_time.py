@@ -49,10 +49,14 @@ class LeaderClock:
 class ClusterTimeCheck(Check):
     """Cluster time never decreases along the log, and advances no faster than the leader's clock.
 
-    Cluster time is the timestamp that the leader puts on each log entry. A jump of the leader's clock advances cluster
-    time by at most one election timeout. While the cluster has no leader, cluster time is paused, because a new leader
-    resumes from the last time that the previous leader wrote or sent. The cluster time that passes between two entries
-    therefore never exceeds the real time between them.
+    Cluster time is the timestamp that the leader puts on each log entry. The check relies on two rules:
+
+    - If the leader's clock jumps, cluster time advances by at most one election timeout.
+    - Cluster time is paused while the cluster has no leader, because a new leader resumes from the last timestamp that
+      the previous leader wrote or sent.
+
+    Apart from clock jumps and drift, the timestamps of two entries therefore never differ by more than the real time
+    that passed between them.
     """
 
     name = "expiry-alike"

@@ -1,4 +1,4 @@
-"""Check the condition under which a node answers linearizable reads without a read index."""
+"""Check that a node never serves stale data when it answers a linearizable read without contacting a quorum."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ __all__ = ["ReadAloneFreshness"]
 
 
 class ReadAloneFreshness(Check):
-    """While a member may read alone (``Replica.may_read_alone``), no member has committed an entry that it lacks."""
+    """A member that may serve linearizable reads without contacting a quorum has applied every committed entry.
+
+    ``Replica.may_read_alone`` grants that permission, and only to the cluster's sole voter.
+    """
 
     name = "read-freshness"
     source = "docs/direct-reads.md"

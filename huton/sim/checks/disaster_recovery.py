@@ -80,7 +80,8 @@ class DisasterRecovery(Check):
 
         Args:
             cluster_time: the time from which remaining TTLs are measured.
-            tail: the data of the log entries after *index*. Keys that these entries mention or clear are not compared.
+            tail: the encoded commands of the log entries after *index*. A key is not compared if one of these commands
+                mentions it or clears its bucket.
             since: keys that expire by this time count as expired. Defaults to *cluster_time*.
         """
         replay = self.world.checks.find(SnapshotEqualsReplay)

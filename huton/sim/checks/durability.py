@@ -162,7 +162,10 @@ class AckMatchesLeader(Check):
 
 
 class RoundEcho(Check):
-    """A follower acknowledges only heartbeat rounds (for linearizable reads) that the leader has really started."""
+    """A follower never acknowledges a heartbeat round that the leader has not started.
+
+    The leader numbers its rounds of heartbeats, and uses the acknowledgements to confirm linearizable reads.
+    """
 
     name = "round-echo"
     source = "Raft thesis §6.4"

@@ -201,8 +201,9 @@ class CheckEngine:
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         """Notify the checks that *member* has applied *command*.
 
-        This runs inside the state machine, where an exception would become the command's result. Violations are
-        therefore deferred and raised after the step.
+        This method is called inside the state machine, which would catch an exception and treat it as the command's
+        result. If a check fails, its ``Violation`` is therefore saved, and raised once the member has finished handling
+        the current event.
         """
         try:
             for hook in self._apply_hooks:

@@ -96,7 +96,10 @@ class CheckHooks(CheckInfo):
     # ---- the state machine and its clients
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
-        """Called when *member* has applied a command. A violation raised here is reported after the step."""
+        """Called when *member* has applied a command.
+
+        A ``Violation`` raised here is reported only once the member has finished handling the current event.
+        """
 
     def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
         """Called when *member* has replaced its state with *state* from a snapshot."""

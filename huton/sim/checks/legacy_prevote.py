@@ -1,6 +1,7 @@
 """Check the special handling of PreVote rejections from members that run an older version of huton.
 
-A candidate may ignore such a rejection only if the leader has just gone silent.
+An older member rejects all PreVotes for one election timeout after its last contact with the leader. To speed up
+failover, a candidate may ignore such a rejection, but only if it has just lost contact with the leader itself.
 """
 
 from __future__ import annotations
@@ -35,13 +36,14 @@ def has_legacy_members(options: Options) -> bool:
 
 
 class LegacyPreVote(Check):
-    """A pre-candidate counts an older version's PreVote rejection as a grant only when the leader has just gone silent.
+    """A member counts an older member's PreVote rejection as a grant only just after losing contact with the leader.
 
-    A pre-candidate is a member that has sent PreVotes and is waiting for the replies. "Just" means within one election
-    timeout of the pre-candidate's last contact with the leader.
+    An older member runs an older version of huton, which rejects all PreVotes for one election timeout after it last
+    heard from the leader. The requesting member may override such a rejection only within one election timeout of its
+    own last contact with the leader.
 
-    The older member may go on to deny the real vote too. If that is the first denial that the candidate receives, the
-    candidate must ask the older member to campaign instead.
+    The older member may then deny the real vote too. If that is the first denial that the candidate receives, the
+    candidate must ask the older member to start an election instead.
     """
 
     name = "overruled"

@@ -64,7 +64,7 @@ class LockModel:
         return (self.token == token and now < self.expires_at) or any(token == other for other, _ in self.queue)
 
     def token_with_only_attempt(self, attempt: bytes) -> bytes:
-        """Return the token of the client that made *attempt*, if that is the client's only attempt to acquire the lock.
+        """Return the token of the client whose only attempt to acquire the lock has the id *attempt*.
 
         Return b"" if there is no such client.
         """
@@ -73,8 +73,8 @@ class LockModel:
     def available_at(self, token: bytes) -> int:
         """Return the earliest time, on the replicated clock, at which the client with *token* may acquire the lock.
 
-        The result is the lock's expiry time, plus 1 s for each node that has a waiting client ahead of this client in
-        the queue.
+        The result is the lock's expiry time plus a grace period for the clients that are ahead in the queue. The grace
+        period is 1 s for each distinct node that those clients use.
         """
         nodes: list[str] = []
         for other, node in self.queue:

@@ -220,9 +220,10 @@ class QuorumPreserved(Check):
 
 
 class RemovalJustified(Check):
-    """A member stops after a removal notice only if it really was removed, and has no newer evidence of membership.
+    """A member that is told of its removal from the cluster stops only if the removal is real and still current.
 
-    Two things count as newer evidence: contact with a leader, and a later configuration in the member's own log.
+    The member must keep running if it is in contact with a leader, or if its own log has a configuration that is newer
+    than the removal.
     """
 
     name = "removed"
@@ -259,7 +260,10 @@ class RemovalJustified(Check):
 
 
 class RemovalNoticeFresh(Check):
-    """A member catches up with the log before it sends a removal notice, because the removed node may have rejoined."""
+    """A member catches up with the committed log before it tells another node that the node was removed.
+
+    Otherwise the member could miss a later entry that added the node to the cluster again.
+    """
 
     name = "removal-known"
     source = "huton/raft/membership.py, notify_non_members"

@@ -64,7 +64,10 @@ class BoundedReadRetries(Check):
 
 
 class WritesRequeuedOnDisconnect(Check):
-    """A member that loses its connection to the leader queues its forwarded writes again, as the replies are lost."""
+    """A member that loses its connection to the leader queues the writes that it had forwarded, to send them again.
+
+    The member must not keep waiting for the leader's replies, because they were lost with the connection.
+    """
 
     name = "asks-again"
     source = "huton/replica/requests/router.py, on_peer_unreachable"
@@ -102,7 +105,10 @@ class QueueBounds(Check):
 
 
 def _transient_queue_sizes(member: SimMember) -> Iterator[tuple[str, int, int]]:
-    """Yield (label, size, limit) for the queues that must be checked right after a request, when they peak briefly."""
+    """Yield (label, size, limit) for the queues that are checked right after each client request.
+
+    These queues peak only briefly, so a periodic check would miss an overflow.
+    """
     options, replica = member.world.options, member.replica
     assert replica is not None, "a member that accepts a request is running"
     yield "client writes sent to the leader", replica.writes.queue.inflight, options.requests_max

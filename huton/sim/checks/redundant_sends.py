@@ -23,15 +23,14 @@ __all__ = ["BoundedResends", "SnapshotNeeded"]
 
 
 class SnapshotNeeded(Check):
-    """A leader sends a snapshot only to a follower that lacks compacted entries, or has just rejected an append.
+    """A leader sends a snapshot to a follower only when the follower needs one.
 
-    A snapshot is expensive, because it contains all the data. The leader must therefore first probe the follower's log
-    with an AppendEntries in two cases:
+    That is the case if the follower lacks entries that the leader has compacted, or has just rejected an AppendEntries.
+    A rejection justifies the snapshot even if the missing entries reach the follower afterwards.
 
-    - the follower has not replied yet;
-    - the messages that are in flight may have brought the follower up to date.
-
-    If the follower rejects an append, the snapshot is justified even if the missing entries arrive afterwards.
+    A snapshot is expensive, because it contains all the data. If the leader is unsure what the follower has, it must
+    therefore first send an AppendEntries to find out. The leader is unsure if the follower has not replied yet, or if
+    messages in flight may have brought the follower up to date.
     """
 
     name = "snapshot-needed"
@@ -80,8 +79,9 @@ class BoundedResends(Check):
     """After a message loss, a leader resends each in-flight entry once, plus at most two extra messages.
 
     The leader assumes a loss when the follower rejects an append, the follower restarts, or the connection breaks. The
-    leader then sends a probe to find the index up to which the logs match. The reply to a concurrent heartbeat may
-    arrive before the reply to the probe and cause further resends. The two extra messages allow for those resends.
+    leader then sends a probe: an AppendEntries that tests up to which index the two logs match. If the follower's reply
+    to a heartbeat arrives before its reply to the probe, the leader may resend some entries again. That is why the
+    check allows two extra messages.
     """
 
     name = "sent-again"

@@ -15,7 +15,9 @@ __all__ = ["ReferenceReplay"]
 
 
 class ReferenceReplay:
-    """A lazy replay of all applied commands in log order. Each command is applied at most once.
+    """Computes the expected state at any log index, by replaying the applied commands on a separate state machine.
+
+    Commands are replayed in log order, only when they are needed, and at most once each.
 
     Args:
         initial_state: the state before the first command. Defaults to empty.

@@ -1,4 +1,4 @@
-"""Check each member's session table against a reference model that is derived from the log.
+"""Check each member's table of client sessions against a reference model that is derived from the log.
 
 The model deliberately duplicates the rules in ``huton/replica/sessions/table.py``, because comparing members with each
 other would miss a bug that they all share.

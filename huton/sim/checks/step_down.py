@@ -39,10 +39,11 @@ class Leadership:
 
     Attributes:
         heartbeat_deadline: when the next heartbeat is due.
-        responders: the peers that have replied since a quorum last replied. Never iterated, so order does not matter.
+        responders: the peers that have replied since the leader last heard from a full quorum. The set is never
+            iterated, so its order cannot make a run nondeterministic.
         no_quorum_beats: the time since a quorum last replied.
         pending_since: when the oldest pending disk write started.
-        stalled_beats: how long that write has been the oldest pending write.
+        stalled_beats: how long the same disk write has been the oldest pending one.
         disk_full_beats: how long the disk has been full while another member could have taken over.
         transfer_deadline: the deadline of the current leadership transfer; None if there is none.
         transfer_beats: the time since that transfer started. The leader holds back commands during a transfer.

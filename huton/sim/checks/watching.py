@@ -41,10 +41,10 @@ REVISION_MAX: int = 1 << 62
 
 
 class WatchCompleteness(Check):
-    """Across reconnects, a watcher receives each change under its prefix exactly once and in order, or a reset.
+    """A watcher receives each change to the keys that it watches exactly once and in order, even if it reconnects.
 
-    A reset delivers all current keys instead of the individual changes. The member sends a reset if it no longer has
-    the changes that the watcher missed.
+    The one exception is a reset. If the member no longer has the changes that the watcher missed, it sends all current
+    keys instead of the individual changes.
     """
 
     name = "watched-whole"

@@ -67,9 +67,9 @@ EXPIRE_CONDITIONS: Final[Mapping[bytes, ExpireCondition]] = {
 def parse_packed_ttl(
     session: RedisSession, argument: bytes, unit: int, *, absolute: bool, name: bytes, minimum: int = 1
 ) -> int:
-    """Parse the expiry in *argument*, and return it as a TTL in the packed format of ``huton.kv.ttl``.
+    """Parse the expiry in *argument*, and return it as a TTL that ``huton.kv.ttl`` has packed into 64 bits.
 
-    A TTL above ``TTL_NS_MAX`` is accepted only if the data format version that the cluster uses supports such TTLs.
+    A TTL above ``TTL_NS_MAX`` is accepted only if the cluster's data format is new enough to store it.
     """
     ttl_max_ns = LONG_TTL_NS_MAX if session.backend.data_version >= LONG_TTL_SINCE else TTL_NS_MAX
     clock = session.server.clock
@@ -91,7 +91,7 @@ def parse_ttl_ns(
     """Convert the expiry in *argument* to a TTL in nanoseconds, or 0 if it is in the past.
 
     Args:
-        unit, absolute: see ``EXPIRY_OPTIONS``.
+        unit, absolute: the time unit of *argument* in nanoseconds, and whether *argument* is a Unix timestamp.
         name: the command name, for error messages.
         minimum: the lowest valid value of *argument*.
         ttl_max_ns: the longest valid TTL.

@@ -121,8 +121,8 @@ def _check_flush_mode(command: Command) -> None:
 async def random_key(session: RedisSession, command: Command) -> Reply:
     """Handle ``RANDOMKEY``: reply with a random key of the selected bucket.
 
-    ``_sample_key`` favours some keys. To reduce that bias, draw several samples and pick one, weighting each by the
-    inverse of its sampling probability.
+    ``_sample_key`` returns some keys more often than others. To reduce that bias, this function draws several samples
+    and picks one of them at random. Each sample is weighted by the inverse of the probability of drawing it.
     """
     random_bits = session.server.random_bits
     await linearizable_state(session.backend)  # After this, the local state is recent enough.
@@ -139,8 +139,8 @@ async def random_key(session: RedisSession, command: Command) -> Reply:
 def _sample_key(state: StateReader, bucket: bytes, random_bits: Callable[[int], int]) -> tuple[bytes | None, int]:
     """Return a random key (None if the bucket is empty) and the inverse of the probability of picking that key.
 
-    Treat the sorted keys as a trie, and descend it by choosing uniformly at each branch. Scanning keys also fetches
-    their values, so stop early after reading ``PAGE_BYTES_MAX`` bytes.
+    The function treats the sorted keys as a trie, and descends it by choosing uniformly at each branch. Looking up a
+    key also fetches its value, so the descent stops early once it has read ``PAGE_BYTES_MAX`` bytes of values.
     """
     prefix, weight, bytes_read = b"", 1, 0
     while True:

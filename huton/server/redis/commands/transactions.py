@@ -1,7 +1,11 @@
 """Redis transactions: MULTI, EXEC, DISCARD, WATCH and UNWATCH. A transaction is applied as one log entry.
 
-Commands after MULTI are validated and queued. EXEC runs each command until it submits an operation, records these
-operations, and submits them as one transaction. Each command then resumes with its result and builds its reply.
+Commands after MULTI are validated and queued. EXEC then works in three steps:
+
+1. It runs each queued command until the command submits an operation, which is recorded instead of being executed.
+2. It submits all recorded operations as one transaction.
+3. It resumes each command with the result of its operation, and the command builds its reply.
+
 Commands therefore behave the same inside and outside a transaction.
 """
 
@@ -80,7 +84,10 @@ def discard(session: RedisSession, _command: Command) -> Reply:
 def queue_command(
     session: RedisSession, action: CommandKind | LocalCommand | InvalidRequest, command: Command
 ) -> Reply:
-    """Queue *command* and its *action* for EXEC. If the command is rejected, abort the transaction."""
+    """Queue *command* and its implementation, *action*, for EXEC.
+
+    If the command is rejected, abort the transaction.
+    """
     queued = session.queue
     assert queued is not None
     refusal: Reply = None
@@ -172,7 +179,11 @@ def _set_batch_replies(replies: list[Reply], parts: slice, batch: WriteBatch, _:
 
 
 async def _execute_queued(session: RedisSession, action: CommandKind | LocalCommand, command: Command) -> Reply:
-    """Execute one queued command and return its reply. The session's backend is a ``_CommandRecorder``."""
+    """Execute one command that was queued after MULTI, and return its reply.
+
+    During this call, the session's backend is a ``_CommandRecorder``, which collects the command's operations for the
+    transaction instead of executing them.
+    """
     name = command[0].upper()
     try:
         if isinstance(action, LocalCommand):

@@ -1,9 +1,11 @@
-"""Run scripts whose client library reacts to an error reply by repeating the write in another way.
+"""Run scripts for which an ordinary error reply is unsafe, because the client library would then repeat the write.
 
-django-redis assumes that any error reply to ``incr`` means a value of the wrong type, and falls back to GET and SET.
-After ``-OUTCOMEUNKNOWN`` the fallback may increment twice, and after any other error it may overwrite concurrent
-increments. Only connection errors avoid the fallback, and redis-py reports both ``-LOADING`` and a closed connection as
-connection errors. So these scripts:
+For example, django-redis assumes that any error reply to its ``incr`` script means a value of the wrong type, and falls
+back to GET and SET. If the error was ``-OUTCOMEUNKNOWN`` (the write may have been applied), that fallback may increment
+twice. After any other error, it may overwrite concurrent increments.
+
+Only connection errors avoid the fallback. redis-py treats both a ``-LOADING`` reply and a closed connection as
+connection errors. For these scripts, the server will therefore:
 
 - delay the reply while the outcome is unknown, and meanwhile retry the write so that it applies at most once;
 - answer ``-LOADING`` if nothing was written;
@@ -34,9 +36,10 @@ HeldScript = Callable[[RedisSession, WriteBackend, Sequence[bytes], Sequence[byt
 async def run_held(
     script: HeldScript, session: RedisSession, keys: Sequence[bytes], arguments: Sequence[bytes]
 ) -> Reply:
-    """Run *script*, which writes at most once. Report a failure as a connection error, not as an error reply.
+    """Run *script*, which writes at most once, and make a failure look like a connection error to the client.
 
-    After an ordinary error reply, the client library would repeat the write non-atomically.
+    The server replies with ``-LOADING`` or closes the connection. After an ordinary error reply, the client library
+    would repeat the write non-atomically.
     """
     try:
         return await script(session, _HeldBackend(session), keys, arguments)
