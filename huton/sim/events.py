@@ -1,4 +1,4 @@
-"""The named events of a simulation run, which fault triggers, coverage and traces share.
+"""The named events of a simulation run. Fault triggers, coverage reports and traces all use these names.
 
 Any of these events can trigger a fault, and traces print their names. A campaign (a series of runs) must produce every
 event at least once.

@@ -55,7 +55,7 @@ SAVED_SCHEDULES_DIR: Final = PACKAGE_DIR.parent / "sim" / "schedules"
 
 @attrs.frozen
 class MutantResult:
-    """The result of testing one mutant.
+    """The result of running the simulator on one mutant (a deliberate bug).
 
     Attributes:
         check: the check that failed, or None if all passed.
@@ -96,7 +96,7 @@ class MutationResults:
 
     @property
     def survivors(self) -> list[MutantResult]:
-        """The mutants that no check caught, or that only an unexpected check caught."""
+        """The mutants (deliberate bugs) that no check caught, or that only an unexpected check caught."""
         return [result for result in self.results if not result.caught]
 
     def summary(self) -> str:

@@ -181,7 +181,8 @@ class Options:
         nodes: the initial number of members.
         spares: the number of extra nodes that operators may add as members. Tier "core" only.
         operators: the number of simulated operators, which change the membership and transfer leadership.
-        careless: whether operators transfer leadership often, and remove all running followers while a member is down.
+        careless: whether operators take risks: they transfer leadership often, and remove all running followers while a
+            member is down.
         last_orders: whether each operator makes one request after the faults end, which must succeed under write load.
         tier: "core" simulates individual messages; "wire" simulates bytes on connections, including handshakes.
         duration_ns: the length of the run. Clients start no operations after this time.
@@ -194,8 +195,8 @@ class Options:
         programs: the number of remote clients, which have no copy of the data. Tier "wire" only.
         failover: whether to add clients that fail over, and check their progress. Tier "wire" only.
         core: the members whose faults end at ``heal_at_ns``, at least a majority; empty means all. The other members
-            keep their disk and process faults, and the ``left_ill`` event can trigger further faults on them. Healing
-            every member would hide bugs in which one faulty member blocks the cluster.
+            keep their disk and process faults, and can get further faults at that time (through the trigger event
+            ``left_ill``). Healing every member would hide bugs in which one faulty member blocks the cluster.
         beyond_model: whether faults may do more damage than the protocol tolerates. Safety must still hold, but
             progress is not required.
         election_timeout_ns, request_timeout_ns, append_bytes_max, inflight_messages_max, inflight_bytes_max,
@@ -265,8 +266,9 @@ class Options:
     def silence_ns(self, build_version: int) -> int:
         """Return how long a follower waits without hearing from its leader before it starts an election.
 
-        The wait depends on the follower's *build_version*. A follower whose version is ``FAST_FAILOVER_SINCE - 1``
-        waits for a full election timeout, like the huton release that it simulates.
+        The wait is normally the fraction ``patience`` of the election timeout. If *build_version* is
+        ``FAST_FAILOVER_SINCE - 1``, the follower simulates an older huton release, and waits for a full election
+        timeout.
         """
         return round((1 if build_version == FAST_FAILOVER_SINCE - 1 else self.patience) * self.election_timeout_ns)
 

@@ -83,8 +83,8 @@ class PairwiseCoverage:
     def __str__(self) -> str:
         """Return a hexadecimal bit mask of the pairs of factors (features, faults or events) that were active together.
 
-        The bit that pairs a factor with itself records that the factor occurred. See ``CampaignCoverage`` for the
-        layout.
+        Each factor also has a bit for the pair (factor, factor), which is set if the factor occurred at all. See
+        ``CampaignCoverage`` for the layout.
         """
         rows = {number: self._feature_mask for number in range(len(FEATURES)) if self._feature_mask >> number & 1}
         rows |= {FACTOR_INDEX[name]: covered for name, covered in self._overlaps.items()}

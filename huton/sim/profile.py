@@ -66,13 +66,13 @@ class FaultTemplate:
     """A template from which the generator draws faults. Omitted fields use the common defaults.
 
     Attributes:
-        name: unique across all profiles; the key of the template's random draws.
-        profile: the profile that defines the template.
-        do: one or more of ``kinds.FAULTS``.
+        name: a name that is unique across all profiles. The template's random choices are derived from it.
+        profile: the profile (a TOML file that describes a kind of run) that defines the template.
+        do: the kind of fault: one or more of ``kinds.FAULTS``.
         chance: the probability that a run which uses that profile has the template.
         node: the possible targets. "$any" is replaced by a random member's name.
-        shape: how a partition splits the members: "around" the target, "anyhow", the "leader" against the rest, or
-            "bridge", where both sides reach one member.
+        shape: how a partition splits the members: "around" (around the target), "anyhow" (at random), "leader" (the
+            leader against the rest), or "bridge" (one member can reach both sides).
         amount: the severity.
         for_: the duration. A percentage is relative to the length of the fault phase.
         until: events, one of which ends the fault before its maximum duration.
@@ -80,7 +80,7 @@ class FaultTemplate:
         every: the repeat interval of a fault that starts at a fixed time.
         when: the possible trigger events. If empty, the generator chooses.
         each: the number of occurrences of the trigger event between two repetitions of the fault.
-        times: the number of such faults per run. If None, the template is one of those drawn at random.
+        times: the number of such faults per run. If None, the generator picks this template at random among others.
     """
 
     name: str

@@ -1,8 +1,8 @@
 """Record every step of every Raft core in a run, for checking against the TLA+ specifications in ``specs/``.
 
 When a replica handles one event, it may step its Raft core (the Raft state machine) several times, and a normal trace
-shows only the final state. ``StepRecorder`` intercepts the replica's calls to the core and records each call.
-Interception does not work with a mypyc-compiled core.
+shows only the final state. ``StepRecorder`` intercepts the replica's calls to the core and records each call. This
+works only if the core runs as pure Python, and is not compiled with mypyc.
 """
 
 from __future__ import annotations

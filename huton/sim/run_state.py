@@ -84,7 +84,7 @@ class RunState:
     def configuration_index_at(self, state: RaftState, last: Index) -> Index:
         """Return the index of the newest configuration entry up to index *last*, or 0 if there is no such entry.
 
-        The entry is looked up in the log of the Raft *state*. Compacted entries count as part of the log.
+        *state* is the Raft state of one member. The search covers that member's log, including compacted entries.
         """
         newest = Index(0)
         for at, term in self.configurations:

@@ -7,9 +7,10 @@ listed too:
     {"client": "c1", "does": "operation 17", "at": "1.2s", "node": "n2"}
     {"message": "AppendEntriesReply T2 ok 7 round 0", "from": "n1", "to": "n3", "arrives": ["1ms"]}
 
-``does`` is the random key from which the operation's details are drawn. A message is identified by its label in a
-trace. It arrives once after each listed delay, or never if the list is empty. If a link carries several messages with
-the same label, ``nth`` selects one; the default is the first.
+``does`` is the key that the random number generator uses to choose the operation's details, so the same key gives the
+same operation. A message is identified by its label in a trace. It arrives once after each listed delay, or never if
+the list is empty. If a link carries several messages with the same label, ``nth`` selects one; the default is the
+first.
 
 With ``"scripted": "all"``, Redis clients (r1, ...) and remote clients (p1, ...) are scripted too. One pipeline of such
 a client is one operation, which is skipped if the client's previous operation has not finished.
@@ -48,14 +49,15 @@ MESSAGE_TYPES: Final = tuple(kind.__name__ for kind in get_args(PeerMessage))
 
 @attrs.frozen(kw_only=True)
 class ScriptedCall:
-    """One scripted operation of one client.
+    """One client operation that a run's schedule lists explicitly.
 
     Attributes:
         client: the client's name.
-        draw_key, number: the random key from which the operation is drawn.
+        draw_key, number: together, the key that the random number generator uses to choose the operation's details.
         at: the start time.
         node: the member that receives the request.
-        topic: a label shared by related operations, such as their key. Set once the operation has started.
+        topic: a label shared by related operations, such as the database key that they access. Set once the operation
+            has started.
     """
 
     client: str
@@ -247,7 +249,7 @@ class ClientScript:
 
 
 class Deliveries:
-    """Looks up the delivery delays that a schedule lists for each message, and records how each one was delivered.
+    """Looks up the message delays that a run's schedule prescribes, and records how each message was delivered.
 
     Messages are identified by their link and their label (see ``message_label``).
 

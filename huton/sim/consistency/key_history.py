@@ -51,8 +51,9 @@ class KeyHistory:
 
     Attributes:
         calls, returns: each operation's call time, and the latest time at which it can have taken effect.
-        needs, avoids, effects: the state that each operation requires, forbids and leaves; see ``Rule``.
-        unknown_writes: the ``Rule`` of each unknown write.
+        needs, avoids, effects: for each operation, the state (value) that the key must have, the state that the key
+            must not have, and the state that the operation leaves behind; see ``Rule``.
+        unknown_writes: the same three states for each unknown write, as a ``Rule``.
         initial: the key's state before the first call.
         end: a time later than every return.
     """
@@ -129,9 +130,9 @@ class KeyHistory:
         return writers
 
     def _tighten_intervals(self) -> dict[int, int]:
-        """Shorten each write's time interval to end at the earliest return of an operation that saw the value.
+        """Shorten each write's time interval, so that it ends when the first operation that saw its value returns.
 
-        Return a mapping from each shortened write to that observing operation.
+        Return a mapping from each shortened write to the operation that saw its value.
         """
         seen_by: dict[int, int] = {}
         latest, rules, writers = self._latest, self._rules, self._unique_writers

@@ -1,15 +1,16 @@
 """A linearizability checker: search for a sequential order that explains a client history, without using the log.
 
 This is the search of Wing and Gong (1993) with the cache of Lowe (2017), run per key (Horn and Kroening 2015): a
-history of single-key operations is linearizable if and only if each key's history is. Where Porcupine uses a linked
-list of calls and returns, this search uses immutable *configurations*:
+history of single-key operations is linearizable if and only if each key's history is. The search builds the order by
+placing one operation at a time. The Porcupine checker tracks its progress in a linked list of calls and returns. This
+search uses immutable tuples, called *configurations*:
 
     (low, mask, used, state)      the placed operations are those before number low, those in mask (whose bit 0 is
                                   operation low) and the unknown writes in used; state is the key's resulting state.
 
 Operations are numbered by call time. An operation may be placed next if it was called before every unplaced operation
-returned. Each one is reduced to need, avoid and effect (see ``key_history``), so trying it takes two comparisons. These
-rules prune the search:
+returned. Each operation is reduced to the state that it requires, the state that it forbids and the state that it
+leaves behind (see ``key_history``), so trying an operation takes two comparisons. These rules prune the search:
 
 - A read-only operation is placed as soon as it fits, since delaying it gains nothing.
 - A state that cannot recur is not overwritten while a completed operation still needs it. If every value is written
@@ -80,7 +81,8 @@ def check(
 
     Args:
         history: the operations, in any order. Their ``index`` is ignored.
-        steps_max: the total budget for all keys. It may be exceeded by one slice.
+        steps_max: the maximum number of search steps for all keys together. The search checks this limit only between
+            batches of steps, so it may exceed the limit by one batch.
         initial: the keys' values before the first call. Other keys are initially absent.
     """
     keys: dict[bytes, list[Operation]] = {}

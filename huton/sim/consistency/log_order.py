@@ -1,9 +1,9 @@
 """Check that the order of the log explains the client history, using each operation's known log position.
 
-If the operations in log order give every client its result, and that order respects real time, then the order proves
-the history linearizable. The check costs only a sort. A history that fails the check may, by luck, still be
-linearizable in another order. The cluster has a bug nonetheless, because it guarantees linearizability through the
-order of the log.
+The check replays the operations in log order. If every operation gives the result that its client received, and the
+order respects real time, then the history is linearizable. The check costs only a sort. A history that fails the check
+may, by luck, still be linearizable in another order. The cluster has a bug nonetheless, because it guarantees
+linearizability through the order of the log.
 """
 
 from __future__ import annotations

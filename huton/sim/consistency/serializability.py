@@ -130,9 +130,9 @@ def check(transactions: Sequence[ObservedTransaction], steps_max: int = STEPS_MA
 def _reader_masks(
     transactions: Sequence[ObservedTransaction], key_indexes: Mapping[BucketKey, int]
 ) -> dict[tuple[int, bytes | None], int]:
-    """Map each (key index, value) pair that is written exactly once to its readers.
+    """For each (key index, value) pair that is written exactly once, return the transactions that read it.
 
-    The readers are given as a bit mask over *transactions*.
+    Each set of readers is given as a bit mask over *transactions*.
     """
     written = Counter([item for transaction in transactions for item in transaction.writes.items()])
     readers: dict[tuple[int, bytes | None], int] = {}

@@ -30,7 +30,10 @@ __all__ = [
 
 
 class Timer(enum.Enum):
-    """One of the core's timers expires. The clock stands still, so any timer can expire at any moment."""
+    """An action in the exhaustive search: one of the Raft core's timers expires.
+
+    The search does not model time, so any timer can expire at any moment.
+    """
 
     ELECTION = "election timeout"
     HEARTBEAT = "heartbeat"
@@ -49,7 +52,8 @@ class Write:
 class Read:
     """A client starts a linearizable read. A follower forwards the read to its leader.
 
-    A search's bounds (its ``Scope``) must allow each ``id`` only once.
+    ``id`` identifies the read. A ``Scope``, which lists the actions that a search may take, must not allow two reads
+    with the same ``id``.
     """
 
     id: int
@@ -97,14 +101,20 @@ class Checkpoint:
 
 @attrs.frozen
 class EndSnapshot:
-    """The member's oldest snapshot transfer ends. The outcome need not match what the recipient did."""
+    """The oldest snapshot transfer that the member is sending ends.
+
+    ``accepted`` is the result that the sender is told. It may differ from what the recipient actually did.
+    """
 
     accepted: bool
 
 
 @attrs.frozen
 class SnapshotData:
-    """A complete snapshot from the leader of ``term``. The applied ``entries`` stand for the state that it holds."""
+    """A message with a complete snapshot from the leader of ``term``.
+
+    The search has no real key-value data. It represents the snapshot's data by ``entries``, the applied log entries.
+    """
 
     term: Term
     snapshot: Snapshot
@@ -132,7 +142,7 @@ Payload = Message | SnapshotData | ForwardedRead | WriteResult
 
 @attrs.frozen
 class Packet:
-    """A message in the network. As an action, it is the delivery of that message."""
+    """A message in the network. When a packet is used as an action of the search, it means "deliver this message"."""
 
     sender: NodeId
     to: NodeId

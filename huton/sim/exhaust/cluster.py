@@ -1,4 +1,7 @@
-"""One run of a cluster, action by action. It prepares the initial state of a search, and confirms a counterexample."""
+"""Run a cluster one action at a time.
+
+The exhaustive search uses such a run to prepare its initial state, and to replay a counterexample that it has found.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ class Step(NamedTuple):
 
 
 class Cluster:
-    """The members of *scope* on empty disks. Every method raises ``Violation`` if a check fails.
+    """A cluster that runs one action at a time. Its members start with empty disks.
+
+    *scope*, the definition of an exhaustive search, names the members. Every method raises ``Violation`` if a safety
+    check fails.
 
     Attributes:
         undelivered: the messages that were sent, and have been neither delivered nor lost.

@@ -14,13 +14,14 @@ __all__ = ["History", "check_cluster", "check_reads"]
 
 
 class History(NamedTuple):
-    """The facts about the past that the checks need. They are part of each state of the search.
+    """The facts about earlier steps that the safety checks need. Each state of the exhaustive search includes them.
 
     Attributes:
         leaders: each term that has had a leader, with that leader.
         committed: the entries that any member has committed.
         committed_in: for each of those entries, the term in which it was first committed.
-        committed_by: the configurations that the member had during the step that last extended ``committed``.
+        committed_by: the cluster configurations of the member that most recently added entries to ``committed``, from
+            before and after the step in which it did so.
         reads: the id of each read, with the number of entries that were committed when the read started.
     """
 
@@ -58,7 +59,10 @@ def check_cluster(history: History, before: View, after: View, views: Sequence[V
 
 
 def check_reads(history: History, view: View, started: int | None, answered: Sequence[tuple[int, int]]) -> History:
-    """Check that each *answered* read sees all entries that were committed when it started; return the new history.
+    """Check that no linearizable read is stale, and return the updated *history*.
+
+    A read must see all entries that were committed when the read started. *answered* holds the id and the read index of
+    each read to check. *started* is the id of a read that has just started, or None.
 
     Raises:
         Violation: a read is stale.

@@ -76,7 +76,7 @@ def _format_scope(name: str) -> str:
 
 
 def _search_scopes(names: Sequence[str], states_max: int, jobs: int) -> int:
-    """Search the scopes, print each result, and return the exit code."""
+    """Run the exhaustive search for each named scope (set of bounds), print each result, and return the exit code."""
     unfinished = []
     click.echo(COMMON_BOUNDS)
     for name, (failure, text) in zip(names, _results(names, states_max, jobs), strict=True):
@@ -222,7 +222,11 @@ def exhaust_mutants(
 
 
 def _record(mutants: Sequence[Mutant], scopes: Sequence[str], states_max: int, jobs: int) -> None:
-    """Search the *scopes* for each of the *mutants* that changes the Raft core, and update the record."""
+    """Search for each of the *mutants* (deliberate bugs) in each of the *scopes* (bounded searches).
+
+    Update the checked-in file that lists which scope finds which mutant. Mutants that do not change the Raft core are
+    skipped.
+    """
     plan = {mutant: scopes for mutant in mutants if _changes_core(mutant)}
     if not plan:
         raise click.UsageError("none of these mutants changes huton.raft")
@@ -231,7 +235,10 @@ def _record(mutants: Sequence[Mutant], scopes: Sequence[str], states_max: int, j
 
 
 def _refute_all(plan: Mapping[Mutant, Sequence[str]], states_max: int, jobs: int) -> list[Refutation]:
-    """Search for each mutant (deliberate bug) in its scopes. Print and return the searches that found their bug."""
+    """Run the exhaustive searches that *plan* lists for each mutant (deliberate bug).
+
+    Print and return the searches that found their bug.
+    """
     found: list[Refutation] = []
     with ThreadPoolExecutor(jobs) as pool:
         results = pool.map(lambda mutant: refute(mutant, plan[mutant], states_max), plan)

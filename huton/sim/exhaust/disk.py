@@ -18,7 +18,8 @@ class Disk:
 
     Attributes:
         base: the snapshot that precedes the log.
-        entries: all entries from index 1. Compacted entries stay here, where they stand for the checkpoint's contents.
+        entries: all log entries from index 1, including compacted ones. This model stores no key-value data, so the
+            compacted entries represent the contents of the checkpoint.
         checkpoint: the last entry in the checkpoint.
     """
 

@@ -1,4 +1,7 @@
-"""Checks of one member's steps. They have the names of the simulator's checks for the same rules."""
+"""Checks that the exhaustive search runs on each step of a single member.
+
+If the randomized simulator checks the same rule, both checks have the same name.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +72,10 @@ def _violation(check: str, view: View, text: str) -> Violation:
 
 
 def _last_change(view: View, before: int | None = None) -> int:
-    """Return the index of the last configuration entry, or of the last one *before* that index; 0 if there is none."""
+    """Return the index of the last configuration entry in the member's log, or 0 if there is none.
+
+    If *before* is given, consider only the entries with a lower index.
+    """
     entries = view.written.entries if before is None else view.written.entries[: before - 1]
     return max((index for index, entry in enumerate(entries, start=1) if entry.kind is CONFIGURATION), default=0)
 

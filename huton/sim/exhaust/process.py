@@ -84,8 +84,8 @@ LOCAL_WRITE: Final = 2
 class Process:
     """A Raft core with its driver and its disk. All fields except the core are immutable values.
 
-    The core cannot be copied in a compiled build. A copy of a process therefore starts a new core and repeats the
-    inputs that the original core has received.
+    When huton is compiled with mypyc, a core object cannot be copied. A copy of a process therefore starts a new core
+    and repeats the inputs that the original core has received.
 
     Attributes:
         boot: the disk from which the core started.
@@ -108,7 +108,7 @@ class Process:
 
     @classmethod
     def start(cls, scope: Scope, name: NodeId) -> Process:
-        """Return the member *name* of *scope* on an empty disk."""
+        """Return a process for the member *name*, with an empty disk. *scope* defines the cluster to search."""
         config = RaftConfig(
             id=name,
             # A follower that ignores candidates for a while only loses messages, which the network can do anyway.
@@ -125,7 +125,7 @@ class Process:
         return process
 
     def copy(self) -> Process:
-        """Return an independent process in the same state. Its core is built on first use."""
+        """Return an independent process in the same state. The copy builds its Raft core when it first needs one."""
         return Process(
             self.scope, self.config, self.boot, self.disk, self.inputs, self.pending, self.transfers, self.reads
         )
@@ -218,7 +218,10 @@ class Process:
         self.inputs = (Applied(Index(self.disk.checkpoint)),)
 
     def _begin(self, action: Action, outcome: Outcome) -> Event | Timer | None:  # noqa: PLR0911  # One case per action.
-        """Do the driver's part of *action*, and return the input for the core, if there is one."""
+        """Perform the part of *action* that happens outside the Raft core, such as a disk sync.
+
+        Return the event that the core must handle next, or None if there is none.
+        """
         match action:
             case Timer():
                 return action
@@ -273,7 +276,10 @@ class Process:
         return Persisted(seq)
 
     def _run(self, first: Event | Timer, before: View, outcome: Outcome, action: Action) -> None:
-        """Pass *first* to the core, and then the results of its effects, until the core has nothing more to do."""
+        """Pass the event *first* to the Raft core, and execute the effects that the core returns.
+
+        The result of an effect is passed to the core as another event. This repeats until no event is left.
+        """
         raft = self.raft
         is_slow = self.config.id in self.scope.slow_disks.split()
         todo = deque([first])
@@ -294,7 +300,7 @@ class Process:
             before = step.after
 
     def _execute(self, effect: Effect, outcome: Outcome, action: Action) -> Event | None:
-        """Execute *effect*, and return the event that reports its result at once, if there is one."""
+        """Execute *effect*. If its result is available at once, return the event that reports it to the Raft core."""
         match effect:
             case Send(to, message):
                 if self.scope.pre_votes or not isinstance(message, PreVote):
@@ -333,7 +339,10 @@ class Process:
 
 
 def _terms(log: RaftLog) -> tuple[Term | None, ...]:
-    """Return the terms from the base of *log* to its end. A corrupt log has none, which a check then reports."""
+    """Return the term of each entry in *log*, starting with the last compacted entry.
+
+    If the log is corrupt, return an empty tuple. A later check reports the corruption.
+    """
     try:
         return tuple([log.term_at(Index(index)) for index in range(log.base_index, log.last_index + 1)])
     except IndexError:

@@ -1,7 +1,8 @@
-"""Search mutated copies of the package, and keep the record of which scope refutes which mutant.
+"""Run the exhaustive search on mutants, and record which search finds which mutant.
 
-A scope *refutes* a mutant (a deliberate bug) if the search finds a counterexample. A failure during the scope's setup
-does not count, because the setup is a fixed run and not a search.
+A mutant is a deliberate bug, applied to a copy of the package. A scope is the initial state and the bounds of one
+search. A scope *refutes* a mutant if the search finds a counterexample. A failure in the fixed steps that build the
+initial state does not count, because those steps are not part of the search.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ HEADER: Final = """\
 
 
 class Refutation(NamedTuple):
-    """A search of ``scope`` found that ``mutant`` violates ``check`` after ``steps`` steps."""
+    """A record that an exhaustive search found a deliberate bug, ``mutant``.
+
+    The search named ``scope`` reached a violation of ``check`` after ``steps`` steps.
+    """
 
     mutant: str
     scope: str
@@ -74,7 +78,10 @@ def run_mutated(
 
 
 def refute(mutant: Mutant, scopes: Sequence[str], states_max: int) -> list[Refutation]:
-    """Search up to *states_max* states of each of the *scopes*, and return the searches that find *mutant*."""
+    """Search for the deliberate bug *mutant* in each of the *scopes*, and return the searches that find it.
+
+    A scope is the initial state and the bounds of one search. Each search visits at most *states_max* states.
+    """
     process = run_mutated(mutant, __name__, [mutant.name, str(states_max), *scopes], capture=True)
     if process.returncode:
         raise RuntimeError(f"cannot search mutant {mutant.name}:\n{process.stderr}")

@@ -1,4 +1,7 @@
-"""Describe a scope's bounds, and tell a counterexample step by step in the words of the simulator's explanations."""
+"""Format the bounds of an exhaustive search, and describe a counterexample step by step.
+
+The descriptions use the same wording as the simulator's explanations of failed runs.
+"""
 
 from __future__ import annotations
 

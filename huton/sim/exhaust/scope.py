@@ -17,12 +17,12 @@ def member(name: str, role: MemberRole = MemberRole.VOTER) -> Member:
 
 @attrs.frozen
 class Allow:
-    """Lets the search take an action at one of the members ``at``, at most ``times`` times in total.
+    """Permission for the exhaustive search to take an action, with limits on where and how often.
 
     Attributes:
         what: the action, or several actions that share the limit.
-        at: member names, separated by spaces; "" for all members.
-        times: None for no limit.
+        at: the names of the members that may take the action, separated by spaces; "" for all members.
+        times: how often the action may be taken in total, or None for no limit.
     """
 
     what: Action | tuple[Action, ...]

@@ -25,7 +25,7 @@ __all__ = ["SCOPES"]
 
 
 def _campaigns(at: str = "") -> Allow:
-    """Allow the members *at* to campaign until they reach the scope's highest term."""
+    """Allow the members named in *at* to start elections, until they reach the highest term that the search permits."""
     return Allow(Timer.ELECTION, at, times=None)
 
 
@@ -255,7 +255,10 @@ QUICK: Final = (
 
 
 def _large(scope: Scope, *more: Allow, **changes: Any) -> Scope:
-    """Return a large scope that extends *scope* with *more* actions and other *changes*."""
+    """Return a larger variant of *scope* (the bounds of a search), which does not run by default.
+
+    The variant also allows the actions in *more*. *changes* replaces other attributes of the scope.
+    """
     return evolve(scope, name=f"{scope.name}-large", allowed=(*scope.allowed, *more), quick=False, **changes)
 
 

@@ -1,7 +1,8 @@
-"""Breadth-first search of all states of a cluster within a scope.
+"""Breadth-first search of all states that a cluster can reach within given bounds (a ``Scope``).
 
-A state consists of each member's state, the checks' history, and the network. The network holds every message that was
-ever sent, and any of them can be delivered next. This covers all loss, duplication and reordering.
+A state consists of each member's state, the facts about earlier steps that the checks need, and the network. The
+network holds every message that was ever sent, and any of them can be delivered next. This covers all loss, duplication
+and reordering.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ class Reductions:
     Attributes:
         largest_networks: skip a state if another one has the same members and history, and at least the same messages
             and remaining actions. The other state can do everything that the skipped state can.
-        eager_replies: take all moves that only send messages at once, before any other move.
+        eager_replies: if some actions only send messages and change no state, take all of them together, before any
+            other action.
         merged_members: merge member states that differ only in fields that cannot matter; see ``state_key``.
     """
 
@@ -66,10 +68,11 @@ class Counterexample(NamedTuple):
 
 
 class State(NamedTuple):
-    """A state of the cluster, with the move that first led to it.
+    """A state of the cluster in the search, with the move (one member's action) that first led to that state.
 
     Attributes:
-        history: the position of the state's ``History`` in the search's list.
+        history: an index into the search's list of ``History`` objects. A ``History`` holds the facts about earlier
+            steps that the checks need.
     """
 
     members: tuple[MemberNode, ...]
@@ -80,7 +83,7 @@ class State(NamedTuple):
 
 
 class Search:
-    """One search of *scope*.
+    """One exhaustive search of a cluster's states, within the bounds that *scope* sets.
 
     Attributes:
         states: the number of states visited.
@@ -108,7 +111,7 @@ class Search:
         return len(self._queue)
 
     def outcomes(self) -> set[tuple[tuple[View, ...], History]]:
-        """Return the distinct states that were found, as the checks see them."""
+        """Return the distinct cluster states found so far, each reduced to the fields that the checks examine."""
         return {
             (tuple([node.view for node in members]), self._histories[history]) for members, history in self._networks
         }
@@ -197,7 +200,11 @@ class Search:
         return True
 
     def _check(self, number: int, source: MemberNode, move: Move, members: tuple[MemberNode, ...]) -> int:
-        """Check the cluster after *move*, and return the position of the resulting ``History`` in the search's list."""
+        """Run the cluster-wide checks after one member has made *move*.
+
+        The checks produce an updated ``History``, their record of earlier steps. Return its index in the search's list
+        of histories.
+        """
         after = move.target.view
         try:
             history = check_reads(self._histories[number], after, move.read_started, move.reads_answered)
@@ -213,7 +220,11 @@ class Search:
         return number
 
     def _confirm(self, state: State, failed: FailedAction) -> Counterexample:
-        """Replay the steps to a failure on new Raft cores, to prove that no shortcut of the search caused it."""
+        """Replay the steps that led to a failure on new Raft cores, and return the counterexample.
+
+        The search merges and skips states to save time. The replay proves that these optimizations did not cause the
+        failure.
+        """
         cluster = Cluster(self.scope)
         cluster.set_up()
         setup_steps, views = len(cluster.steps), tuple([process.view() for process in cluster.processes.values()])
@@ -226,9 +237,10 @@ class Search:
         raise RuntimeError(f"cannot reproduce {failed}: the state key omits a field that matters")
 
     def _path(self, state: State, failed: FailedAction) -> list[tuple[NodeId, Action]]:
-        """Return the actions that lead to *failed*.
+        """Return the sequence of actions that leads from the initial state to the action *failed*.
 
-        The search does not record the moves that only send messages, so this method adds those that the path needs.
+        The search does not record actions that only send messages. This method inserts such an action wherever a later
+        action receives one of its messages.
         """
         path = [(failed.name, failed.action)]
         needed = self._message_of(failed.action)
@@ -245,9 +257,10 @@ class Search:
         return path[::-1]
 
     def _eager_replies(self, state: State, needed: int) -> list[tuple[Move, int]]:
-        """Return moves that only send messages, and that add the *needed* messages to *state*.
+        """Return the moves (member actions) that put the *needed* messages into the network of *state*.
 
-        The moves are in order, and each comes with the new messages that it sends.
+        These moves only send messages, and change no member's state. The result lists them in order, as (move, newly
+        sent messages) pairs.
         """
         found: list[tuple[Move, int]] = []
         network, lost = state.network, self._lost(state.members)

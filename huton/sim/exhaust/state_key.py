@@ -1,8 +1,9 @@
 """The key of a Raft core: a hashable value that is equal for two cores only if they behave alike.
 
-The search merges cores with equal keys, so each field that the key omits is a claim that the field cannot matter.
-``FIELDS`` therefore lists every field of every mutable class in the core, and the search refuses to run if a class has
-a field that is not listed. A test compares the search with one that uses *exact* keys, which omit nothing.
+The exhaustive search treats cores with equal keys as the same state. The key may therefore omit only fields that cannot
+affect behaviour. To prevent accidental omissions, ``FIELDS`` lists every field of every mutable class in the core, and
+the search refuses to run if a class has a field that is not listed. A test compares the search with one that uses
+*exact* keys, which omit nothing.
 """
 
 from __future__ import annotations
@@ -28,12 +29,16 @@ class UnknownField(Exception):
 
 
 class Fields:
-    """The fields of one class. Each argument lists names, separated by spaces.
+    """Describes how the fields of one class of the Raft core go into the core's key.
+
+    The key is a hashable value by which the exhaustive search recognizes equivalent states. Each argument lists field
+    names, separated by spaces.
 
     Args:
         values: immutable values, which the key holds as they are.
         nested: containers and mutable objects, which the key holds in a frozen form.
-        omitted: the fields that only an exact key holds, each group with the reason why it cannot matter.
+        omitted: the fields that the key leaves out, unless ``exact=True`` is requested. This maps each group of names
+            to the reason why those fields cannot affect behaviour.
         special: the fields that ``core_key`` converts itself, and the callbacks, which have no state.
     """
 
@@ -113,7 +118,9 @@ FIELDS: Final[Mapping[type, Fields]] = {
 
 
 def core_key(raft: Raft, *, exact: bool = False) -> Hashable:
-    """Return the key of *raft*. An *exact* key also holds the omitted fields.
+    """Return a hashable key that is equal for two Raft cores only if they behave alike.
+
+    The key normally omits the fields that cannot affect behaviour. If *exact* is true, it includes them.
 
     Raises:
         UnknownField: the core has a field that ``FIELDS`` does not list.

@@ -1,10 +1,11 @@
-"""The transitions of single members, computed on demand.
+"""The state transitions of individual members in the exhaustive search, computed on demand.
 
-Many states of a cluster share the state of one member. Each pair of a member state and an action therefore runs on the
-Raft core only once, and the search itself works on the recorded results.
+The same member state occurs in many cluster states. This module therefore runs the Raft core only once for each
+combination of member state and action, and caches the result for the search.
 
-A *network* is a set of messages, stored as an integer with one bit per message. Further bits are *tokens*: each token
-permits one use of a limited action.
+A *network* is a set of messages, stored as an integer with one bit per message. The same integer also holds *tokens*.
+Some actions may be taken only a limited number of times, and each token is a bit that permits one use of such an
+action.
 """
 
 from __future__ import annotations
@@ -34,14 +35,18 @@ class FailedAction(Exception):
 
 @attrs.define(eq=False)
 class MemberNode:
-    """One state of one member. There is one object per state, so nodes are compared by identity.
+    """One state of one member in the exhaustive search.
+
+    There is only one object per state, so these objects are compared by identity.
 
     Attributes:
-        view_number: equal for all nodes with an equal ``view``.
-        local_actions: the possible actions other than deliveries. Each comes with one bit (token) for each use that its
-            limit permits, or with 0 if it has no limit.
-        moves: the result of each action so far, by message bit or by action; None if the result is out of bounds.
-        options: the result of ``Transitions.options`` for each inbox so far.
+        view_number: a number that identifies ``view``, the part of the state that the checks examine.
+        local_actions: the possible actions other than message deliveries, as (action, mask) pairs. The mask has one bit
+            for each time that the action may be taken, or is 0 if there is no limit.
+        moves: the cached result of each action, or None if the result exceeds the search's bounds. The key is the
+            action, or for a delivery the bit that identifies the message.
+        options: the cached results of ``Transitions.options``, keyed by the messages and action uses that are available
+            to the member.
     """
 
     process: Process
@@ -57,8 +62,10 @@ class Move(NamedTuple):
 
     Attributes:
         sent: the messages that the action sends.
-        tokens: one bit for each permitted use of the action, of which this move spends one; 0 if there is no limit.
-        observation: equal for two moves that the cluster's checks cannot tell apart.
+        tokens: a mask with one bit for each time that the action may be taken, or 0 if there is no limit. The move uses
+            up one of these bits.
+        observation: a cache key for the cluster-wide checks. Two moves have the same number if they look the same to
+            those checks.
     """
 
     action: Action
@@ -71,7 +78,10 @@ class Move(NamedTuple):
 
 
 class Options(NamedTuple):
-    """The moves that a member can make, given the messages in the network and the remaining uses of limited actions.
+    """The moves (actions with their results) that a member can make next in the exhaustive search.
+
+    The moves depend on the messages in the network. They also depend on earlier moves, because some actions are limited
+    to a fixed number of uses.
 
     Attributes:
         changes: the moves that change the member's state, use a limited action, or take part in a read.
@@ -85,13 +95,13 @@ class Options(NamedTuple):
 
 
 class Transitions:
-    """The member states, messages and moves of one search.
+    """Computes and caches the member states, messages and moves of one exhaustive search.
 
     Args:
         exact_keys: whether member states are only merged if all their fields are equal.
 
     Attributes:
-        tokens: one bit for each permitted use of each limited action.
+        tokens: a bit mask for the actions that may be taken only a limited number of times, with one bit per use.
         core_runs: the number of actions that ran on a Raft core.
     """
 
@@ -147,14 +157,19 @@ class Transitions:
         return network
 
     def lost(self, node: MemberNode) -> int:
-        """Return the messages that the scope's bounds no longer deliver to a member in the state *node*."""
+        """Return a bit mask of the messages that can no longer reach a member in the state *node*.
+
+        These are the messages from terms before the term on the member's disk. The mask is 0 if the search allows such
+        late messages (``Scope.late_messages``).
+        """
         view = node.view
         return self._late[view.name][view.disk.hard_state.term]
 
     def options(self, node: MemberNode, network: int) -> Options:
         """Return the moves that a member in the state *node* can make next.
 
-        *network* has one bit for each message that can arrive, and one for each remaining use of a limited action.
+        *network* is a bit mask with one bit for each message that can arrive. For actions that may be taken only a
+        limited number of times, it also has one bit for each remaining use.
 
         Raises:
             FailedAction: one of the moves breaks a rule.

@@ -145,7 +145,8 @@ class Explanation:
         final_lines: the step that violated the guarantee, and each member's state at that point.
         failed: whether the run failed.
         culprit: the member during whose step or startup the run failed; "" if unknown.
-        in_user_code: whether the failure is in the user's code. Requests then matter more than peer messages.
+        in_user_code: whether the failure is in the user's code. If so, client requests are more relevant to the
+            explanation than messages between members.
     """
 
     title: str

@@ -1,4 +1,4 @@
-"""Format a run's non-default options, as far as a reader needs them to follow the run's explanation."""
+"""Format the non-default options of a run that a reader needs in order to follow the run's explanation."""
 
 from __future__ import annotations
 

@@ -209,7 +209,8 @@ class Recording(Trace):
     Attributes:
         steps, events, messages, requests, client_io: the records, each list in chronological order.
         failed_check: the check that failed, if any.
-        requesters: client names by member name and request id, for requests that no built-in client makes.
+        requesters: maps (member name, request id) to the name of the requesting client. It covers only requests that do
+            not come from the simulator's built-in clients.
     """
 
     def __init__(self) -> None:

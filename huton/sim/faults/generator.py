@@ -1,11 +1,15 @@
-"""Generate a schedule from a seed and a profile. The finished schedule no longer depends on the generator.
+"""Generate a schedule (the options and faults of one simulation run) from a seed and a profile.
+
+A profile is a TOML file that lists possible faults and features (groups of options), and may include other profiles.
+The finished schedule can be run without the generator.
 
 Each run uses a random subset of the included profiles and of their features, with random magnitudes. Some runs
 therefore have a single kind of fault and others have all kinds (swarm testing). Every random number is derived from its
 own key, so no choice affects another.
 
-Random choice alone rarely combines two rare conditions. A profile can therefore set ``aims``, which forces combinations
-into each run and rotates them with the seed. A combination is a pair of features, or a fault and its trigger event.
+Random choice alone rarely combines two rare conditions. A profile can therefore set ``aims``, the number of
+combinations that each run is forced to have. The seed determines which combinations those are. A combination is a pair
+of features, or a fault and its trigger event.
 """
 
 from __future__ import annotations
@@ -104,8 +108,8 @@ def draw_schedule(
 def _rotate_selection(seed: int, items: Sequence[T], size: int) -> list[T]:
     """Return up to *size* of *items*. The selection rotates with the seed, so every item is eventually selected.
 
-    The rotation uses a prime modulus. When a series of runs alternates between n profiles (kinds of run), each profile
-    gets only every n-th seed. A modulus that shares a factor with n would then skip some items.
+    The rotation uses a prime modulus, so that no item is skipped even if the caller passes only every n-th seed. That
+    happens when a series of runs alternates between n profiles (kinds of run).
     """
     if not size:
         return []
@@ -191,9 +195,10 @@ def _with_failover(rng: KeyedRandom, options: Options) -> Options:
 
 
 def _uses_profile(rng: KeyedRandom, profile: Profile, name: str) -> bool:
-    """Return whether this run uses *name*, one of the profiles (sets of options and faults) that *profile* includes.
+    """Return whether this run uses the profile called *name*, which *profile* includes.
 
-    Every run uses ``BASE_PROFILE``.
+    A profile is a set of options and faults. Each run uses a random subset of the included profiles, but always uses
+    ``BASE_PROFILE``.
     """
     return name in (profile.name, BASE_PROFILE) or rng.chance(profile.chance, "profile", name)
 
@@ -211,9 +216,9 @@ def _draw_value(rng: KeyedRandom, spec: Any, *key: str | int) -> Any:
 
 
 def _draw_healthy_quorum(rng: KeyedRandom, options: Options) -> tuple[str, ...]:
-    """Choose the members whose faults will end: a random majority that leaves out at least one member.
+    """Choose the members that recover when fault injection ends. The other members stay faulty.
 
-    Return () if the cluster has no such majority.
+    The result is a random majority that leaves out at least one member, or () if the cluster is too small for that.
     """
     names = rng.shuffled(member_names(options.nodes), "core", "names")
     smallest, largest = options.nodes // 2 + 1, options.nodes - 1

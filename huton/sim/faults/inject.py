@@ -1,8 +1,8 @@
 """Fault injection: the effect of each kind of fault, and how the fault ends.
 
 ``NODE_FAULT_HANDLERS`` and ``CLUSTER_FAULT_HANDLERS`` map each of ``kinds.FAULTS`` to a function that returns whether
-the fault had any effect. A fault ends after its duration. When the cluster heals, the faults of the members in
-``healthy_quorum`` end early.
+the fault had any effect. A fault ends after its duration. A run also has a heal time, at which fault injection stops.
+At that time, the remaining faults end early on the members that were chosen to recover (``healthy_quorum``).
 """
 
 from __future__ import annotations

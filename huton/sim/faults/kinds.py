@@ -136,8 +136,8 @@ class Fault:
     """One fault in a schedule.
 
     Attributes:
-        id: unique within the schedule; the key of the fault's random draws.
-        do: one of ``FAULTS``.
+        id: a name that is unique within the schedule. The fault's random choices are derived from it.
+        do: the kind of fault, one of ``FAULTS``.
         at: the start time in nanoseconds. Exactly one of ``at`` and ``when`` is set.
         when: the trigger. It fires right after the step in which its event occurs.
         after_ns: the delay between the trigger and the start.
@@ -145,7 +145,8 @@ class Fault:
         node: the target: a name, "$node", "$other", "$leader" or "*".
         groups: for partitions, groups of names, "$node", "$other", "$leader" or "$rest".
         for_ns: the duration.
-        until: a trigger that ends the fault, counted from its start. A non-zero ``for_ns`` still limits the duration.
+        until: a trigger that ends the fault. It counts only events after the fault's start. A non-zero ``for_ns`` still
+            limits the duration.
         amount: the severity; see ``FAULTS``.
     """
 

@@ -220,8 +220,8 @@ class SimDisk(Generic[MemberT]):
     def read(self, effect: ReadLog) -> None:
         """Read entries from the log, and pass them to the member after a delay.
 
-        If the entries are truncated from the log during the delay, the read gets no reply. The member no longer needs
-        the entries, because a member that truncates its log is no longer the leader.
+        If the entries are truncated from the log during the delay, the read gets no reply. This is harmless: a member
+        that truncates its log is no longer the leader, so it no longer needs the entries.
         """
         self._call_later(self._draw_latency_ns() // 4, lambda: self._finish_read(effect))
 

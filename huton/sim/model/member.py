@@ -135,7 +135,8 @@ class SimOutbox:
     def observe(self, event: Event) -> bool:
         """Inspect *event* before the replica handles it, and return whether more events of the same batch will follow.
 
-        The result is the ``more`` argument of ``Replica.step``.
+        Like a real node, a simulated member can handle events that arrive close together as one batch. The caller
+        passes the result to ``Replica.step`` as its ``more`` argument.
         """
         world = self._member.world
         if self._thrifty and isinstance(event, Receive):

@@ -86,7 +86,11 @@ class FailingRun:
 
     @property
     def excess(self) -> int:
-        """The number of faults beyond ``SMALL_COUNT_MAX``, plus the number of operations beyond that limit."""
+        """How far the run exceeds the shrinker's target size.
+
+        The target is at most ``SMALL_COUNT_MAX`` faults and at most as many operations. The result is the number of
+        surplus faults plus the number of surplus operations.
+        """
         return max(len(self.calls) - SMALL_COUNT_MAX, 0) + max(len(self.schedule.faults) - SMALL_COUNT_MAX, 0)
 
     @property
@@ -95,14 +99,14 @@ class FailingRun:
 
 
 class Oracle:
-    """Runs candidate schedules, and keeps the best (smallest) one that still fails.
+    """Runs candidate schedules for the shrinker, and keeps the best (smallest) one that still fails.
 
     Args:
         clock: returns the time spent so far, in seconds.
         deadline: the hard deadline. It aborts a run in progress, except for the run of the original schedule.
 
     Attributes:
-        deadline: the time on *clock* after which no new candidate is tried.
+        deadline: the current, adjustable deadline: the time on *clock* after which no new candidate is tried.
         extension_s: the extra time that a shrink step gets after it makes progress.
         extension_limit: the latest time to which ``deadline`` can be extended.
         best: the latest run that failed; None if the original schedule does not fail.
@@ -214,7 +218,7 @@ def failure_signature(report: RunReport) -> tuple[str, ...]:
 
 
 def is_harsher(options: Options, baseline: Options) -> bool:
-    """Return whether *options* are much harsher than *baseline*.
+    """Return whether *options* make it much harder for the cluster to make progress than *baseline* does.
 
     Under such options, even a correct cluster might fail a liveness check. Liveness needs round trips well within the
     election timeout, and enough capacity to finish requests before they time out.

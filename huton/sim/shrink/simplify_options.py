@@ -160,9 +160,9 @@ def minimize_limits(oracle: Oracle) -> None:
 
 
 def minimize_change_history(oracle: Oracle) -> None:
-    """If a watch check failed, lower the size limit of the history of recent changes that watchers read.
+    """If a check of watches failed, try to make members keep fewer recent changes for their watchers.
 
-    A few changes are then enough to overflow that history.
+    A few writes are then enough to overflow this history of changes, so the failure needs fewer operations.
     """
     if (oracle.best.report.check or "").startswith("watched"):
         oracle.try_candidate(with_option(oracle.best.schedule, ("recent_bytes_max",), 1), seeds=COARSE_STEP_SEEDS)

@@ -57,7 +57,10 @@ def synthesize_runs(oracle: Oracle) -> None:
 
 
 def _draw_size(current: int, rng: ShrinkRandom) -> int:
-    """Choose how many of *current* items to keep: usually ``SMALL_COUNT_MAX``, and sometimes up to half of them."""
+    """Choose how many items to keep out of *current* items.
+
+    The result is usually ``SMALL_COUNT_MAX``, the shrinker's target size, and sometimes up to half of *current*.
+    """
     return (
         SMALL_COUNT_MAX
         if current <= 2 * SMALL_COUNT_MAX or rng.chance(0.8)

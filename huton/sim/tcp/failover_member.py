@@ -76,7 +76,8 @@ def serve_failover(world: BaseWorld, streams: SimTcp, member: SimMember) -> None
 class _ServerConnection:
     """The server side of one client connection.
 
-    A connection has at most one watch. The server sends only the revision of the latest change, not the changes.
+    A connection has at most one watch. For that watch, the server sends only the revision of the latest change, and not
+    the changed keys or values.
     """
 
     def __init__(self, world: BaseWorld, streams: SimTcp, member: SimMember, sock: SimSocket) -> None:

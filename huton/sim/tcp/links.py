@@ -113,7 +113,9 @@ class TcpLinks(Links):
         return [*redis, *guarantees, *self._rpc_clients]
 
     def transaction_backend(self, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:
-        """Return the recorder of the commands of the simulated transaction client *number*, and the client's backend.
+        """Return (recorder, backend) for the simulated transaction client with the given *number*.
+
+        The backend executes the client's transactions, and the recorder keeps the commands that the client submits.
 
         If there is an RPC client with the same number, the transactions go through that RPC client. Otherwise they call
         the replica of *member* directly.

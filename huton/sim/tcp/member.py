@@ -233,7 +233,7 @@ class MemberProcess:
     def is_isolated(self) -> bool:
         """Whether this process has no connection to any working member.
 
-        In that case, no member can tell other processes the address of this one.
+        Members learn addresses from each other, so nobody can learn the address of an isolated process from its peers.
         """
         names = [self._world.names[peer] for peer in self._process.peers.connected()]
         return not any(
@@ -334,8 +334,8 @@ class MemberProcess:
     def on_refused(self, error: RemoteError) -> None:
         """Stop this process if a peer has rejected it as a duplicate or an outdated copy of a member.
 
-        This happens when a clone, a second process, starts from a copy of the member's disk. Peers reject the clone, or
-        the original process if the clone connected first.
+        This happens when a second process (a clone) starts from a copy of the member's disk. Peers normally reject the
+        clone. If the clone connected first, they reject the original process instead.
 
         Raises:
             Violation: the member was rejected although it has no clone.

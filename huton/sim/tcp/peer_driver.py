@@ -18,7 +18,11 @@ __all__ = ["PeerDriver", "run_immediately"]
 
 
 def run_immediately(action: Callable[[], object], source: str) -> None:
-    """Call *action* now. A process that is never paused uses this as its ``when_awake`` callback."""
+    """Call *action* now.
+
+    ``PeerDriver`` takes a ``when_awake`` callback, which delays actions while a process is paused. This function serves
+    as that callback for a process that is never paused.
+    """
     action()
 
 

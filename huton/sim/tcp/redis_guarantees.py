@@ -174,7 +174,10 @@ class RedisGuaranteesClient:
         await CallbackFuture[None](lambda resume: world.call_later(delay_ns, lambda: resume(None)))
 
     async def _watch(self, connection: _Connection, member: SimMember, number: int) -> None:
-        """Watch an absent key, and check that EXEC aborts if and only if ``_interfere`` wrote the key first."""
+        """WATCH an absent key, and run a transaction while a second connection races to write that key.
+
+        Check that EXEC aborts if and only if the second connection (see ``_interfere``) wrote the key first.
+        """
         replica = member.replica
         restored = 0 if replica is None else replica.history.restore_count
         if await connection.send((b"WATCH", b"flag-%d" % number)) != [OK] or replica is None:
@@ -196,9 +199,11 @@ class RedisGuaranteesClient:
             raise Violation("replies", f"EXEC got {reply} in round {number}")
 
     async def _interfere(self, connection: _Connection, number: int) -> None:
-        """Create and delete a key in one transaction, to race with the EXEC in ``_watch``.
+        """Create and delete a key in one transaction, while another connection is watching the key.
 
-        The transaction also writes a second key, as proof that the transaction ran.
+        This transaction races with the other connection's EXEC; see ``_watch``.
+
+        The transaction also writes a second key, as proof that it ran.
         """
         flag = b"flag-%d" % number + (b"-other" if _writes_other_key(number) else b"")
         await self._sleep(self._race_ns, "before interfering", number)
