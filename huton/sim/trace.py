@@ -36,7 +36,7 @@ class Trace:
             self._out.write(f"{now / SECOND:.6f}s {text}\n")
 
     def on_event(self, now: int, event: str, name: str) -> None:
-        """Write that *event*, one of ``events.EVENTS``, occurred at the member *name*."""
+        """Write a trace line for *event*, which occurred at the member *name*. ``events.EVENTS`` lists the events."""
         self.write_line(now, f"{name} * {event}")
 
     def on_start(self, member: SimMember) -> None:

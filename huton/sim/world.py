@@ -172,7 +172,10 @@ class World(BaseWorld):
             self.triggers.run_fired()
 
     def heal(self) -> None:
-        """End all faults of the members in ``healthy_quorum``, and restore the network links of all members."""
+        """Choose a quorum of members and end all their faults, so that the cluster can make progress again.
+
+        The other members stay faulty, but the network links of all members are restored.
+        """
         if self.healed:
             return
         self.healthy_quorum = choose_healthy_quorum(self)

@@ -39,7 +39,8 @@ class ChangeRecord(NamedTuple):
     Attributes:
         revision: the revision of the command that made the change.
         kind: what happened to the key; defined by the state machine.
-        namespace, key: select the watchers. An empty key selects all watchers of the namespace.
+        namespace, key: what changed, which decides the watchers that receive the event. If the key is empty, all
+            watchers of the namespace receive it.
         new, old: the record after and before the change; None if there is none, ``OMITTED`` if it was not kept.
     """
 
@@ -130,7 +131,8 @@ class ApplyContext:
         cluster_time: cluster time in nanoseconds; never decreases.
         revision: the command's revision, higher than that of every earlier command.
         version: the data version, which all members of the cluster can read.
-        changes: where the command records its changes, after those of earlier commands. They are removed if it fails.
+        changes: the buffer to which the command appends its change events for watchers. If the command fails, its
+            events are removed again.
     """
 
     __slots__ = ("changes", "cluster_time", "index", "revision", "version")

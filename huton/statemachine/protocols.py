@@ -113,10 +113,10 @@ class BatchApply(StateMachine, Protocol):
     def apply_batch(
         self, context: ApplyContext, commands: list[bytes], state: StateWriter, changes_bytes_max: int
     ) -> list[bytes]:
-        """Apply a prefix of *commands*, possibly empty, exactly as ``apply`` would, and return their results.
+        """Apply zero or more commands from the start of *commands*, as ``apply`` would, and return their results.
 
-        The prefix may only contain commands that succeed and have short results. If this method raises, all the
-        commands are passed to ``apply`` instead.
+        The effects must be exactly those of ``apply``. Stop before any command that would fail or have a long result.
+        If this method raises, all the commands are passed to ``apply`` instead.
 
         Args:
             context: the first command's context; each later command has the next revision.

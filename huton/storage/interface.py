@@ -147,7 +147,8 @@ class FreeSpace:
     Attributes:
         log, state: the space left for the log and for the state, not counting ``reserve``; negative if some of
             ``reserve`` is in use. The log and the state may share one disk.
-        state_used: the current size of the state. A checkpoint writes at most this much plus its changes.
+        state_used: the current size of the state. A checkpoint writes at most this many bytes plus the size of the
+            changes that it stores.
         disk: the free space on the state's disk, including ``reserve``.
         reserve: the space set aside for writes that a member needs in order to keep running.
         page: the page size. Every write uses several pages.
@@ -166,11 +167,12 @@ class FreeSpace:
 class Storage(Protocol):
     """A node's durable log and state. All calls block, and a write is synced to disk when its call returns.
 
-    Log writes, state writes and reads may run concurrently, and ``save_peers`` may run at any time. Only one log write
-    and one state write may run at a time, and ``restore`` counts as both:
+    Calls may run concurrently, with two restrictions:
 
-    - log writes: ``persist``, ``restore``, ``save_cluster_info`` and ``save_promise``;
-    - state writes: ``checkpoint`` and ``restore``.
+    - Only one log write may run at a time: ``persist``, ``restore``, ``save_cluster_info`` or ``save_promise``.
+    - Only one state write may run at a time: ``checkpoint`` or ``restore``.
+
+    Reads and ``save_peers`` may run at any time.
 
     Raises (any call):
         CorruptRecord: a record failed its checksum; the message names the record.
@@ -211,14 +213,14 @@ class Storage(Protocol):
     def save_cluster_info(
         self, cluster_info: ClusterInfo, records: Iterable[tuple[bytes, bytes]] | None = None
     ) -> None:
-        """Make this node a member of a cluster, and delete the bootstrap promise in the same write.
+        """Make this node a member of a cluster. The same write deletes any proposal that ``save_promise`` stored.
 
         Calling this again with the same cluster changes nothing.
 
         Args:
             cluster_info: the cluster.
-            records: the initial state of a single-node cluster, if it is not empty: unique keys, in any order. This
-                state counts as log entry 1. No log contains that entry, so joining nodes receive the state as a
+            records: key-value pairs with unique keys, in any order, for a single-node cluster that starts with data.
+                The data counts as log entry 1, but is never written to a log, so nodes that join later receive it as a
                 snapshot. If iterating over *records* fails, nothing is changed.
 
         Raises:
@@ -244,7 +246,7 @@ class Storage(Protocol):
     def check_state(self, should_stop: Callable[[], bool]) -> None:
         """Check the state for corruption until *should_stop* returns True.
 
-        The check starts with the pages whose corruption would hide the most keys.
+        The check starts with the pages nearest to the root of the tree, where corruption would hide the most keys.
 
         Raises:
             CorruptRecord: the state is corrupt; the message says where. Further reads may miss keys or crash the
@@ -325,8 +327,9 @@ class Storage(Protocol):
     def repair(self, received: SnapshotWriter) -> None:
         """Replace a corrupt state with the finished snapshot *received*. Call this before ``recover``.
 
-        The snapshot must include all entries up to ``log_base``. If the log continues from the snapshot, the log is
-        kept, because other members rely on this member to store the entries that it has acknowledged.
+        The snapshot must include all the entries that were compacted out of the log (see ``log_base``). Unlike
+        ``restore``, this method keeps the log if the snapshot's index and term match a position in it. Other members
+        rely on this member to store the entries that it has acknowledged.
         """
         ...
 

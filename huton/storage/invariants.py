@@ -111,7 +111,8 @@ def initial_log_bounds(cluster_info: ClusterInfo, *, has_state: bool) -> LogBoun
     """Return the bounds of a new member's empty log.
 
     Args:
-        has_state: whether the member starts with data. That data counts as entry 1 of term 1.
+        has_state: whether the member starts with existing data. If so, the log starts as if an entry with index 1 and
+            term 1 had written that data and had then been compacted.
     """
     number = 1 if has_state else 0
     base = Snapshot(Index(number), Term(number), 0, cluster_info.configuration)
@@ -153,8 +154,8 @@ class LogScan:
     *base* is the position just before the log's first entry. *summary* is saved metadata about the log's older
     entries, which the scan can then skip.
 
-    The summary is used only if there is no gap between *base* and the first entry that the summary covers. A gap is
-    possible if the log was compacted, the summary was saved, and a crash then undid the compaction.
+    The summary is ignored if the log starts earlier than the summary does. That happens if the summary was saved after
+    a log compaction, and a crash then undid the compaction.
     """
 
     def __init__(self, base: Snapshot, summary: LogSummary | None = None) -> None:

@@ -3,9 +3,9 @@
 An LMDB commit syncs twice: first the data pages, then the meta page. New entries therefore stay in the journal until it
 is full or the log needs another kind of write. One LMDB commit then stores all of them and resets the journal.
 
-A reset erases nothing. It increments the journal's number and chooses a new *mark*, the bytes that identify the current
-journal's records. Records with an earlier mark are ignored. Marks are random, so a client cannot craft a value that
-looks like a record when it is written to the file.
+A reset does not erase the file. Instead, it increments the journal's sequence number and chooses a new *mark*: the
+bytes with which all new records are tagged. Records with an earlier mark are ignored. Marks are random, so that a
+client cannot store a value that would be mistaken for a journal record.
 
 Each record is synced before the next is written, so a crash can damage only the last record, which was never
 acknowledged. A damaged record followed by an intact one indicates a disk fault and is reported.
@@ -73,9 +73,10 @@ EncodedEntry = tuple[bytes, bytes]
 
 
 def journal_format(version: int) -> int:
-    """Return the journal format that the on-disk data format *version* uses, or 0 if it has no journal.
+    """Return the format of the journal (the write-ahead file) in a data directory of the given *version*.
 
-    Each journal format is numbered after the data format version that introduced it.
+    A journal format is identified by the data directory version that introduced it. The result is 0 if *version* has no
+    journal.
     """
     return RANDOM_MARK_SINCE if version >= RANDOM_MARK_SINCE else JOURNAL_SINCE if version >= JOURNAL_SINCE else 0
 
@@ -102,19 +103,20 @@ class Journal:
         release_in_children(self)
 
     def new_mark(self, version: int) -> bytes:
-        """Return new random bytes with which to tag the journal's records after its next reset.
+        """Return new random bytes with which to tag the journal's records after the journal is next emptied.
 
-        The result is empty if the data format *version* is below ``RANDOM_MARK_SINCE``.
+        The tag distinguishes new records from old ones that remain in the file. The result is empty if the data format
+        *version* is older than ``RANDOM_MARK_SINCE``, which introduced random tags.
         """
         return self._randbytes(MARK_BYTES) if version >= RANDOM_MARK_SINCE else b""
 
     def reset(self, salt: int, number: int, mark: bytes = b"") -> None:
-        """Start an empty journal. The previous entries must already be in LMDB or discarded.
+        """Empty the journal (the write-ahead file). Its log entries must already be in LMDB, or no longer needed.
 
         Args:
             salt: the cluster's ``checksum_salt``.
-            number: the new journal's sequence number, as now stored in LMDB.
-            mark: the bytes from ``new_mark`` that identify the new journal's records, as now stored in LMDB.
+            number: the journal's new sequence number, which the caller has already stored in LMDB.
+            mark: the bytes from ``new_mark`` with which to tag new records. The caller has stored them in LMDB too.
         """
         self.pending: tuple[int, dict[bytes, bytes]] = (number, {})
         self.format = 0 if not number else RANDOM_MARK_SINCE if mark else JOURNAL_SINCE
@@ -155,7 +157,7 @@ class Journal:
         self._recovered = data[: self._end]
 
     def rewrite(self) -> None:
-        """Rewrite and sync the records that ``open`` found. The node must not acknowledge them before this call.
+        """Rewrite and sync the records that ``open`` found. Call this before the node acknowledges their log entries.
 
         The records may not be on disk: the previous process may have been killed before its sync, or the sync may have
         failed. After a failed sync, Linux keeps the data readable in its cache but treats it as written. Another sync

@@ -2,9 +2,11 @@
 
 docs/formats.md, "On disk", specifies the formats; tests/repository/test_formats_page.py checks the code against it.
 
-Entry keys sort last, so an append touches only the right edge of the tree. An entry has separate checksums for its
-header and data, so the terms of a long log can be verified without reading the data. Every checksum covers the record's
-key and owner (a cluster or a node incarnation), so a misplaced record or one from another owner fails its checksum.
+The keys of log entries sort after all other keys, so an append touches only the right edge of LMDB's B-tree. An entry
+has separate checksums for its header and data, so the terms of a long log can be verified without reading the data.
+
+Every checksum also covers the record's key and the id of the cluster or data directory that owns the record. A record
+that is stored under the wrong key, or comes from another owner, therefore fails its checksum.
 """
 
 from __future__ import annotations

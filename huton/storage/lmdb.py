@@ -81,7 +81,7 @@ class LmdbStorage:
     """A ``Storage`` backed by LMDB. Create it with ``open_lmdb_storage``.
 
     Invariants:
-        ``_state.checkpoint`` matches the state's latest committed transaction.
+        the checkpoint metadata in memory (``_state.checkpoint``) matches the state's latest LMDB transaction.
     """
 
     def __init__(
@@ -258,7 +258,8 @@ class LmdbStorage:
     def _install_snapshot(self, received: SnapshotWriter, change_log: Callable[[Snapshot, bytes, bytes], None]) -> None:
         """Replace the state with the snapshot *received*.
 
-        *change_log* must make the single write to the log that commits the switch to the new state.
+        The switch is committed by one record in the log's LMDB environment, which names the new state directory. This
+        method calls ``change_log(snapshot, key, record)``, which must store that record in a single write.
         """
         self._require_bootstrapped()
         assert isinstance(received, FileSnapshotWriter)

@@ -82,7 +82,10 @@ class LmdbEnvironment:
             self.lmdb.close()
 
     def close_handles(self) -> None:
-        """Make all further calls fail in a forked child, because they would use the parent's LMDB reader slots."""
+        """Disable this environment in a forked child process, so that all further calls fail.
+
+        Those calls would otherwise use the parent process's slots in LMDB's table of readers.
+        """
         self._is_inherited = True
         self.lmdb = cast("lmdb.Environment", _InheritedEnvironment(self.path))
 

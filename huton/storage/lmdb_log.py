@@ -209,9 +209,10 @@ class LmdbLog:
         return self.read(snapshot.index, snapshot.index, 0)[0].term == snapshot.term
 
     def write_record(self, state: Snapshot, key: bytes, record: bytes) -> None:
-        """Write *record* at *key* without changing the log's entries.
+        """Write *record* at *key* in the log's LMDB environment, without changing the log's entries.
 
-        The snapshot *state* must match a position in the log: see ``continues_from``.
+        This is the alternative to ``replace`` when a snapshot is installed and the log is kept. *state* is the
+        snapshot's metadata, whose index and term must match a position in the log: see ``continues_from``.
         """
         with self._environment.write() as transaction:
             transaction.put(key, record)
@@ -219,8 +220,8 @@ class LmdbLog:
     def flush_journal(self) -> None:
         """Move the log entries in the journal (the write-ahead file) to LMDB.
 
-        Corruption of an entry can then be detected. In the journal, a corrupt last entry would be mistaken for a write
-        that a crash interrupted.
+        In LMDB, the corruption of any entry can be detected. In the journal, a corrupt last entry would be mistaken for
+        a write that a crash interrupted.
         """
         if self._journal.pending[1]:
             self._commit((), (), self.bounds)

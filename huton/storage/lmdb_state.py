@@ -111,9 +111,10 @@ class LmdbState:
         return found if found is not None and found.index <= self.checkpoint.index else None
 
     def save_summary(self, summary: LogSummary | None) -> None:
-        """Save *summary*, the cached log metadata that speeds up startup, if the saved one is old enough.
+        """Save *summary*, the cached log metadata that speeds up startup.
 
-        *summary* must cover at least ``SUMMARY_INTERVAL_ENTRIES`` more entries than the last saved one.
+        Do nothing unless *summary* extends at least ``SUMMARY_INTERVAL_ENTRIES`` log entries beyond the summary that
+        was saved last.
         """
         if summary is not None and summary.index >= self._summary_index + SUMMARY_INTERVAL_ENTRIES:
             write_summary(self.environment.path, self._salt, summary)

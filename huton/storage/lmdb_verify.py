@@ -66,13 +66,14 @@ class TreeVerifier:
     Args:
         file: the LMDB data file.
         page_bytes: the file's page size.
-        transaction: the transaction id, or None for the latest if the file has no writer.
+        transaction: the id of the transaction. None selects the latest one, and requires that nothing is writing to the
+            file.
 
     Attributes:
         pages_read: the number of pages read so far.
 
     Raises:
-        LookupError: two later transactions have overwritten this transaction's meta page.
+        LookupError: the transaction is too old. LMDB keeps meta pages only for its two latest transactions.
     """
 
     def __init__(self, file: Path, page_bytes: int, transaction: int | None = None) -> None:

@@ -429,7 +429,7 @@ class MemoryStorage:
 
     @property
     def base(self) -> Snapshot:
-        """The metadata of the snapshot that ends just before the first item of ``entries``."""
+        """The snapshot metadata (such as the index and term) for the position just before the log's first entry."""
         return self._written.base
 
     @property

@@ -6,7 +6,9 @@
 
 Each in-memory layer, called a generation, is a dict of changes in which None means a deletion. ``seal`` freezes the
 active generation so that it can be written to disk while new commands are applied. ``drop_sealed`` discards it once its
-checkpoint is durable and visible in the base. Other threads may call only ``get``, which may see half of a commit.
+checkpoint is durable and visible in the base.
+
+Only one thread uses the overlay, except that any thread may call ``get``. Such a call may see a partly applied commit.
 
 A point-in-time view from ``pin`` keeps references to the generations and pins the base. The active generation still
 changes, so it records the previous values in an undo log for each such view.
@@ -41,7 +43,7 @@ _MISSING: Final = _Missing()
 
 
 class _Generation:
-    """One layer of buffered changes: those made since a particular checkpoint began, by key.
+    """One layer of the in-memory write buffer: a dict of the changes made since a particular checkpoint began.
 
     A deletion is stored as None, so keys are never removed from the dict and the newest keys are always last.
 
@@ -79,8 +81,9 @@ class _Generation:
 class Overlay:
     """A ``LiveState`` that buffers changes in memory on top of *base*, one transaction at a time.
 
-    New changes go into a layer called the active generation. ``seal`` freezes that layer for a checkpoint to write, and
-    starts a new one.
+    The changes are kept in layers called generations, and new changes go into the active generation. ``seal`` freezes
+    that generation so that a checkpoint can write it to disk, and starts a new active one. ``drop_sealed`` discards the
+    sealed generation once the checkpoint is durable.
 
     Invariants:
         at most one generation is sealed;
@@ -91,9 +94,9 @@ class Overlay:
             and ``drop_sealed``.
 
     Attributes:
-        cluster_time: see ``StateReader``. The applier sets it.
+        cluster_time: see ``StateReader``. The code that applies log entries sets it.
         change_count: the total number of record changes so far, counting repeated changes to a key.
-        base_count: how often the overlay has passed its buffered changes on to the base, or has replaced the base.
+        base_count: a counter that increases at each ``drop_sealed`` and ``restore``, that is, when *base* has changed.
         recorded: if this is a dict, each commit also adds its changes to it.
     """
 

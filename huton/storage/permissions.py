@@ -20,13 +20,18 @@ SHARED_MARKER_FILE: Final = "shared.owner"
 
 
 def inherit_access(path: Path, *, shared: bool = False) -> None:
-    """Give *path* the owner, group and write access of its parent directory, if this process's user owns *path*.
+    """Make *path* accessible to the users of its parent directory.
 
-    Links are left alone, and so is anything that this process or the file system cannot change.
+    If this process runs as root and another user owns the parent, *path* gets the parent's owner and group.
+
+    A directory is shared if it or one of its ancestors contains ``SHARED_MARKER_FILE``. If the parent is shared and
+    writable by its group or by all users, *path* gets the parent's group, and those users may read and write *path*.
+
+    Nothing changes if *path* is a link or belongs to another user. Errors from the operating system are ignored.
 
     Args:
         path: a file, socket or directory.
-        shared: whether to treat the directory as shared between users, even if it has no ``SHARED_MARKER_FILE`` yet.
+        shared: treat the parent directory as shared even if there is no ``SHARED_MARKER_FILE``.
     """
     with suppress(OSError):
         # Another user may rename files concurrently. Working relative to a descriptor ensures that the file is in the

@@ -1,7 +1,7 @@
 """Pure functions for the common on-disk record format: a version, a checksum and a payload.
 
-A record has version 2 if it contains a cluster configuration whose data version is above 1. All other records have
-version 1.
+A record's format version is normally 1. It is 2 if the record contains a cluster configuration whose data version (the
+version of the data formats that the whole cluster uses) is above 1.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Scan a member's state for corruption ("scrub" it), and record where corruption was found.
 
-When a scrub step finds corruption, the key at which that step began is written to the file state.N/damaged. The next
-process checks that key range again at startup, because the corruption may have been only in memory while the disk is
-intact.
+The scan proceeds in steps, each over a range of keys. When a step finds corruption, the first key of its range is
+written to the file state.N/damaged. At its next start, the member checks that range again instead of assuming the
+worst: the corruption may have been only in memory, with the disk still intact.
 """
 
 from __future__ import annotations

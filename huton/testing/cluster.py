@@ -75,7 +75,7 @@ class BaseCluster:
         Like a supervised service, the program also restarts after 1 second if it raises ``NoLeader``, ``Overloaded``,
         ``StorageFull`` or ``OutcomeUnknown``. Any other exception fails the test.
 
-        The faults that were generated from the seed begin when the first program starts.
+        The test's random faults, which are generated from its seed, begin when the first program starts.
 
         Args:
             function: an async function, or a blocking one, which gets a ``huton.sync`` node.
@@ -190,7 +190,7 @@ class BaseCluster:
             self._simulation.fault_plan.inject_fault("fill_disk", seconds, node=member.name)
 
     def heal(self) -> None:
-        """End all active faults, cancel the remaining generated faults, and restart members that are down."""
+        """End all active faults, cancel the random faults that are still to come, and restart members that are down."""
         self._simulation.fault_plan.heal()
 
 

@@ -94,7 +94,8 @@ class CooperativeThread:
     def now(self) -> int:
         """The virtual time, in nanoseconds.
 
-        While the thread is terminating, its waits return immediately, and the skipped time is added to this value.
+        A thread that is terminating does not really wait. Its waits return immediately, and this clock jumps ahead by
+        the time that they would have taken.
         """
         return self._now() + self._skipped_ns
 
@@ -173,7 +174,8 @@ class CooperativeThread:
     def _skip_wait(self, until: int) -> None:
         """Advance this thread's clock to *until* instead of waiting.
 
-        The thread is terminating, so the scheduler no longer resumes it and it gets no replies.
+        This is used while the thread is terminating. The scheduler would never wake the thread from a real wait, and
+        the thread's requests get no replies.
         """
         self._shutdown_waits += 1
         if self.callbacks:

@@ -41,12 +41,13 @@ def simulate(
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
     """Return a decorator that runs a test once per seed, on virtual time, and passes it a simulated ``cluster``.
 
-    The cluster has a leader when the test begins. Faults begin when the test starts its first program. When the test
-    function returns, any remaining programs are terminated.
+    The cluster has a leader when the test begins. The test runs functions, called programs, on the members with
+    ``cluster.start``. Faults begin when the first program starts. When the test function returns, any remaining
+    programs are terminated.
 
-    If a run fails, huton spends a few seconds removing the injected faults that the failure does not need, and repeats
-    the run in a second process. The error then
-    shows what happened and how to reproduce it.
+    If a run fails, huton spends a few seconds looking for a smaller set of faults that still makes it fail. It also
+    repeats the run in a second process, to check that the failure is reproducible. The error then shows what happened
+    and how to reproduce it.
 
     Args:
         seeds: the number of seeds, or the seeds themselves.

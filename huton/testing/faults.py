@@ -150,7 +150,8 @@ class FaultPlan:
 
     Args:
         world: the simulated cluster.
-        faults: the faults generated from the seed. No fault begins more than *seconds* after ``start`` is called.
+        faults: the random faults that were generated from the run's seed.
+        seconds: the length of the period, from the call to ``start``, in which those faults may begin.
     """
 
     def __init__(self, world: World, faults: Sequence[Fault], seconds: float) -> None:

@@ -25,8 +25,9 @@ CLIENTS: Final = "clients"
 class SimulatedRequests:
     """Tracks all requests of one run.
 
-    As in a real node, all requests that a program makes before it next blocks reach its member together, as one event.
-    Separate events could be reordered, and the member would reject a request that arrived after a later request.
+    A simulated program's requests are queued until the program blocks. They then reach its member together, as in a
+    real node. They are delivered as one simulator event, because separate events could be reordered and the member
+    would reject a request that arrived out of order.
 
     Args:
         now: returns the virtual time.

@@ -1,4 +1,7 @@
-"""The simulated background loop of ``huton.aio`` and ``huton.sync``: trio in a cooperative thread."""
+"""A simulated version of the background trio loop in which ``huton.aio`` and ``huton.sync`` run their node.
+
+The loop runs in a cooperative thread, which the simulation's scheduler controls.
+"""
 
 from __future__ import annotations
 

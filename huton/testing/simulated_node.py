@@ -63,7 +63,7 @@ class SimulatedEnv:
 
 
 class SimulatedNodeCore:
-    """The ``Core`` of a node in a simulated process. Must be created in the node's event loop.
+    """Replaces a node's internals (its ``Core``) in a simulated process. Create it in the node's event loop.
 
     Args:
         config: the program's configuration; its name is replaced with the member's.
@@ -235,7 +235,9 @@ class _MemberReplica:
 
 
 class LeaderReplica:
-    """The ``LocalReplica`` of the test's own buckets. It sends requests to the current leader and retries them.
+    """Serves the buckets that a test gets from ``cluster.bucket``, by sending their requests to the current leader.
+
+    It implements ``LocalReplica``, and retries each request until there is a reply.
 
     Args:
         members: all members of the cluster.
@@ -345,4 +347,4 @@ class LeaderReplica:
         raise NotSimulated("the test itself cannot watch: use cluster.start to watch from a program")
 
     async def wait_for_wakeup(self, watcher: Watcher) -> None:
-        """Do nothing: the test's own buckets do not support watches."""
+        """Do nothing: the buckets that a test gets from ``cluster.bucket`` do not support watches."""

@@ -92,7 +92,7 @@ class UserProgram:
 
 
 async def _noop(process: UserProcess) -> None:
-    """Do nothing. This is the placeholder program of the test's own thread, whose code runs outside the simulation."""
+    """Do nothing. Every simulated process needs a program, and the process that represents the test uses this one."""
 
 
 class UserProcess:

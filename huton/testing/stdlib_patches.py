@@ -130,7 +130,10 @@ def _patch_date_class(real: Any) -> Any:
 def _run_inline(
     thread: CooperativeThread, function: Callable[[], Any], deliver: Callable[[Any], object], name: Any = None
 ) -> None:
-    """Run a worker thread's job inline, because virtual time would advance while a real thread ran it."""
+    """Call *function* immediately instead of in a worker thread, and pass its outcome to *deliver*.
+
+    A real worker thread is not under the simulation's control, so virtual time would advance while it ran.
+    """
     import outcome
 
     deliver(outcome.capture(function))

@@ -33,7 +33,7 @@ class AdminChangeMembers:
 
     Attributes:
         id: the request id, chosen by the sender and repeated in the reply.
-        put, remove: as in the Raft core's ``ChangeMembers``.
+        put, remove: the members to add or update, and those to remove; see the Raft core's ``ChangeMembers``.
     """
 
     id: _Id
@@ -65,9 +65,10 @@ class AdminReply:
         reason: why the request failed, as a value of the Raft core's ``FailureReason``, or "" on success.
         matched: for a progress query, the index up to which each member has durably stored the leader's log.
         commit_index: for a progress query, the index of the last committed entry.
-        silent: for a progress query, the nanoseconds since the leader last heard from each follower; leaders before
-            0.2 omit it. For a membership change that lacks a quorum, the same for the unresponsive voters.
-        full: for a progress query, the members whose disk or quota is full; leaders before 0.2 omit it.
+        silent: the nanoseconds since the leader last heard from each of certain members. The reply to a progress query
+            lists all followers, except that leaders older than huton 0.2 omit this field. The reply to a membership
+            change that lacks a quorum lists the unresponsive voters.
+        full: for a progress query, the members whose disk or quota is full. Leaders older than huton 0.2 omit it.
     """
 
     id: _Id

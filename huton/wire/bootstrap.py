@@ -46,9 +46,10 @@ class BootstrapNotice:
     Attributes:
         member: the sender.
         expect: the number of initial members that the sender expects.
-        known: the nodes that the sender has heard from directly, so that all nodes discover each other via one seed.
-        pledged: the cluster id of the proposal that the sender has durably promised to join, or None.
-        proposer: the node that made that proposal, or None.
+        known: the nodes that the sender has heard from directly. This lets all nodes discover each other, even if each
+            starts with only one node's address.
+        pledged: the id of the proposed cluster that the sender has durably promised to join, or None.
+        proposer: the node that proposed that cluster, or None.
         data_version: the newest data version that the sender can read.
     """
 
@@ -65,8 +66,8 @@ class BootstrapProposal:
     """A proposal to bootstrap a cluster. A node promises to join by storing the encoded proposal durably.
 
     Attributes:
-        cluster_id: 16 random bytes that identify the proposal, and the cluster if the proposal is decided.
-        proposer: the only node that may decide or abort the proposal.
+        cluster_id: 16 random bytes that identify the proposal. They become the cluster's id if the proposal succeeds.
+        proposer: the node that made the proposal. Only this node may declare it successful or abort it.
         members: the initial members, sorted by id.
         data_version: the cluster's initial data version, which every initial member can read.
     """
@@ -113,7 +114,7 @@ class JoinRequest:
 
 @attrs.frozen(kw_only=True)
 class JoinAccepted:
-    """Sent by a member: the configuration that adds the joining node is committed.
+    """Tells a node that asked to join the cluster that the configuration change that adds it is committed.
 
     Attributes:
         cluster_id, founders, data_version: the cluster's id, initial members and initial data version, which form the

@@ -48,8 +48,8 @@ class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
             NOT_LEADER, OVERLOADED, STORAGE_FULL: this attempt was not appended to the log and never will be.
             SESSION_EXPIRED: the write was applied without effect.
             OVERTAKEN: later writes of the session were applied first, so no attempt of this write ever takes effect.
-            APPLIED: DONE or FAILED, but the result is too large to send, so the forwarding node reads it from its own
-            copy of the session. Used only if all members can read data version 5.
+            APPLIED: like DONE or FAILED, but the result is too large to send. The forwarding node reads the result from
+                the client's session in its own replica. Used only if all members can read data version 5.
     """
 
     status: OutcomeStatus
@@ -82,10 +82,11 @@ class WriteAnswers:
     """The leader's replies to forwarded writes.
 
     Attributes:
-        epoch: the epoch from the ``ForwardWrites`` message.
-        answers: (attempt id, outcome) pairs.
-        applied: the index and term of an entry that the leader has applied, at or after every applied write in
-            ``answers``. None if there is no such write, or if the leader runs an older version.
+        epoch: the random id of the forwarding process, copied from its ``ForwardWrites`` message.
+        answers: (attempt id, outcome) pairs. Each attempt to forward a write has its own id.
+        applied: the index and term of a log entry that the leader has applied. A follower that has applied this entry
+            has also applied all the writes that ``answers`` reports as applied. None if ``answers`` reports no such
+            write, or if the leader runs an older version.
     """
 
     epoch: int

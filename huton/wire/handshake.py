@@ -3,9 +3,9 @@
 The dialling node sends its ``Hello`` first. The other node replies with its own ``Hello``, or sends a ``Refusal`` and
 closes the connection.
 
-Members that share a secret wrap these messages in a ``SignedHandshake``, after a ``Challenge``. The dialling node
-announces support for ``Challenge`` and ``SignedHandshake`` by including a nonce in its ``Hello``. A node that sent no
-nonce never receives either message.
+Members that share a secret also authenticate each other. The dialling node includes a nonce in its ``Hello``, and the
+other node replies with a ``Challenge``. Both then wrap their handshake messages in a ``SignedHandshake``. A node that
+sent no nonce never receives a ``Challenge`` or a ``SignedHandshake``.
 
 Protocol 2 adds process ids and member addresses. Protocol 1 nodes ignore those fields and are never sent ADDRESSES or
 RELAY frames. Protocol 3 adds the leader's applied index to write replies. Protocol 4 adds resumable snapshot transfers.
@@ -76,7 +76,8 @@ class ProcessId:
     """Identifies one process of a member, from start to exit.
 
     Attributes:
-        starts: how many times the member has started since it joined a cluster, including this start; 0 before that.
+        starts: how many times the member has started since it joined a cluster, including this start. It is 0 if the
+            node has not joined a cluster yet.
         draw: 8 random bytes. They distinguish copies of a data directory that have the same start count.
         age_ns: the process's uptime.
         takes_over: whether an operator chose this process to replace any other process of the same member.
@@ -125,7 +126,7 @@ class Hello:
         version_max: the newest protocol version that the sender supports.
         cluster_id: 16 bytes, or None if the sender does not belong to a cluster yet.
         node: the sender's name and incarnation.
-        expected: the node that the sender meant to dial. None in a reply, and for a seed known only by its address.
+        expected: the node that the sender meant to dial. None in a reply, or if the sender knows only the address.
         address: the ``host:port`` at which peers can reach the sender.
         run: the sender's process id; None in protocol 1.
         standing: the sender's durable state, or None if the sender does not belong to a cluster yet.
@@ -260,5 +261,5 @@ def is_valid_member(member: Member) -> bool:
 
 
 def member_name(node: NodeId) -> str:
-    """Return the name in *node*, without the incarnation."""
+    """Return the member's name from the id *node*, which also contains the random id of its data directory."""
     return node.partition("#")[0]

@@ -1,8 +1,10 @@
 """The RPC messages between a remote client and a node, independent of the transport.
 
-The client sends a ``ClientHello`` and receives a ``ClientWelcome`` once the node is open, or a ``ClientRefusal``. It
-may then pipeline requests, and the node replies as they complete. A session's writes are sent in sequence order. After
-a reconnect, the client resends its unanswered writes with the same sequence numbers.
+The client sends a ``ClientHello``. The node replies with a ``ClientWelcome`` once it has started, or with a
+``ClientRefusal``. The client may then pipeline requests, and the node replies as they complete.
+
+Each write carries a session id and a sequence number, which let the cluster detect duplicates. The client sends a
+session's writes in sequence order. After a reconnect, it resends its unanswered writes with the same sequence numbers.
 """
 
 from __future__ import annotations
@@ -54,7 +56,8 @@ class ClientHello:
     Attributes:
         version_min, version_max: the range of RPC versions that the client supports.
         process: the client's process id, for diagnostics.
-        updates: whether the client wants a new ``ClientWelcome`` whenever the members or ``in_contact`` change.
+        updates: whether the client wants a new ``ClientWelcome`` whenever the cluster's members change, or the node
+            loses or regains contact with the cluster.
     """
 
     version_min: _Number = 1
@@ -154,8 +157,8 @@ class WriteRequest:
 
     Attributes:
         session, sequence: identify the write, for deduplication.
-        answered_below: the client has received, or stopped waiting for, the replies to all of the session's writes with
-            lower sequence numbers.
+        answered_below: a sequence number. The client no longer waits for a reply to any of the session's writes below
+            this number.
         command: the encoded command, as stored in the log.
     """
 
@@ -204,7 +207,7 @@ class ClientReply:
         error: the name of the exception if the request failed, otherwise "".
         code: the error code of a ``CommandFailed``.
         message: the exception's message.
-        revision: the revision of the node's local state, which includes the request's effects unless ``behind``.
+        revision: the revision of the node's local state. It includes the request's effects, unless ``behind`` is true.
         behind: whether the node is lagging, so that its local state may not include those effects yet.
     """
 

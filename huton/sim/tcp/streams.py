@@ -62,8 +62,8 @@ class SimSocket:
         retransmit_scheduled: whether a retransmission of those segments is scheduled.
         user_timeout_armed: whether the timeout for unacknowledged data is running.
         is_lingering: whether the process has crashed and its sent data awaits retransmission.
-        draw: returns 16 random numbers for a given sequence number.
-        pending_draws: the random numbers for the next segments.
+        draw: takes a batch number and returns 16 random numbers, which decide the splits and delays of four segments.
+        pending_draws: the latest result of ``draw``.
         segments_sent: the number of segments sent.
         unread_bytes: the number of sent bytes that the remote process has not read yet.
         on_drained: called when ``unread_bytes`` decreases.
@@ -103,7 +103,7 @@ class LinkConditions(Protocol):
     """The state of the network links between hosts.
 
     Attributes:
-        loss_threshold: the probability, out of ``UINT32_RANGE``, that a segment is lost and retransmitted.
+        loss_threshold: the probability that a segment is lost and retransmitted, multiplied by ``UINT32_RANGE``.
     """
 
     loss_threshold: int

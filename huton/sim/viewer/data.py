@@ -54,7 +54,8 @@ def page_data(
 ) -> dict[str, Any]:
     """Return the JSON data for the HTML page that shows a finished run.
 
-    For *failure_probabilities*, see ``estimate_failure_probability``.
+    *failure_probabilities* is the result of ``estimate_failure_probability``, which shows when the run's failure became
+    inevitable.
     """
     steps = recording.steps[-STEPS_MAX:]
     start_ns = steps[0].at if len(recording.steps) > STEPS_MAX else 0

@@ -28,8 +28,8 @@ def estimate_failure_probability(
 ) -> list[tuple[int, int, int]]:
     """Rerun *schedule* many times, changing the seed partway through, and count how many reruns still fail.
 
-    The time at which the seed changes is called a branch point. At that time, active faults also end, and scheduled
-    faults are cancelled.
+    Each rerun repeats the original run up to a chosen time, called a branch point. From then on, it uses another random
+    seed and has no faults: active faults end, and scheduled faults are cancelled.
 
     Returns:
         For each branch point: its time, the number of runs, and the number that failed the same check as *report*.

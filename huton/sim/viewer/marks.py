@@ -28,7 +28,11 @@ EVENT_LABELS: Final = {
 
 
 def mark_rows(recording: Recording, steps: Sequence[RecordedStep], numbers: Mapping[str, int]) -> list[list[Any]]:
-    """Return a row for each mark on the timeline, with the mark's time, member, label and "routine" flag."""
+    """Return a row for each mark (a labelled event, such as a commit) on the viewer's timeline.
+
+    The row holds the time, the member, the label and a flag. The flag is 1 for routine events, which the viewer hides
+    when the timeline is crowded.
+    """
     start_ns = steps[0].at if steps else 0
     marks = [[step.at, numbers[step.name], text, routine] for step in steps for text, routine in _step_marks(step)]
     for event in recording.events:

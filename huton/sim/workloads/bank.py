@@ -86,7 +86,7 @@ class BankClient:
         self._start_transaction(member, numbers)
 
     def perform(self, draw_key: str, number: int, member: SimMember) -> None:
-        """Start an operation that the schedule lists; see ``ScriptedClient.perform``."""
+        """Start an operation on *member*, as scripted in the run's schedule; see ``ScriptedClient.perform``."""
         self._count = number
         self._start_transaction(member, self._world.rng.numbers(draw_key, self.name, number)[1:])
 
@@ -232,6 +232,6 @@ def _balance(value: bytes) -> int:
 
 
 def local_backend(world: BaseWorld, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:
-    """Return the process and the backend of a client that runs its transactions in the process of *member*."""
+    """Return (process, transaction backend) for a simulated client that runs inside the process of *member*."""
     process = ProcessBackend(world, member, f"t{number}")
     return process, ReplicaBackend(process)

@@ -120,14 +120,14 @@ class KeyValueClient:
         self._start_operation(member)
 
     def perform(self, draw_key: str, number: int, member: SimMember) -> None:
-        """Start an operation that the schedule lists; see ``ScriptedClient.perform``."""
+        """Start an operation on *member*, as scripted in the run's schedule; see ``ScriptedClient.perform``."""
         drawn = self._world.rng.numbers(draw_key, self.name, number)
         self._count, self._draw_key = number, draw_key
         self._numbers = list(drawn[1:] if draw_key == "operation" else drawn)
         self._start_operation(member)
 
     def _start_operation(self, member: SimMember) -> None:
-        """Start the operation that the drawn random numbers select."""
+        """Start a random operation on *member*, chosen with the random numbers that this client has already drawn."""
         world = self._world
         _, kind_draw, key_draw, *more = self._numbers
         kind = OPERATION_MIX[kind_draw * len(OPERATION_MIX) // UINT32_RANGE]
@@ -152,7 +152,7 @@ class KeyValueClient:
         self._maybe_schedule_next()
 
     def _choose_member(self, which: int) -> SimMember:
-        """Return the member to contact: a random member or, with the option ``stay``, the member used last."""
+        """Return a random member to contact. If the workload option ``stay`` is set, prefer the member used last."""
         world = self._world
         names = world.serving_members()
         target = self._sticky_member
@@ -327,7 +327,11 @@ class KeyValueClient:
         self._on_done()
 
     def _report_unserved(self, called_at: int, outcome: RequestOutcome, *, is_write: bool) -> None:
-        """Report an operation that the cluster did not serve. This fails the run if the faults have already ended."""
+        """Report an operation that the cluster did not serve.
+
+        The simulation run fails if the operation started after the cluster should have recovered from all injected
+        faults.
+        """
         assert isinstance(outcome, Answer)
         self._sticky_member = None
         self._world.report_unserved(self.name, called_at, type(outcome.result).__name__, is_write=is_write)

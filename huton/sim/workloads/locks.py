@@ -70,8 +70,8 @@ class LockClient:
     def held_lease(self, name: bytes) -> tuple[LockLease, SimMember] | None:
         """Return (lease, member) if this client believes that it holds the lock *name*, and otherwise None.
 
-        The returned member is the one in whose process the client runs. The result is also None while that process is
-        paused.
+        The client runs inside the process of the returned member. While that process is paused, this method returns
+        None.
         """
         if self._held is None:
             return None
@@ -103,7 +103,7 @@ class LockClient:
             self._start_operation(member, numbers[1:])
 
     def perform(self, draw_key: str, number: int, member: SimMember) -> None:
-        """Start an operation that the schedule lists; see ``ScriptedClient.perform``."""
+        """Start an operation on *member*, as scripted in the run's schedule; see ``ScriptedClient.perform``."""
         self._count = number
         self._start_operation(member, self._world.rng.numbers(draw_key, self.name, number)[2:])
 
@@ -177,7 +177,7 @@ class LockClient:
             await lease.release()
 
     async def _keep_alive(self, lease: LockLease) -> None:
-        """Renew the lease, and check that renewal continues despite errors until the lease ends."""
+        """Keep renewing *lease*. Fail the simulation run if the renewals stop before the lease has ended."""
         await lease.keep_alive()
         if not lease.ended:
             raise Violation("lock-told", f"{self.name} stopped renewing its lock but still believes it holds it")
@@ -237,7 +237,10 @@ class LockClient:
         await CallbackFuture[None](start_wait)
 
     async def _write_late(self, renewal: Renew, after_ns: int, member_draw: int) -> None:
-        """After a delay, renew the lock and write from another process, whose fencing token may be stale."""
+        """Simulate a lock holder that acts late, when its fencing token may be stale.
+
+        After *after_ns*, renew the lock through a random member, and then submit a write that is guarded by the token.
+        """
         world = self._world
         await CallbackFuture[None](lambda resume: world.call_later(after_ns, lambda: resume(None)))
         member = self._choose_member(member_draw)

@@ -88,7 +88,7 @@ class OperatorClient:
         self._send_request(target, numbers)
 
     def perform(self, draw_key: str, number: int, member: SimMember) -> None:
-        """Start an operation that the schedule lists; see ``ScriptedClient.perform``."""
+        """Start an operation on *member*, as scripted in the run's schedule; see ``ScriptedClient.perform``."""
         self._count = number
         self._send_request(member, self._world.rng.numbers(draw_key, self.name, number))
 

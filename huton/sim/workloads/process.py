@@ -147,7 +147,10 @@ def process_has_ended(world: BaseWorld, member: SimMember, incarnation: int) -> 
 
 
 def _is_excluded(world: BaseWorld, member: SimMember) -> bool:
-    """Return whether clients must avoid *member* after the faults end, because it stays faulty or was removed."""
+    """Return whether clients must avoid *member* once fault injection has ended.
+
+    They avoid a member that the simulation leaves faulty, and a member that was removed from the cluster.
+    """
     return bool(world.healthy_quorum) and member.name not in world.serving_members()
 
 

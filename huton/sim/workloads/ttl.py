@@ -53,7 +53,8 @@ def draw_ttl_command(
         unique: a small number that no other write uses, which makes the command unique.
         keys: the number of keys.
         ttl_ns: the approximate TTL.
-        plain, failing: whether some writes have no TTL, and whether some fail; see ``WorkloadOptions``.
+        plain: whether some of the writes have no TTL.
+        failing: whether some of the writes are designed to fail.
     """
     kind_draw, key_draw, ttl = numbers[:3]
     key, ttl_ns = b"e%d" % (key_draw % keys), ttl_ns * (1 + ttl % 4) // 2 + unique

@@ -39,7 +39,10 @@ class WatchModel:
         self.revision, self.complete = 0, False
 
     def rewind(self, revision: int) -> None:
-        """Restore the newest saved state at or before *revision*, like a client that resumes from an old copy."""
+        """Simulate a client that resumes its watch from an old copy of the keys.
+
+        The model saves earlier versions of its copy. This method restores the newest one at or before *revision*.
+        """
         kept = [past for past in self._history if past[0] <= revision] or self._history
         if kept:
             self.revision, known = kept[-1]

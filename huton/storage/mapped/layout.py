@@ -7,8 +7,8 @@
     payload         a MessagePack map from state keys to values; nil is a deletion, and false is an omitted value
 
 Integers are big-endian. A record's sequence number is one higher than that of the record before it, and is never used
-again in the same file. A reader can therefore tell a record from a partly written or an outdated one, in whatever order
-the writer's stores become visible.
+again in the same file. The checksum and the sequence number let a reader detect a partly written or outdated record,
+even if the node's writes to the file become visible out of order.
 """
 
 from __future__ import annotations
@@ -50,19 +50,22 @@ RECORD_BYTES_MAX: Final = 32 << 10
 
 
 class Header(NamedTuple):
-    """The header of a node's file of recent changes. It describes one state: an LMDB transaction, plus those changes.
+    """The header of the file in which a node publishes its recent changes for other processes to read.
+
+    The header describes the node's state at one moment. That state consists of the data in one LMDB transaction, plus
+    the changes in the file.
 
     Attributes:
         is_linearizable: whether the state contains every committed write; see ``Replica.may_read_alone``.
         data_version: the data version of the state.
         checksum_seed: the seed for the checksums of the values in LMDB.
-        generation: the number N of the directory ``state.N``.
+        generation: the number N of the directory ``state.N``, which holds the LMDB data.
         transaction: the id of the LMDB transaction.
         first_sequence: the sequence number of the record at ``RECORDS_OFFSET``.
         end: the file offset at which the last record ends.
         revision: the revision of the state.
         cluster_time: the replicated clock's value in the state, which decides whether a key has expired.
-        number: counts the headers, so that no header equals an earlier one.
+        number: a counter that increases each time the header is written, so that no header equals an earlier one.
     """
 
     is_linearizable: bool

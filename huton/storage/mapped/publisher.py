@@ -39,15 +39,16 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class ChangePublisher:
-    """Keeps the file of changes in the data directory *directory* up to date with *overlay*.
+    """Copies the changes in *overlay*, a node's in-memory write buffer, to a file that other processes read.
 
-    The publisher holds a POSIX record lock on the file, and readers use the file only while it is locked. A forked
-    child does not inherit such a lock. When a process is killed, Linux releases its record locks before its ``flock``
-    locks, so the file is unlocked before another node can open the directory.
+    The file is in the data directory *directory*. Readers trust it only while the publisher holds a POSIX record lock
+    on it, which a forked child does not inherit. If the node is killed, Linux releases this lock before the node's
+    ``flock`` on the data directory. Readers therefore stop trusting the file before another node can open the
+    directory.
 
-    The publisher never waits for a reader, and does not know how many there are. It writes with system calls, because a
-    store to a mapped page on a full disk would end the process. After an error, it unlocks the file, and tries again at
-    the next checkpoint.
+    The publisher never waits for readers, and does not know how many there are. It writes with system calls instead of
+    mmap, because writing to a mapped page would kill the process if the disk is full. After an error, the publisher
+    unlocks the file, and tries again at the next checkpoint.
     """
 
     def __init__(self, directory: Path, overlay: Overlay) -> None:

@@ -1,8 +1,9 @@
 """Look up keys in an LMDB file that another process writes, without the LMDB library.
 
-A reader that uses the library must register in LMDB's reader table. If it is then stopped, the writer cannot reuse
-pages, and the file grows without bound. A reader that does not register may follow an overwritten page and crash. This
-module reads the mapped pages with bounds checks instead, and verifies afterwards that the writer has not reused them.
+The library is unsuitable for such a reader. If the reader registers in LMDB's reader table and its process is then
+suspended, the writer cannot reuse pages, and the file grows without bound. If the reader does not register, the library
+may read an overwritten page and crash. This module instead reads the mapped pages with bounds checks, and verifies
+afterwards that the writer has not reused them.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _VALUE_HEAD_BYTES: Final = VALUE_HEAD.size
 
 
 class Unreadable(Exception):
-    """The mapped data is outdated, incomplete or corrupt. The node must answer the read."""
+    """The node's memory-mapped files are outdated, incomplete or corrupt. Send the read to the node instead."""
 
 
 class MappedTree:
@@ -134,8 +135,8 @@ class MappedTree:
     def _search_leaf(self, page: int, key: bytes) -> bytes | None:
         """Return the record of *key* in the leaf page *page*, or None.
 
-        An item's head ends with the size of its key, and the key follows. Searching the page for those bytes is several
-        times faster than a binary search in Python.
+        In an LMDB page, each key directly follows its size. This method searches the page's bytes for the size followed
+        by the key, which is several times faster than a binary search in Python.
         """
         data, start = self._data, page * self._page_bytes
         offsets_start, origin, stop = start + self._head_bytes, start + self._base, start + self._page_bytes

@@ -1,7 +1,7 @@
 """Checks of buckets under concurrent clients.
 
-A history's times come from a counter that advances at every call and every return. All clients run on one event loop,
-so the counter orders these events exactly, and the checks need no clock.
+The checks record when each operation is called and when it returns. They take these times from a counter instead of a
+clock. All clients run on one event loop, so the counter orders the calls and returns exactly.
 """
 
 from __future__ import annotations

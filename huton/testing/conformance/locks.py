@@ -21,7 +21,8 @@ STEPS: Final = 2
 async def check_locks(node: LocksProtocol, name: str = "contract", *, others: Sequence[LocksProtocol] = ()) -> None:
     """Check that the locks of *node* behave like huton's. The arguments are those of ``check_store``.
 
-    The check uses *name* as the name of a lock, too. It holds a lock beyond its TTL, which takes over a second.
+    *name* is used both as a bucket name and as a lock name. The check takes more than a second, because it holds a lock
+    for longer than the lock's TTL.
 
     Raises:
         AssertionError: the behaviour differs.

@@ -28,15 +28,15 @@ async def check_store(node: NodeProtocol, name: str = "contract", *, others: Seq
     ``check_watches`` if its buckets have a ``watch`` method, and ``check_locks`` if it has a ``lock`` method.
 
     Args:
-        node: the store to check, on the current trio or asyncio event loop. It must be free of failures meanwhile.
+        node: the store to check, on the current trio or asyncio event loop. Do not inject faults during the check.
         name: the name of an empty bucket that the check may write to. The check also uses that name followed by "2",
             and leaves both buckets empty if it passes.
         others: further handles to the same store, such as clients of other members. The concurrent clients are spread
             over all handles.
 
     Raises:
-        AssertionError: the behaviour differs. The message shows the expected and the actual result, or the part of a
-            history that no order explains.
+        AssertionError: the behaviour differs. The message shows the expected and the actual result, or the concurrent
+            operations whose results fit no sequential order.
     """
     bucket = node.bucket(name)
     expect("count of an empty bucket", await bucket.count(), 0)

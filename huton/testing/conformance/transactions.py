@@ -73,7 +73,7 @@ async def _check_conflicts(node: TransactionsProtocol, name: str, bucket: Bucket
     async def interleave(
         read: Callable[[TransactionBucketProtocol], object], write: Callable[[], Awaitable[object]], key: str
     ) -> None:
-        """Let another client *write* between a transaction's *read* and its write of *key*."""
+        """Run a transaction that calls *read* and then sets *key*. In between, call *write* outside the transaction."""
         await bucket.set_many({"a": b"old", "b": b"old"})
         async with node.transaction() as transaction:
             read(transaction.bucket(name))
