@@ -121,7 +121,8 @@ class ReadYourWritesCheck(Check):
         if behind_ns < APPLY_TIMEOUT_NS // CLOCK_RATE_MAX:
             raise self.violation(
                 f"{member.name} acknowledges the write at index {index}, but has applied only up to "
-                f"{state.applied} ({behind_ns / SECOND:g}s behind)"
+                f"{state.applied}, and the next entry was committed only {behind_ns / SECOND:g}s ago, so the wait "
+                "for it to be applied cannot have timed out"
             )
 
 

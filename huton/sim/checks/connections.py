@@ -57,7 +57,10 @@ class ConnectionAccounting(Check):
             sending = Counter([connection.sender for connection in connections.open if connection.sender is not None])
             for sender, count in sending.items():
                 if count > CONNECTIONS_PER_SENDER_MAX:
-                    raise self.violation(f"{host} has {count} connections open for messages from {sender}")
+                    raise self.violation(
+                        f"{host} has {count} connections open for messages from {sender}, but the limit is "
+                        f"{CONNECTIONS_PER_SENDER_MAX}"
+                    )
             for connection in process.sockets:
                 if connection not in connections.open:
                     if connection in self._orphaned:

@@ -48,5 +48,5 @@ class ReadAloneFreshness(Check):
             elif replica.raft.applied < committed:
                 raise self.violation(
                     f"{member.name} may serve a read alone at index {replica.raft.applied}, but entry {committed} is "
-                    "committed"
+                    "committed, so a read that asks no other member would be stale"
                 )

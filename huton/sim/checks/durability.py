@@ -335,7 +335,9 @@ class CommitDurable(Check):
             if term is not None and storage.has_durable_entry(index, term)
         ]
         if not any(is_quorum(configuration, holding) for configuration in configurations):
-            raise self.violation(f"{name} {action} entry {index} of term {term}, which is on disk only at {holding}")
+            raise self.violation(
+                f"{name} {action} entry {index} of term {term}, which is on disk only at {holding}: not a quorum"
+            )
 
 
 class SingleSnapshotTransfer(Check):

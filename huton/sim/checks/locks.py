@@ -172,7 +172,8 @@ class LockSafety(Check):
             and lock.queue[:1] == [(acquire.token, acquire.node)]
         ):
             raise self.violation(
-                f"{acquire.label} acquires {acquire.name!r} {waited_ns / SECOND:g} s after it became free: {lock!r}"
+                f"{acquire.label} acquires {acquire.name!r} {waited_ns / SECOND:g} s after it became free, but "
+                f"the first waiter in a healthy cluster must get it within {QUEUE_GRACE_NS / SECOND:g} s: {lock!r}"
             )
 
     def _check_guarded_write(self, condition: LockHeld, result: bytes, now: int) -> None:

@@ -46,7 +46,7 @@ class SnapshotReplacesLog(Check):
         if state.restoring is snapshot and log.last_index != snapshot.index:
             raise self.violation(
                 f"{member.name} installs the snapshot at entry {snapshot.index}, but keeps its log up to "
-                f"{log.last_index}"
+                f"{log.last_index}: the snapshot must replace the whole log"
             )
         # The log may continue past that entry, and a leader may rely on the later entries.
         if (
@@ -55,7 +55,8 @@ class SnapshotReplacesLog(Check):
             and member.storage.durable_term_at(snapshot.index) == snapshot.term
         ):
             raise self.violation(
-                f"{member.name} installs the snapshot at entry {snapshot.index}, although its log has that entry"
+                f"{member.name} installs the snapshot at entry {snapshot.index}, although its log has that entry "
+                "and must therefore be kept"
             )
         needless = any(isinstance(effect, DropSnapshot) and effect.redundant for effect in self.run_state.effects)
         if needless and log.term_at(snapshot.index) not in (None, snapshot.term):

@@ -113,8 +113,9 @@ class SingleConfigurationChange(Check):
             )
         if not valid:
             raise self.violation(
-                f"{member.name} makes an unsafe change at index {index}: new and old voters go from "
-                f"{last_new_voters} and {last_old_voters} to {new_voters} and {old_voters}"
+                f"{member.name} makes an unsafe change at index {index}: the (old, new) voter sets go from "
+                f"({last_old_voters}, {last_new_voters}) to ({old_voters}, {new_voters}), but a change may only "
+                "enter or leave a joint configuration, or add or remove one voter"
             )
         names = self.world.names
         if new_voters != last_new_voters:
@@ -132,7 +133,8 @@ class SingleConfigurationChange(Check):
             storage = self.world.members[self.world.names[voter]].storage
             if voter not in last_new_voters and storage.durable_last_index < held:
                 raise self.violation(
-                    f"{member.name} makes {storage.identity.name} a voter although it lacks entry {held}"
+                    f"{member.name} makes {storage.identity.name} a voter although it lacks entry {held}, which "
+                    "was already committed one election timeout ago"
                 )
 
     def on_commit(self, member: SimMember, state: RaftState, previous_commit: Index) -> None:
@@ -215,7 +217,8 @@ class QuorumPreserved(Check):
         for voters in (old, new):
             if 2 * sum(voter in answered for voter in voters) <= len(voters):
                 raise self.violation(
-                    f"{member.name} changes the voters from {old} to {new}, confirmed only by {answered}"
+                    f"{member.name} changes the voters from {old} to {new}, confirmed only by {answered}: "
+                    "a majority of each set must reply first"
                 )
 
 
@@ -290,7 +293,8 @@ class RemovalNoticeFresh(Check):
         if reply.removed_at < committed:
             raise self.violation(
                 f"{member.name} notifies {send.to} of its removal as of entry {reply.removed_at}, but entry "
-                f"{committed} was already committed when the PreVote arrived"
+                f"{committed} was already committed when that node's PreVote arrived: the notice must be at least "
+                "that recent, because a later entry may have added the node again"
             )
 
 

@@ -29,7 +29,9 @@ class MonotonicTerm(Check):
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         if state.current_term < previous.term:
-            raise self.violation(f"{member.name} went from term {previous.term} to {state.current_term}")
+            raise self.violation(
+                f"{member.name} went from term {previous.term} to {state.current_term}, but a term must never decrease"
+            )
 
 
 class MonotonicCommit(Check):

@@ -60,7 +60,10 @@ class BoundedReadRetries(Check):
                 since, count = now, 0
             self._retries[member.name, member.incarnation, id] = since, count + 1
             if count >= READ_RETRIES_MAX:
-                raise self.violation(f"{member.name} has sent read {id} {count} times within one election timeout")
+                raise self.violation(
+                    f"{member.name} has sent read {id} {count} times within one election timeout, which is the limit, "
+                    "and sends it again"
+                )
 
 
 class WritesRequeuedOnDisconnect(Check):

@@ -111,7 +111,8 @@ class CommitsCurrentTerm(Check):
         term = state.log.term_at(state.commit_index)
         if term != state.current_term:
             raise self.violation(
-                f"{member.name}, leader of term {state.current_term}, commits entry {state.commit_index} of term {term}"
+                f"{member.name}, leader of term {state.current_term}, commits entry {state.commit_index} of term "
+                f"{term}, but may only advance its commit index to an entry of its own term"
             )
 
 

@@ -61,13 +61,13 @@ class DataVersionReadable(Check):
                 continue
             version = version or self._version_before(state, persist.first_index)
             if entry.kind is EntryKind.CONFIGURATION:
-                raised = decode_configuration(entry.data).version
-                if raised < version:
-                    raise self.violation(f"{member.name} lowers the data version from {version} to {raised}")
-                if raised == version:
+                new_version = decode_configuration(entry.data).version
+                if new_version < version:
+                    raise self.violation(f"{member.name} lowers the data version from {version} to {new_version}")
+                if new_version == version:
                     continue
                 self._check_others(member, decode_configuration(entry.data))
-                version = self._raised[Index(index), entry.term] = raised
+                version = self._raised[Index(index), entry.term] = new_version
                 self.world.record_event("version_raised", member)
             elif entry.kind is EntryKind.COMMAND and version < ALL_COMMANDS_VERSION:
                 self._check_commands(member, entry.data, version)

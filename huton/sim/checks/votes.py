@@ -209,7 +209,9 @@ class VoteDecision(Check):
         if should_grant != any(isinstance(reply, PreVoteReply) and reply.granted for reply in replies):
             verb, name = "denies" if should_grant else "grants", self.world.names[candidate]
             raise self.violation(
-                f"{member.name} wrongly {verb} {name}'s PreVote for term {message.term} (leader contact: {has_contact})"
+                f"{member.name} wrongly {verb} {name}'s PreVote for term {message.term}: it must grant exactly if "
+                f"that term is newer than its own ({state.current_term}), the candidate's log is up to date "
+                f"({up_to_date}), and it has no leader contact (leader contact: {has_contact})"
             )
         before = self.run_state.previous
         if should_grant and before is not None and before.role is Role.PRE_CANDIDATE:
@@ -218,7 +220,8 @@ class VoteDecision(Check):
             if continues != (state.role is Role.PRE_CANDIDATE):
                 verb, name = "yields to" if continues else "does not yield to", self.world.names[candidate]
                 raise self.violation(
-                    f"{member.name} {verb} pre-candidate {name}, against the rule for simultaneous PreVotes"
+                    f"{member.name} {verb} pre-candidate {name}, against the rule for simultaneous PreVotes: yield "
+                    "exactly to a voter with a more up-to-date log, or with an equal log and a lower node id"
                 )
 
     def _check_term_adopted(self, member: SimMember, state: RaftState, message: RequestVote) -> bool:
@@ -236,7 +239,8 @@ class VoteDecision(Check):
             if has_contact == (state.current_term == message.term):
                 verb = "adopts" if has_contact else "ignores"
                 raise self.violation(
-                    f"{member.name} wrongly {verb} term {message.term} (leader contact: {has_contact})"
+                    f"{member.name} wrongly {verb} term {message.term} (leader contact: {has_contact}): it must adopt "
+                    "a vote request's newer term unless it is in contact with a leader"
                 )
         return message.term == state.current_term
 
@@ -268,5 +272,5 @@ class VoteDecision(Check):
             if granted != (grants and up_to_date):
                 raise self.violation(
                     f"{member.name} replies granted={granted} to {name} in term {term}, but its own state has "
-                    f"granted={grants}"
+                    f"granted={grants} (candidate's log up to date: {up_to_date}); it must grant exactly if both hold"
                 )

@@ -137,7 +137,8 @@ class WatchCompleteness(Check):
         if not batch.complete:
             if revision:
                 raise self.violation(
-                    f"{label}: a batch in the middle of a reset gives revision {revision} as the point to resume from"
+                    f"{label}: a batch in the middle of a reset gives revision {revision} as the point to resume from, "
+                    "expected 0 until the reset's last batch"
                 )
             return
         last, content = self._expected.get(watcher.name, (0, {}))
@@ -160,12 +161,13 @@ class WatchCompleteness(Check):
             # The watcher resumed from an earlier revision.
             last, content = 0, {}
         if previous_revision and not batch.reset:
-            missed = [at for at, _ in self._changes_after(watcher, previous_revision, revision)]
-            expected = [revision] if batch.changes else []
+            expected = [at for at, _ in self._changes_after(watcher, previous_revision, revision)]
+            delivered = [revision] if batch.changes else []
             # Every watcher is notified when a bucket is cleared, even if no key matched its prefix.
-            if missed != expected and (missed or any(change.kind != "cleared" for change in batch.changes)):
+            if expected != delivered and (expected or any(change.kind != "cleared" for change in batch.changes)):
                 raise self.violation(
-                    f"{label}: expected the changes of revisions {missed} after {previous_revision}, got {expected}"
+                    f"{label}: expected the changes of revisions {expected} after revision {previous_revision}, "
+                    f"but the batch delivers those of revisions {delivered}"
                 )
         for _, changed in self._changes_after(watcher, last, revision):
             for key, record in changed.items():
@@ -175,4 +177,6 @@ class WatchCompleteness(Check):
                     content[key] = (record_value(record), record_revisions(record)[1])
         self._expected[watcher.name] = (revision, content)
         if watcher.known != content:
-            raise self.violation(f"{label}: expected {content} at revision {revision}, got {watcher.known}")
+            raise self.violation(
+                f"{label}: expected {content} at revision {revision}, but the delivered changes give {watcher.known}"
+            )
