@@ -171,9 +171,9 @@ class Config:
     Attributes:
         name: this member's name, unique in its cluster: 1 to 64 letters, digits, ``-``, ``_`` or ``.``.
         data_dir: the directory for the node's data; created if missing.
-        bind: the address on which to listen for peers.
+        bind: the address on which to listen for other members (peers).
         advertise: the address at which peers reach this node; by default ``bind``, with the port actually bound.
-        peers: seed addresses at which to look for other members; may include this node.
+        peers: addresses at which to start looking for other members; may include this node's own.
         join: addresses of members of an existing cluster that this node should join.
         shared: let several processes open this data directory, each with ``shared=True``. The node then runs in a
             separate process.
@@ -198,10 +198,11 @@ class Config:
         heartbeat_interval: seconds between an idle leader's heartbeats. If ``election_timeout`` is shorter than a
             second, the default is reduced to a quarter of ``election_timeout``.
         request_timeout: seconds after which a write or a linearizable read fails.
-        view_age_max: seconds after which a view expires. An open view keeps old data on disk and in memory.
+        view_age_max: seconds after which a view (a read-only picture of the data at one moment) expires. An open view
+            keeps old data on disk and in memory.
         max_value_bytes: the maximum size of a value.
-        map_size_bytes: the virtual address space reserved for each of the two LMDB maps, which hold the log and the
-            data.
+        map_size_bytes: the virtual address space reserved for each of the two LMDB maps: the memory-mapped database
+            files that hold the log and the data.
         disk_reserve_bytes: the space to keep free on the disk and in each LMDB map. In a map, at most an eighth is kept
             free. With less free space, the node rejects writes but still serves reads.
         checkpoint_bytes: how much applied data is buffered in memory before a checkpoint writes it to disk. The node

@@ -123,7 +123,11 @@ class LeaderMaintenance:
         return self._applied.overlay.change_count - self._maintenance_changes
 
     def _next_due(self) -> tuple[int, bytes, int] | None:
-        """Return the next maintenance entry as (due time, command, number of copies), or None."""
+        """Return the next log entry that the leader must propose for maintenance, or None.
+
+        The result is (due time, command, count). The entry holds the command *count* times: more than once to work off
+        a backlog, and not at all if an empty entry is enough.
+        """
         due, probe = self._due_for_state(), self._disk_probe_due()
         return probe if due is None or (probe is not None and probe[0] < due[0]) else due
 
@@ -142,7 +146,7 @@ class LeaderMaintenance:
     def _due_for_state(self) -> tuple[int, bytes, int] | None:
         """Return the next log entry that state machine maintenance or session expiry needs, or None.
 
-        The result is (due time, command, number of copies of the command).
+        The result is (due time, command, how many times the entry holds the command).
 
         If the applied changes have reached their memory limit, the result is an empty entry that tests the disk. The
         leader only notices a stalled disk when a write does not complete, and all other writes are blocked at that

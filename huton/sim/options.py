@@ -67,7 +67,7 @@ class NetworkOptions:
         delay_ns: the maximum normal delay. Each message has its own random delay, so messages can be reordered.
         skew: the distribution of delays: 1 is uniform, 2 makes most messages fast, 8 makes nearly all fast.
         straggle: the fraction of messages that are delayed by up to ``late_ns``.
-        late_ns: the maximum delay of a straggler, longer than an election or a restart.
+        late_ns: the maximum delay of those late messages (stragglers), longer than an election or a restart.
         ordered: whether each link delivers messages in order, like TCP. Duplicates and stragglers are exempt.
         encoded: whether messages pass through the production codec.
     """
@@ -89,7 +89,7 @@ class DiskOptions:
     Attributes:
         sync_ns: the maximum normal latency of one write and its sync.
         slow: the fraction of writes that take up to 50 times as long.
-        overlay_bytes_max: the number of applied bytes that triggers a checkpoint.
+        overlay_bytes_max: how much applied data is buffered in memory before a checkpoint writes it to disk.
     """
 
     sync_ns: int = MS
@@ -128,7 +128,7 @@ class WorkloadOptions:
         lockers: the number of clients that take locks.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
-        plain: whether clients also increment keys without a TTL in the second bucket, and clear that bucket.
+        plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
         failing: whether some writes to expiring keys fail halfway, and must therefore change nothing.
     """
 
@@ -184,9 +184,11 @@ class Options:
         careless: whether operators take risks: they transfer leadership often, and remove all running followers while a
             member is down.
         last_orders: whether each operator makes one request after the faults end, which must succeed under write load.
-        tier: "core" simulates individual messages; "wire" simulates bytes on connections, including handshakes.
+        tier: the level at which the network is simulated. "core" simulates individual messages; "wire" simulates bytes
+            on connections, including handshakes.
         duration_ns: the length of the run. Clients start no operations after this time.
-        heal_at_ns: when the faults end. From ``heal_at_ns + grace_ns`` on, the cluster must serve requests.
+        heal_at_ns: when the network heals, and the faults of the members listed in ``core`` end.
+        grace_ns: the time allowed for recovery. From ``heal_at_ns + grace_ns`` on, the cluster must serve requests.
         apart: two members that can never reach each other directly, or empty. Tier "wire" only, where a third member
             relays their messages.
         redis: the number of additional Redis clients. Tier "wire" only.
@@ -194,9 +196,10 @@ class Options:
             as those of WATCH. Tier "wire" only.
         programs: the number of remote clients, which have no copy of the data. Tier "wire" only.
         failover: whether to add clients that fail over, and check their progress. Tier "wire" only.
-        core: the members whose faults end at ``heal_at_ns``, at least a majority; empty means all. The other members
-            keep their disk and process faults, and can get further faults at that time (through the trigger event
-            ``left_ill``). Healing every member would hide bugs in which one faulty member blocks the cluster.
+        core: the members that become healthy at ``heal_at_ns``, at least a majority; empty means all. It is unrelated
+            to the tier "core". The other members keep their disk and process faults. At that time the simulator records
+            the event ``left_ill`` for each of them, and a schedule can make further faults start on that event. Healing
+            every member would hide bugs in which one faulty member blocks the cluster.
         beyond_model: whether faults may do more damage than the protocol tolerates. Safety must still hold, but
             progress is not required.
         election_timeout_ns, request_timeout_ns, append_bytes_max, inflight_messages_max, inflight_bytes_max,
@@ -206,12 +209,14 @@ class Options:
         thrifty: whether to delay sending entries that no request is waiting for, as real nodes do. See
             ``huton.replica.outbox.outbox``.
         turns: whether a member batches requests with other events that arrive at about the same time, as real nodes do.
-        shortcuts: whether followers commit on their own, as real nodes do. See ``huton.raft.follower_commit``.
+        shortcuts: whether a follower that forms a majority with the leader commits a write that it forwarded once both
+            have it on disk, without waiting for the leader's commit index. Real nodes do this. See
+            ``huton.raft.follower_commit``.
         chunk_ns: the maximum transfer time of one snapshot chunk.
         data_version: the data format version with which the cluster is bootstrapped.
         build_version: the newest data format version that members can read until an ``upgrade`` fault updates them.
-        protocol: the members' initial protocol version. Tier "core" only.
-        absent_ns: see ``RaftConfig``.
+        protocol: the initial version of the protocol between members. Tier "core" only.
+        absent_ns: how long a follower may be silent before the leader raises the data version without waiting for it.
         survey_every: the number of steps between two runs of the checks that inspect the whole cluster.
     """
 
