@@ -150,7 +150,10 @@ def _find_mutant(prefix: str) -> Mutant:
     if len(found) > 1:
         raise click.UsageError(f"expected one mutant, got {', '.join(mutant.name for mutant in found)}")
     if not _changes_core(found[0]):
-        raise click.UsageError(f"{found[0].name} does not change huton.raft; use the `mutants` command for this bug")
+        raise click.UsageError(
+            f"the mutant {found[0].name} does not change huton.raft, the only package that this command searches: "
+            "use the `mutants` command"
+        )
     return found[0]
 
 
