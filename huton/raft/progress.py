@@ -91,9 +91,10 @@ class Progress:
         match_index: the follower's durable log matches the leader's up to here. It never decreases within a term.
         state: how the leader replicates to the follower.
         probe_sent: in PROBE, whether a probe is in flight. Heartbeats repeat it without entries.
-        next_index_is_guess: whether the follower may have received ``next_index`` or later entries since its last
-            reply. If so, the leader probes before it sends a snapshot.
-        probed_base_index: in PROBE, if ``next_index`` was compacted, the log's base index at the first probe; else 0.
+        next_index_is_guess: whether ``next_index`` may be too low, because the follower may have received more entries
+            since its last reply. If so, the leader probes the follower's log before it sends a snapshot.
+        probed_base_index: the last compacted index of the leader's log, as of the first probe that had to use that
+            index because ``next_index`` was compacted. The leader recognizes the reply by it. 0 without such a probe.
         reading_from: first index of a pending ``ReadLog`` for this follower, or None.
         reading_since: when that read started.
         restart_round: the confirmation round opened when the follower restarted. Replies to earlier rounds come from

@@ -22,7 +22,7 @@ class User:
     """A dataclass."""
 
     name: str
-    born: int = 0
+    year: int = 0
 
 
 @attrs.frozen
@@ -51,8 +51,8 @@ class Opaque:
         ("msgpack", None, {1: b"\xff"}, b"\x81\x01\xc4\x01\xff"),
         ("msgpack", None, datetime.fromtimestamp(1, UTC), b"\xd6\xff\x00\x00\x00\x01"),
         ("pickle", None, None, b"\x80\x05N."),
-        (None, User, User("Ada", 1815), b'{"name":"Ada","born":1815}'),
-        ("json", Team, Team([User("Ada")]), b'{"members":[{"name":"Ada","born":0}]}'),
+        (None, User, User("Ada", 1815), b'{"name":"Ada","year":1815}'),
+        ("json", Team, Team([User("Ada")]), b'{"members":[{"name":"Ada","year":0}]}'),
         ("msgpack", Point, Point(0.0), b"\x81\xa1x\xcb" + bytes(8)),
         (None, list[int], [1], b"[1]"),
     ],
@@ -75,7 +75,7 @@ def test_each_codec_has_a_fixed_format_and_can_be_pickled(
         ("text", None, b"bytes", "expected str, got bytes"),
         ("msgpack", None, {Team: 1}, "unsupported"),
         (None, User, "Ada", "expected User, got str"),
-        (None, User, User("Ada", "1815"), r"Expected `int`, got `str` - at `\$.born`"),  # type: ignore[arg-type]
+        (None, User, User("Ada", "1815"), r"Expected `int`, got `str` - at `\$.year`"),  # type: ignore[arg-type]
         (None, Point, Point(float("nan")), "Expected `float`, got `null`"),
     ],
 )

@@ -137,7 +137,7 @@ class WatchCompleteness(Check):
         if not batch.complete:
             if revision:
                 raise self.violation(
-                    f"{label}: a batch in the middle of a reset gives revision {revision} as the point to resume from, "
+                    f"{label}: while the watch resends all keys (a reset), a batch resumes from revision {revision}, "
                     "expected 0 until the reset's last batch"
                 )
             return

@@ -257,7 +257,9 @@ class Search:
         return path[::-1]
 
     def _eager_replies(self, state: State, needed: int) -> list[tuple[Move, int]]:
-        """Return the moves (member actions) that put the *needed* messages into the network of *state*.
+        """Return the moves (member actions) that put certain messages into the network of *state*.
+
+        *needed* is a bit mask of those messages.
 
         These moves only send messages, and change no member's state. The result lists them in order, as (move, newly
         sent messages) pairs.

@@ -114,7 +114,7 @@ def test_the_docs_list_every_scope_and_the_number_of_mutants() -> None:
 
 @pytest.mark.slow
 def test_a_mutant_is_refuted_with_one_command() -> None:
-    """This is the command that the docs show to newcomers."""
+    """This is the command that the docs show to new readers."""
     command = [sys.executable, "-m", "huton.sim", "exhaust", "--mutant", "V5"]
 
     process = subprocess.run(command, capture_output=True, text=True, cwd=ROOT)
