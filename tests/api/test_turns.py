@@ -426,7 +426,8 @@ def test_closing_the_node_ends_the_wait_for_a_turn(tmp_path: Path) -> None:
     commits = Commits(float("inf"))
 
     async def caller(node: huton.Node) -> None:
-        with pytest.raises((huton.Closed, huton.OutcomeUnknown)):
+        # A read that is pending when the node stops raises NoLeader, and a write raises OutcomeUnknown.
+        with pytest.raises((huton.Closed, huton.NoLeader, huton.OutcomeUnknown)):
             await keep_committing(node, commits)
 
     async def main() -> None:
