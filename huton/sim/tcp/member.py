@@ -233,7 +233,7 @@ class MemberProcess:
     def is_isolated(self) -> bool:
         """Whether this process has no connection to any working member.
 
-        Members learn addresses from each other, so nobody can learn the address of an isolated process from its peers.
+        Members learn addresses from each other, so no member can learn the address of an isolated process.
         """
         names = [self._world.names[peer] for peer in self._process.peers.connected()]
         return not any(
