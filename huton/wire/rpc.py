@@ -40,9 +40,9 @@ __all__ = [
     "encode_hello",
 ]
 
-RPC_VERSION: Final = 2
-"""The newest RPC protocol version. Version 2 adds request types, but no new message classes. To use those requests, a
-client must offer version 2 in its ``ClientHello``, and the node must confirm version 2 in its ``ClientWelcome``.
+RPC_VERSION: Final = 3
+"""The newest RPC protocol version. Versions 2 and 3 add request types, but no new message classes. To use those
+requests, a client must offer the version in its ``ClientHello``, and the node must confirm it in its ``ClientWelcome``.
 """
 
 _Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
