@@ -10,7 +10,7 @@ import random
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn, TypeVar
 
 import attrs
 
@@ -33,6 +33,8 @@ from huton.testing.simulated_node import SimulatedBackend, SimulatedNodeCore
 from huton.testing.stdlib_patches import rng
 
 __all__ = ["Simulation", "TestFailed", "UserProcess", "UserProgram"]
+
+T = TypeVar("T")
 
 DEADLOCK_AFTER_NS: Final = 100 * SECOND
 """A run counts as deadlocked if no program has run for this long, and no timer, request or restart is pending."""
@@ -117,6 +119,7 @@ class UserProcess:
         self.threads: Final = [] if main else [self.main]
         self._loop: SimulatedLoop | None = None
         self._has_node = False
+        self._locals: dict[object, Any] = {}
 
     def _run(self, thread: CooperativeThread) -> None:
         simulated_process.set(self)
@@ -143,6 +146,12 @@ class UserProcess:
         raise NotSimulated(
             f"{self.program.name} uses {what}, which the simulation does not support: open a node instead"
         )
+
+    def local(self, factory: Callable[[], T]) -> T:
+        if factory not in self._locals:
+            self._locals[factory] = factory()
+        value: T = self._locals[factory]
+        return value
 
     def loop(self) -> SimulatedLoop:
         if self._loop is None:
