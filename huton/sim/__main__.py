@@ -8,6 +8,7 @@ from itertools import repeat
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from huton.base.cli_output import OutputCheckedGroup
 from huton.sim.campaign import reduce_gc_frequency
@@ -19,7 +20,8 @@ from huton.sim.cli.show import show
 from huton.sim.cli.shrink import shrink
 from huton.sim.cli.single import replay, run
 from huton.sim.exhaust.commands import exhaust, exhaust_mutants
-from huton.sim.mutants import NoCheckout, find_mutants
+from huton.sim.fresh_mutation import BUDGET_EVENTS, run_fresh, sample_mutants, summarize
+from huton.sim.mutants import Mutant, NoCheckout, find_mutants
 from huton.sim.mutation import BUDGET_S, MutantResult, MutationResults, mutant_runner, run_mutants
 from huton.sim.profile import PROFILE_NAMES, load_profile
 from huton.sim.shrink.benchmark import PASS_FRACTION_MIN, ShrinkScore, shrink_mutants
@@ -66,6 +68,20 @@ def profiles() -> None:
     show_default=True,
     help="CPU seconds allowed to catch each mutant.",
 )
+@click.option(
+    "--fresh",
+    is_flag=True,
+    help="Use only seeds of the default mix: no saved run, and nothing from the mutant's file except its edits.",
+)
+@click.option(
+    "--events",
+    type=click.IntRange(1),
+    default=BUDGET_EVENTS,
+    show_default=True,
+    help="Simulator events allowed to catch each mutant with --fresh.",
+)
+@click.option("--sample", type=click.IntRange(1), help="Test only this many of the mutants, chosen at random.")
+@click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="The seed that chooses the sample.")
 @click.option("--first", type=click.IntRange(0), default=0, show_default=True, help="The first seed to try.")
 @click.option("--shrink", "small", is_flag=True, help="Also shrink each failure, as `shrink` does.")
 @click.option(
@@ -75,7 +91,19 @@ def profiles() -> None:
     help="Write the shrunk schedules, their explanations and their HTML pages to this directory.",
 )
 @jobs_option
-def mutants(names: tuple[str, ...], budget: int, first: int, jobs: int, *, small: bool, directory: Path | None) -> None:
+def mutants(
+    names: tuple[str, ...],
+    *,
+    budget: int,
+    fresh: bool,
+    events: int,
+    sample: int | None,
+    seed: int,
+    first: int,
+    jobs: int,
+    small: bool,
+    directory: Path | None,
+) -> None:
     """Inject known bugs into huton, one at a time, and check that the simulator catches them.
 
     Works only in a checkout: the bugs are the files in tests/mutants. NAMES selects mutants by name prefix.
@@ -86,6 +114,11 @@ def mutants(names: tuple[str, ...], budget: int, first: int, jobs: int, *, small
         raise click.UsageError(str(error)) from None
     if directory is not None and not small:
         raise click.UsageError("--to requires --shrink")
+    _reject_unused_options(fresh=fresh, sampled=sample is not None)
+    if sample is not None:
+        selected = sample_mutants(selected, sample, seed)
+    if fresh:
+        sys.exit(_score_fresh(selected, first, events, jobs))
     mutation_results, shrink_passed = MutationResults(), []
     results: Iterable[tuple[MutantResult, ShrinkScore | None]]
     if small:
@@ -108,6 +141,28 @@ def mutants(names: tuple[str, ...], budget: int, first: int, jobs: int, *, small
         if mutation_results.survivors or sum(shrink_passed) < PASS_FRACTION_MIN * len(shrink_passed)
         else EXIT_OK
     )
+
+
+def _reject_unused_options(*, fresh: bool, sampled: bool) -> None:
+    """Raise a usage error if ``mutants`` got an option that has no effect with its other options."""
+    for name, is_unused, problem in (
+        ("budget", fresh, "--fresh counts events, not seconds: use --events instead of --budget"),
+        ("small", fresh, "--shrink does not work with --fresh"),
+        ("events", not fresh, "--events requires --fresh"),
+        ("seed", not sampled, "--seed requires --sample; to choose the seeds of the runs, use --first"),
+    ):
+        if is_unused and click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(problem)
+
+
+def _score_fresh(selected: list[Mutant], first_seed: int, budget: int, jobs: int) -> int:
+    """Print the fresh score of the *selected* mutants, and return the exit code."""
+    results = []
+    for result in run_fresh(selected, first_seed=first_seed, budget=budget, jobs=jobs):
+        results.append(result)
+        click.echo(result.format_line())
+    click.echo(summarize(results))
+    return EXIT_OK if all(result.check for result in results) else EXIT_MISSED
 
 
 @main.command(epilog=EPILOG)

@@ -24,8 +24,8 @@ import ast
 import shutil
 import tempfile
 import tomllib
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final, Literal
 
@@ -40,6 +40,7 @@ __all__ = [
     "find_mutants",
     "mutated_package",
     "mutated_sources",
+    "package_copy",
     "read_mutant",
 ]
 
@@ -162,13 +163,18 @@ def mutated_sources(mutant: Mutant) -> dict[Path, str]:
     return sources
 
 
+def mutated_package(mutant: Mutant) -> AbstractContextManager[Path]:
+    """Return a temporary directory that contains a copy of the package with the edits of *mutant* applied."""
+    return package_copy(mutated_sources(mutant))
+
+
 @contextmanager
-def mutated_package(mutant: Mutant) -> Iterator[Path]:
-    """Yield a temporary directory that contains a copy of the package with the edits of *mutant* applied."""
+def package_copy(sources: Mapping[Path, str]) -> Iterator[Path]:
+    """Yield a temporary directory that contains a copy of the package, with *sources* in place of the real files."""
     with tempfile.TemporaryDirectory(prefix="huton-mutant-") as name:
         directory = Path(name)
         # Bytecode is copied too, so only the edited files are compiled again.
         shutil.copytree(PACKAGE_DIR, directory / "huton")
-        for file, source in mutated_sources(mutant).items():
+        for file, source in sources.items():
             (directory / file).write_text(source, encoding="utf-8")
         yield directory

@@ -35,6 +35,7 @@ __all__ = [
     "cpu_seconds",
     "failing_schedule",
     "mutant_runner",
+    "run_in_copy",
     "run_mutants",
 ]
 
@@ -157,28 +158,31 @@ def _run_in_subprocess(
     mutant: Mutant, directory: Path, saved: Sequence[Path], first_seed: int, budget_s: int
 ) -> MutantResult:
     """Run the simulator from the mutated package in *directory*, and return the result."""
+    arguments = (str(mutant.path), str(first_seed), str(budget_s), *map(str, saved))
+    return MutantResult(mutant, **json.loads(run_in_copy(directory, "-m", "huton.sim.mutation", *arguments)))
+
+
+def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
+    """Run Python with *arguments* on the copy of the package in *directory*, and return its output.
+
+    Raises:
+        RuntimeError: the process failed.
+    """
     # Disable coverage: it would measure only the copy, and would double the run time.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
     environment["PYTHONPATH"] = str(directory)
     process = subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "huton.sim.mutation",
-            str(mutant.path),
-            str(first_seed),
-            str(budget_s),
-            *map(str, saved),
-        ],
+        [sys.executable, *arguments],
         cwd=directory,
         env=environment,
+        input=stdin,
         capture_output=True,
         text=True,
         check=False,
     )
     if process.returncode:
-        raise RuntimeError(f"cannot run mutant {mutant.name}:\n{process.stderr}")
-    return MutantResult(mutant, **json.loads(process.stdout))
+        raise RuntimeError(f"cannot run the mutated copy of huton:\n{process.stderr}")
+    return process.stdout
 
 
 @cache
