@@ -1,6 +1,8 @@
 """huton: an embeddable, replicated, memory-speed key-value store.
 
 Names are loaded when they are first used, so that the core can be imported without trio or lmdb.
+
+PYTEST_DONT_REWRITE: without this marker, pytest warns if huton is imported before pytest loads huton's plugin.
 """
 
 from __future__ import annotations
