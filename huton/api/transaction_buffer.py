@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import attrs
 
@@ -50,7 +50,7 @@ __all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
 
 R = TypeVar("R")
 
-CHANGES_MIN: Final = 64
+CHANGES_MIN: int = 64
 """The initial limit on how many recent changes a transaction scans to check that its earlier reads are still valid.
 
 Each read raises the limit by about two changes. If more changes have occurred than the limit allows, the transaction

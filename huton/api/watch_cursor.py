@@ -35,18 +35,18 @@ KEEP_ALIVE_NS: Final = 4_000_000_000
 NO_CONTACT_MESSAGE: Final = "this member has lost contact with its cluster; resume the watch on another member"
 
 PAGE_KEYS: Final = 1_000
-PAGE_BYTES: Final = 1 << 20
+PAGE_BYTES: int = 1 << 20
 """The limits on one page when a watch sends a bucket's contents: ``PAGE_KEYS`` keys and ``PAGE_BYTES`` bytes."""
 
-DIRTY_KEYS_MAX: Final = 10_000
+DIRTY_KEYS_MAX: int = 10_000
 """The limit on keys that change after a watch has sent them, while it is sending a bucket's contents page by page.
 
 If more keys than this change between two pages, the watch starts again from the first page.
 """
 
 
-BATCH_CACHE_MAX: Final = 256
-CACHED_RECORD_BYTES_MAX: Final = 4096
+BATCH_CACHE_MAX: int = 256
+CACHED_RECORD_BYTES_MAX: int = 4096
 """A change to a key is cached only if the key's old and new stored records are each at most this large.
 
 Watches share a cache of up to ``BATCH_CACHE_MAX`` batches of changes. Only batches with a single change are cached.

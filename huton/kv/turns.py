@@ -20,7 +20,7 @@ __all__ = ["TURN_PREFIX", "Subject", "contended_locks", "turn_lock_name"]
 TURN_PREFIX: Final = b"\xff\x00huton turn"
 """The start of every turn lock's name. It is not valid UTF-8, so no lock that is named with a ``str`` has it."""
 
-CONTENDED_MAX: Final = 256
+CONTENDED_MAX: int = 256
 """The maximum number of turn locks that one query examines. Callers notice the other locks only through conflicts."""
 
 Subject = tuple[bytes, bytes] | tuple[bytes, bytes, bytes | None]

@@ -11,7 +11,7 @@ from huton.wire import Frame, FrameKind, FrameReader, Hello, encode_frame, membe
 
 __all__ = ["QUEUE_BYTES_MAX", "PeerConnection"]
 
-QUEUE_BYTES_MAX: Final = 16 << 20
+QUEUE_BYTES_MAX: int = 16 << 20
 """The size limit of a connection's send queue. Further messages are dropped, and Raft retransmits them.
 
 A leader sends less unacknowledged data than this to each follower, so the queue fills only if the peer stops reading.

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Final
 
 import attr
 
@@ -21,7 +20,7 @@ from huton.raft.types import Entry, HardState, Index, NodeId, Snapshot, Term
 
 __all__ = ["DEFERRED_SENDS_MAX", "Durability"]
 
-DEFERRED_SENDS_MAX: Final = 1024
+DEFERRED_SENDS_MAX: int = 1024
 """Maximum number of messages waiting for a sync. Further messages are dropped, since Raft tolerates message loss."""
 
 

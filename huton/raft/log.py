@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from typing import Final
 
 from huton.raft.configurations import ConfigurationHistory, decode_configuration
 from huton.raft.types import (
@@ -26,7 +25,7 @@ from huton.raft.types import (
 __all__ = ["MARK_BYTES", "LogSizes", "RaftLog"]
 
 
-MARK_BYTES: Final = 64 << 10
+MARK_BYTES: int = 64 << 10
 """``LogSizes`` records the log's cumulative size (a *mark*) each time the payloads grow by this many bytes.
 
 This is also the precision of its results. A log of 256 MiB needs 4,096 marks.
@@ -93,7 +92,7 @@ class LogSizes:
         return self._indexes[position - 1] if position else ZERO_INDEX
 
 
-DELIVERED_BYTES_MAX: Final = 128 << 10
+DELIVERED_BYTES_MAX: int = 128 << 10
 """The payload bytes of log entries that stay in memory even after all known followers have those entries.
 
 A new leader may need them.

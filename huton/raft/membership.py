@@ -56,7 +56,7 @@ If the election timeout is shorter, the leader waits only that long. Without eno
 refusal must arrive within 1 s, because a member that forwarded the request repeats it after that time.
 """
 
-NON_MEMBERS_MAX: Final = 64
+NON_MEMBERS_MAX: int = 64
 """The maximum number of removed nodes that can be waiting for this node to tell them that they were removed.
 
 Further nodes have to ask again.

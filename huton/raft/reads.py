@@ -16,8 +16,6 @@ Source: Raft thesis §6.4.
 
 from __future__ import annotations
 
-from typing import Final
-
 from huton.raft.effects import FailureReason, ReadReady, RequestRejected
 from huton.raft.events import ReadIndex
 from huton.raft.quorum import acknowledged_by_majority
@@ -26,7 +24,7 @@ from huton.raft.types import LEADER
 
 __all__ = ["READS_MAX", "confirm_read_rounds", "read_index", "reject_reads", "start_read_round"]
 
-READS_MAX: Final = 65_536
+READS_MAX: int = 65_536
 """Maximum number of reads waiting for the heartbeats that confirm leadership.
 
 Further reads are rejected. Only a leader that cannot commit entries reaches this limit.

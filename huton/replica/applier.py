@@ -33,20 +33,20 @@ REPLAY_FACTOR: Final = 4
 Their total size is limited to this multiple of the memory limit for changes that are not yet in a checkpoint.
 """
 
-STEPS_MAX: Final = 1 << 17
+STEPS_MAX: int = 1 << 17
 """The limit on the work that a restart has to replay: the number of commands plus the number of changed records.
 
 This is about 1 s of work. The limit applies even if the commands are very small.
 """
 
-FIRST_STEPS_MAX: Final = STEPS_MAX >> 3
+FIRST_STEPS_MAX: int = STEPS_MAX >> 3
 """The limit on replay work that applies instead of ``STEPS_MAX`` until a process has written its first checkpoint.
 
 It is lower so that a node that restarts repeatedly writes a checkpoint soon, instead of replaying the same commands
 each time.
 """
 
-FIRST_CHANGES_MAX: Final = 1 << 10
+FIRST_CHANGES_MAX: int = 1 << 10
 """The limit on the number of changes held in memory until the first checkpoint.
 
 After that, each completed checkpoint reports how many changes fit on the disk.

@@ -17,7 +17,7 @@ from huton.statemachine import ChangeBuffer, ChangeRecord
 
 __all__ = ["ChangeBatch", "ChangeHistory"]
 
-SEGMENT_COUNT: Final = 64
+SEGMENT_COUNT: int = 64
 """The number of segments in a full history. Changes are discarded one segment at a time."""
 
 ChangeBatch = tuple[int, int, list[ChangeRecord]]

@@ -34,7 +34,7 @@ CREDIT_PER_CHANGE: Final = 1
 Maintenance may change this many records for each record that callers have changed.
 """
 
-COMMANDS_MAX: Final = 40
+COMMANDS_MAX: int = 40
 """Maximum number of commands in one maintenance entry. No request is served while an entry is applied."""
 
 FILL_MAX_WITHOUT_CREDIT: Final = 0.5

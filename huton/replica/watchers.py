@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 
 __all__ = ["Watcher", "Watchers"]
 
-QUEUED_BATCHES_MAX: Final = 1024
+QUEUED_BATCHES_MAX: int = 1024
 """Maximum number of matching commands whose changes are queued for one watcher.
 
 A watcher that falls further behind finds its changes by scanning the change history instead.
 """
 
-SCAN_CHANGES_MAX: Final = 4096
+SCAN_CHANGES_MAX: int = 4096
 """Maximum number of changes that a watcher scans in one call, because the scan blocks the event loop."""
 
 COALESCE_THRESHOLD_NS: Final = 40_000_000
@@ -60,7 +60,7 @@ COALESCE_WAKE_DIVISOR: Final = 16
 Waking them all at once would delay other requests.
 """
 
-PROGRESS_BATCH_MIN: Final = 16
+PROGRESS_BATCH_MIN: int = 16
 PROGRESS_BATCH_DIVISOR: Final = 64
 """Idle watchers are periodically notified of the current revision.
 

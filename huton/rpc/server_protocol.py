@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Protocol
 
 from huton.errors import CommandFailed, FrameError, InvalidRequest, NotUpgraded, RequestError
 from huton.kv.commands import (
@@ -41,7 +41,7 @@ from huton.wire.rpc import (
 
 __all__ = ["RequestTarget", "RpcRequestHandler"]
 
-SESSIONS_MAX: Final = 8
+SESSIONS_MAX: int = 8
 """The maximum number of client sessions tracked per connection.
 
 A client normally needs one session, and needs two while it is replacing its session.

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from huton.raft.legacy_prevote import FAST_FAILOVER_SINCE
+from huton.sim.limits import LimitOptions
 from huton.sim.option_types import (
     MS,
     SECOND,
@@ -124,6 +125,7 @@ class WorkloadOptions:
         keys: the number of keys that the clients share.
         think_ns: the maximum pause between two operations of a client.
         ttl_ns: the TTL of keys in a second bucket that the clients also use, or 0 for no expiring keys.
+        apps: the number of additional clients that call every method of the Python API, and submit every command.
         traders: the number of additional clients that run transactions.
         lockers: the number of clients that take locks.
         watchers: the number of clients that watch keys.
@@ -139,6 +141,7 @@ class WorkloadOptions:
     ahead: int = count_field(1, minimum=1)
     stay: bool = False
     ttl_ns: int = 0
+    apps: int = count_field(0)
     traders: int = count_field(0)
     lockers: int = count_field(0)
     watchers: int = count_field(0)
@@ -267,6 +270,7 @@ class Options:
     disk: DiskOptions = attrs.Factory(DiskOptions)
     clocks: ClockOptions = attrs.Factory(ClockOptions)
     workload: WorkloadOptions = attrs.Factory(WorkloadOptions)
+    limits: LimitOptions = attrs.Factory(LimitOptions)
 
     def silence_ns(self, build_version: int) -> int:
         """Return how long a follower waits without hearing from its leader before it starts an election.
@@ -288,8 +292,9 @@ class Options:
 
         Writes are not rejected, because they wait for space in the request queue.
         """
-        others = self.workload.watchers + PIPELINE_MAX * self.redis + self.programs + 4 * self.redis_guarantees
-        return self.requests_max <= self.workload.writes_max + others
+        workload = self.workload
+        others = PIPELINE_MAX * self.redis + self.programs + 4 * self.redis_guarantees
+        return self.requests_max <= workload.writes_max + workload.watchers + workload.apps + workload.traders + others
 
     @property
     def may_overload(self) -> bool:
@@ -321,6 +326,7 @@ SECTIONS: Final[dict[str, type[Any]]] = {
     "disk": DiskOptions,
     "clocks": ClockOptions,
     "workload": WorkloadOptions,
+    "limits": LimitOptions,
 }
 
 T = TypeVar("T")

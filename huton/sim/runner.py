@@ -16,6 +16,7 @@ import attrs
 from huton.errors import SafetyViolation
 from huton.sim.checks import CHECKS, LINEARIZABILITY_UNKNOWN, Check, Violation
 from huton.sim.checks.liveness import LIVENESS_CHECKS, format_pending_work
+from huton.sim.limits import lowered_limits
 from huton.sim.options import SECOND
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
@@ -124,9 +125,10 @@ def run_world(
     if until is not None:
         world.call_later(until, stop)
     try:
-        for events in range(EVENTS_PER_TIME_CHECK, events_max + EVENTS_PER_TIME_CHECK, EVENTS_PER_TIME_CHECK):
-            if world.run(min(events, events_max)) or out_of_time():
-                break
+        with lowered_limits(world.options.limits):  # Once here, instead of in each call to ``run``.
+            for events in range(EVENTS_PER_TIME_CHECK, events_max + EVENTS_PER_TIME_CHECK, EVENTS_PER_TIME_CHECK):
+                if world.run(min(events, events_max)) or out_of_time():
+                    break
     except RunStopped:
         evidence = format_pending_work(world)
     except Violation as violation:

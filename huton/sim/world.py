@@ -21,6 +21,7 @@ from huton.sim.checks.liveness import (
 )
 from huton.sim.consistency.history import Operation
 from huton.sim.faults.scheduler import FaultScheduler
+from huton.sim.limits import lowered_limits
 from huton.sim.model.bootstrap import InitialState, bootstrap_cluster
 from huton.sim.model.clock import SimClock
 from huton.sim.model.links import Links
@@ -149,11 +150,12 @@ class World(BaseWorld):
         Raises:
             Violation: a check failed.
         """
-        while not self._done:
-            if self.events >= events_max:
-                return False
-            self.step()
-        self._run_final_checks()
+        with lowered_limits(self.options.limits):
+            while not self._done:
+                if self.events >= events_max:
+                    return False
+                self.step()
+            self._run_final_checks()
         return True
 
     def step(self) -> None:

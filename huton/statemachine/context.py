@@ -20,7 +20,7 @@ CHANGE_OVERHEAD_BYTES: Final = 300
 The change's old and new records are counted separately.
 """
 
-COMMAND_CHANGES_BYTES_MAX: Final = 16 << 20
+COMMAND_CHANGES_BYTES_MAX: int = 16 << 20
 """Once a ``ChangeBuffer`` exceeds this size, further change events omit the key's record from before the change.
 
 Once the buffer exceeds twice this size, they also omit the record from after the change.

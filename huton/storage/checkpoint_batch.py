@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
-from typing import Final
 
 import attrs
 
 __all__ = ["CheckpointBatch"]
 
-CHUNK_KEYS: Final = 2048
+CHUNK_KEYS: int = 2048
 """The number of keys that are sorted or measured between two calls of ``between_chunks``: about 1 ms of work."""
 
 

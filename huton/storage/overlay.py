@@ -29,7 +29,7 @@ __all__ = ["ENTRY_OVERHEAD_BYTES", "Overlay", "OverlayTransaction"]
 ENTRY_OVERHEAD_BYTES: Final = 200
 """The memory overhead of one change beyond its key and value: two bytes objects, a dict slot and a list slot."""
 
-CACHED_KEYS_MAX: Final = 1024
+CACHED_KEYS_MAX: int = 1024
 """The maximum number of frequently read records that ``get_cached`` keeps in memory."""
 
 KeyChange = tuple[bytes, "bytes | None"]

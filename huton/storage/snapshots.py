@@ -29,7 +29,7 @@ __all__ = ["DIGEST_BYTES", "FileSnapshotReader", "FileSnapshotWriter"]
 
 DIGEST_BYTES: Final = 32
 
-BLOCK_BYTES: Final = 1 << 17
+BLOCK_BYTES: int = 1 << 17
 """The target size of a snapshot block. Verifying one block holds the GIL for about 1 ms."""
 
 BLOCK_BYTES_MAX: Final = 1 << 26

@@ -8,7 +8,7 @@ from typing import Final
 
 __all__ = ["CHUNK_KEYS_MAX", "SortedKeys"]
 
-CHUNK_KEYS_MAX: Final = 1024
+CHUNK_KEYS_MAX: int = 1024
 """The maximum number of keys per chunk. An insertion shifts only the keys in one chunk."""
 
 REBUILD_RATIO: Final = 16

@@ -39,7 +39,7 @@ The leader only sends them early if it has just sent a ``Stored`` message, becau
 write.
 """
 
-HELD_BYTES_MAX: Final = 16 << 10
+HELD_BYTES_MAX: int = 16 << 10
 """The maximum bytes of entries that the leader holds back to batch them for one follower.
 
 The limit ensures that a follower that is catching up is never delayed.

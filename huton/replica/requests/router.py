@@ -34,7 +34,7 @@ OMITTED_RESULTS_SINCE: Final = 5
 Older members do not support such replies.
 """
 
-FOLLOWER_COMMIT_WRITES_MAX: Final = 8
+FOLLOWER_COMMIT_WRITES_MAX: int = 8
 """The maximum number of pending writes at which a follower still uses the follower-commit optimization.
 
 With that optimization, a follower commits its forwarded writes without waiting for the leader's commit index (see

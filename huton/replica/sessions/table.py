@@ -133,7 +133,7 @@ def decode_session(key: bytes, record: bytes) -> Session:
 _KEY_PREFIX: Final = RESERVED_PREFIX + b"s"
 _KEY_STOP: Final = RESERVED_PREFIX + b"t"
 
-SEQUENCE_GAP_MAX: Final = 1 << 20
+SEQUENCE_GAP_MAX: int = 1 << 20
 """The largest accepted gap in sequence numbers. Writes that are never applied leave gaps, for example while no leader
 is reachable. After a larger gap the client must start a new session.
 """
@@ -147,7 +147,7 @@ The ids of members' sessions are log indexes, which stay below this value.
 CLIENT_SESSIONS_SINCE: Final = 5
 """The first data version (format of log and state) that supports sessions for remote clients."""
 
-CACHED_RESULTS_BYTES_MAX: Final = 32 << 20
+CACHED_RESULTS_BYTES_MAX: int = 32 << 20
 """The limit on the total size of the results that one session caches, not counting short results.
 
 The session's record must fit into a snapshot. A command fails if its result would exceed the limit.

@@ -30,7 +30,7 @@ from huton.server.redis.session import RedisSession
 
 __all__ = ["CommandRun", "RedisConnection"]
 
-RUN_COMMANDS_MAX: Final = 256
+RUN_COMMANDS_MAX: int = 256
 """Maximum number of pipelined commands that are executed together as one batch."""
 
 NO_AUTH_COMMANDS: Final = (b"AUTH", b"HELLO", b"QUIT", b"RESET", b"POST", b"HOST:")
@@ -39,7 +39,7 @@ NO_AUTH_COMMANDS: Final = (b"AUTH", b"HELLO", b"QUIT", b"RESET", b"POST", b"HOST
 They include ``POST`` and ``HOST:``, which come from HTTP requests and only close the connection.
 """
 
-FLUSH_BYTES: Final = 65_536
+FLUSH_BYTES: int = 65_536
 """Buffered replies are sent once they reach this size, or as soon as no command is pending."""
 FLUSH_INTERVAL_NS: Final = 50_000_000
 """Flush buffered replies after this long, so that a client with a long pipeline does not time out."""

@@ -279,7 +279,7 @@ class CommandParser:
         return line_end + 1
 
 
-SINGLE_COMMAND_BYTES_MAX: Final = 65_536
+SINGLE_COMMAND_BYTES_MAX: int = 65_536
 """Maximum size of a command that is parsed with a single ``bytes.split``.
 
 A command of this size cannot exceed any limit for authenticated clients.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 import attrs
 
@@ -34,10 +33,10 @@ async def submit_one(session: RedisSession, action: SetCommand | WriteCommand, c
     return OK
 
 
-BATCH_KEYS_MAX: Final = 256
+BATCH_KEYS_MAX: int = 256
 """Maximum number of keys in a read or write that merges several commands. A command with more keys runs alone."""
 
-BATCH_BYTES_MAX: Final = 262_144
+BATCH_BYTES_MAX: int = 262_144
 """Maximum size of a write that merges several commands. A command that is larger than this is executed alone."""
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from huton.sim.limits import CONSTANTS
 from huton.sim.options import Options, format_duration
 
 __all__ = ["format_settings"]
@@ -41,6 +42,8 @@ def format_settings(options: Options) -> str:
         for value, template in DURATION_TEMPLATES
         if value(options) != value(DEFAULT_OPTIONS)
     ]
+    lowered = {option: constant for option, _, constant in CONSTANTS if getattr(options.limits, option)}
+    parts += [f"{constant} is {getattr(options.limits, option)}" for option, constant in lowered.items()]
     if options.apart:
         parts.append(f"{' and '.join(options.apart)} can reach each other only through a third member")
     if options.core:

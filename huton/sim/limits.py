@@ -1,0 +1,117 @@
+"""The size limits that are constants in production, as options of a run.
+
+A run of a few seconds never reaches a limit such as 10,000 keys, so the code that handles the limit would stay
+untested. A run can therefore lower the constants while it executes, as FoundationDB's simulator does with its knobs.
+All members of a run see the same values, which the limits of the state machine require.
+
+Declare such a constant as ``int``, not ``Final``: mypyc copies the value of a ``Final`` constant into the code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from types import ModuleType
+from typing import Final
+
+import attrs
+
+__all__ = ["CONSTANTS", "LimitOptions", "lowered_limits"]
+
+
+def _limit(constant: str, *modules: str) -> int:
+    """Return the option for *constant*. *modules* are the modules of huton that read it, by their own global name."""
+    return attrs.field(default=0, metadata={"constant": constant, "modules": modules})
+
+
+@attrs.frozen(kw_only=True)
+class LimitOptions:
+    """The values that replace production constants during a run. 0 keeps the production value."""
+
+    # The state machine
+    sweep_keys: int = _limit("SWEEP_KEYS_MAX", "kv.expiry")
+    lock_waiters: int = _limit("WAITERS_MAX", "kv.locks")
+    result_bytes: int = _limit("RESULT_BYTES_MAX", "kv.results")
+    range_expired_keys: int = _limit("EXPIRED_KEYS_MAX", "kv.transactions")
+    cached_results_bytes: int = _limit("CACHED_RESULTS_BYTES_MAX", "replica.sessions.table")
+    command_changes_bytes: int = _limit("COMMAND_CHANGES_BYTES_MAX", "statemachine.context")
+    # Reads
+    page_keys: int = _limit("PAGE_KEYS", "kv.queries")
+    page_bytes: int = _limit("PAGE_BYTES", "kv.queries")
+    keys_only_page_bytes: int = _limit("KEYS_ONLY_PAGE_BYTES", "kv.queries")
+    query_bytes: int = _limit("QUERY_BYTES_MAX", "kv.queries")
+    values_bytes: int = _limit("VALUES_BYTES_MAX", "api.replica_backend")
+    contended_turns: int = _limit("CONTENDED_MAX", "kv.turns")
+    transaction_changes: int = _limit("CHANGES_MIN", "api.transaction_buffer")
+    # Watches
+    history_segments: int = _limit("SEGMENT_COUNT", "replica.change_history")
+    queued_batches: int = _limit("QUEUED_BATCHES_MAX", "replica.watchers")
+    scan_changes: int = _limit("SCAN_CHANGES_MAX", "replica.watchers")
+    progress_batch: int = _limit("PROGRESS_BATCH_MIN", "replica.watchers")
+    watch_page_bytes: int = _limit("PAGE_BYTES", "api.watch_cursor")
+    dirty_keys: int = _limit("DIRTY_KEYS_MAX", "api.watch_cursor")
+    cached_batches: int = _limit("BATCH_CACHE_MAX", "api.watch_cursor")
+    cached_record_bytes: int = _limit("CACHED_RECORD_BYTES_MAX", "api.watch_cursor")
+    # The replica
+    maintenance_commands: int = _limit("COMMANDS_MAX", "replica.maintenance")
+    replay_steps: int = _limit("STEPS_MAX", "replica.applier")
+    first_replay_steps: int = _limit("FIRST_STEPS_MAX", "replica.applier")
+    first_changes: int = _limit("FIRST_CHANGES_MAX", "replica.applier")
+    sequence_gap: int = _limit("SEQUENCE_GAP_MAX", "replica.sessions.table")
+    follower_commit_writes: int = _limit("FOLLOWER_COMMIT_WRITES_MAX", "replica.requests.router")
+    held_bytes: int = _limit("HELD_BYTES_MAX", "replica.outbox.thrifty")
+    # The Raft core
+    waiting_reads: int = _limit("READS_MAX", "raft.reads", "sim.checks.queue_bounds")
+    log_mark_bytes: int = _limit("MARK_BYTES", "raft.log")
+    delivered_bytes: int = _limit("DELIVERED_BYTES_MAX", "raft.log")
+    deferred_sends: int = _limit("DEFERRED_SENDS_MAX", "raft.durability")
+    non_members: int = _limit("NON_MEMBERS_MAX", "raft.membership")
+    # Storage
+    sorted_chunk_keys: int = _limit("CHUNK_KEYS_MAX", "storage.sorted_keys")
+    checkpoint_chunk_keys: int = _limit("CHUNK_KEYS", "storage.checkpoint_batch")
+    cached_keys: int = _limit("CACHED_KEYS_MAX", "storage.overlay")
+    snapshot_block_bytes: int = _limit("BLOCK_BYTES", "storage.snapshots")
+    backup_block_bytes: int = _limit("BLOCK_BYTES", "kv.backup")
+    # Connections, in tier "wire"
+    peer_queue_bytes: int = _limit("QUEUE_BYTES_MAX", "peers.connection")
+    connection_sessions: int = _limit("SESSIONS_MAX", "rpc.server_protocol")
+    redis_run_commands: int = _limit("RUN_COMMANDS_MAX", "server.redis.connection")
+    redis_flush_bytes: int = _limit("FLUSH_BYTES", "server.redis.connection")
+    redis_batch_keys: int = _limit("BATCH_KEYS_MAX", "server.redis.write_batching", "server.redis.pipeline")
+    redis_batch_bytes: int = _limit("BATCH_BYTES_MAX", "server.redis.write_batching")
+    redis_yield_keys: int = _limit("YIELD_THRESHOLD_KEYS", "server.redis.pipeline")
+    redis_fast_path_bytes: int = _limit("SINGLE_COMMAND_BYTES_MAX", "server.redis.resp", "server.redis.fast_path")
+
+
+CONSTANTS: Final[tuple[tuple[str, str, str], ...]] = tuple(
+    (field.name, f"huton.{module}", field.metadata["constant"])
+    for field in attrs.fields(LimitOptions)
+    for module in field.metadata["modules"]
+)
+"""Every (option, module, constant) that a run can set."""
+
+_active: list[LimitOptions] = [LimitOptions()]
+"""The limits in effect, innermost last. A run can start another run, such as a cluster restored from a backup."""
+
+
+@contextmanager
+def lowered_limits(limits: LimitOptions) -> Iterator[None]:
+    """Replace the constants that *limits* sets, in the whole process, until the block ends."""
+    if limits is _active[-1]:
+        yield
+        return
+    # Import all modules first, because a module that imports a constant would keep the lowered value.
+    lowered = [
+        (import_module(module), name, value) for option, module, name in CONSTANTS if (value := getattr(limits, option))
+    ]
+    previous: list[tuple[ModuleType, str, int]] = [(module, name, getattr(module, name)) for module, name, _ in lowered]
+    _active.append(limits)
+    try:
+        for module, name, value in lowered:
+            setattr(module, name, value)
+        yield
+    finally:
+        _active.pop()
+        for module, name, value in previous:
+            setattr(module, name, value)
