@@ -6,17 +6,23 @@ Example::
         huton_cluster.start(work, on="n1")
         huton_cluster.kill("n1", back_after=3)
         huton_cluster.finished()
+
+The marker PYTEST_DONT_REWRITE keeps pytest from warning if this module was imported before pytest started.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
+from huton.base.pytest_session import SUMMARY_PROPERTY, configs, running_items
+
 if TYPE_CHECKING:
+    from _pytest.terminal import TerminalReporter
+
     from huton.testing import SyncCluster
     from huton.testing.processes import Processes
 
@@ -39,3 +45,36 @@ def huton_processes(tmp_path: Path) -> Iterator[Processes]:
 
     with open_processes(tmp_path / "huton") as processes:
         yield processes
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    configs.append(config)
+
+
+def pytest_unconfigure(config: pytest.Config) -> None:
+    if config in configs:
+        configs.remove(config)
+
+
+# An old-style wrapper, because every version of pytest must be able to load this plugin.
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, None]:
+    running_items.append(item)
+    try:
+        yield
+    finally:
+        running_items.pop()
+
+
+def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
+    """Print how the faults affected each simulated test that passed."""
+    lines = [
+        f"{report.nodeid}: {value}"
+        for report in terminalreporter.stats.get("passed", ())
+        for name, value in getattr(report, "user_properties", ())
+        if name == SUMMARY_PROPERTY
+    ]
+    if lines:
+        terminalreporter.section("huton simulations")
+        for line in lines:
+            terminalreporter.line(line)

@@ -1,0 +1,22 @@
+"""The state that huton's pytest plugin shares with ``huton.testing``.
+
+The plugin is loaded in every pytest run, so this module imports nothing else from huton.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import pytest
+
+__all__ = ["SUMMARY_PROPERTY", "configs", "running_items"]
+
+configs: Final[list[pytest.Config]] = []
+"""The configuration of each active pytest session, innermost last."""
+
+running_items: Final[list[pytest.Item]] = []
+"""The test that each active pytest session is running, innermost last."""
+
+SUMMARY_PROPERTY: Final = "huton_simulation"
+"""The name of the pytest user property that holds the statistics of a test's simulated runs."""
