@@ -1458,14 +1458,15 @@ class TransactionBucket(BucketView):
         """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
         return self._loop.run_sync(self._inner.clear)
 
-    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None) -> int:
+    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
         """Read *key*, add *amount* to its decimal integer, and return the result; see ``Bucket.increment``.
 
         Raises:
+            CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
         """
         try:
-            return self._loop.run_sync(self._inner.increment, key, amount, ttl=ttl)
+            return self._loop.run_sync(self._inner.increment, key, amount, ttl=ttl, only_if=only_if)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -2650,10 +2651,10 @@ class CodedTransactionBucket(Generic[V, K]):
         """See ``TransactionBucket.clear``."""
         self._raw.clear()
 
-    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None) -> int:
+    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
         """See ``TransactionBucket.increment``."""
         try:
-            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl)
+            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -788,10 +788,10 @@ class CodedTransactionBucket(Generic[V, K]):
         """See ``TransactionBucket.clear``."""
         self._raw.clear()
 
-    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None) -> int:
+    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
         """See ``TransactionBucket.increment``."""
         try:
-            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl)
+            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -16,6 +16,7 @@ from huton.api.arguments import (
     ttl_ns,
 )
 from huton.api.bucket_view import BucketView
+from huton.api.key_conditions import check_presence
 from huton.api.transaction_buffer import TransactionBuffer
 from huton.errors import CompareFailed
 from huton.kv.commands import (
@@ -70,8 +71,7 @@ class TransactionBucket(BucketView):
         checked = check_items(items, buffer.value_bytes_max) if items else ()
         if (only_if := check_only_if(only_if)) is not None:
             for entry in buffer.get(self._name, tuple(items)):
-                if (entry is None) != (only_if == "absent"):
-                    raise CompareFailed("the key does not exist" if entry is None else "the key exists already")
+                check_presence(only_if, exists=entry is not None)
         for key, value in checked:
             buffer.set(self._name, key, value, duration_ns, keep_ttl=keep_ttl)
 
@@ -115,10 +115,11 @@ class TransactionBucket(BucketView):
         """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
         self._buffer().clear(self._name)
 
-    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None) -> int:
+    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
         """Read *key*, add *amount* to its decimal integer, and return the result; see ``Bucket.increment``.
 
         Raises:
+            CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
         """
         checked, amount, duration_ns = (
@@ -127,8 +128,9 @@ class TransactionBucket(BucketView):
             None if ttl is None else ttl_ns(ttl),
         )
         old = self.get(checked)
-        number = add_integer(old, amount)
         exists = old is not None
+        check_presence(check_only_if(only_if), exists=exists)
+        number = add_integer(old, amount)
         self._buffer().set(self._name, checked, b"%d" % number, None if exists else duration_ns, keep_ttl=exists)
         return number
 

@@ -10,12 +10,13 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from huton.api.node import Node
 from huton.bridge import asyncio as from_asyncio
 from huton.bridge.forks import NodeLoop
 from huton.bridge.lifecycle import NodeRunner
-from huton.bridge.lifetime import BaseContext, release_runner
+from huton.bridge.lifetime import BaseContext, Closable, release_runner
 from huton.bridge.trio_thread import TrioLoop
-from huton.errors import ConfigError, WrongProcess
+from huton.errors import ConfigError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 
 __all__ = ["AsyncClosable", "AsyncNodeContext"]
@@ -77,9 +78,22 @@ class AsyncNodeContext(BaseContext[N]):
 
 
 class AsyncClosable:
-    """The base class of ``huton.aio.Node``, which adds ``close`` and ``async with``."""
+    """The base class of ``huton.aio.Node``, which adds ``from_sync``, ``close`` and ``async with``."""
 
+    _inner: Node
     _loop: NodeLoop
+
+    @classmethod
+    def from_sync(cls, node: Closable) -> Self:
+        """Return the asyncio API of *node*, a ``huton.sync.Node``. Closing either object closes both.
+
+        A program with both threads and coroutines can use this method instead of opening its node twice.
+        """
+        if not isinstance(node, Closable):
+            raise InvalidRequest(f"node: expected a huton.sync.Node, got {type(node).__module__}.{type(node).__name__}")
+        converted = cls.__new__(cls)
+        converted._inner, converted._loop = node._inner, node._loop
+        return converted
 
     async def close(self) -> None:
         """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.

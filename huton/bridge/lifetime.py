@@ -106,6 +106,7 @@ class NodeContext(BaseContext[N]):
 class Closable:
     """The base class of ``huton.sync.Node``, which adds ``close`` and ``with``."""
 
+    _inner: Node
     _loop: NodeLoop
 
     def close(self) -> None:

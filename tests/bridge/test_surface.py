@@ -67,7 +67,8 @@ def test_every_method_has_the_same_signature(facade: ModuleType) -> None:
             assert parameters(found, timeout=added) == parameters(expected)
             theirs = returned(expected)
             assert returned(found) == (sync_return_type(theirs) if facade is huton.sync else theirs)
-        assert set(public(ours)) == {*public(original), *(["close"] if name == "Node" else [])}
+        extra = ["close", "from_sync"] if facade is huton.aio else ["close"]
+        assert set(public(ours)) == {*public(original), *(extra if name == "Node" else [])}
 
 
 @FACADES
