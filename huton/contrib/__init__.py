@@ -1,0 +1,1 @@
+"""Integrations with other frameworks. They use only huton's public API, and import their framework on first use."""

@@ -1,0 +1,25 @@
+"""A Django cache backend and session store that need no server.
+
+Add ``"huton.contrib.django"`` to ``INSTALLED_APPS`` for the system checks, and configure a cache::
+
+    CACHES = {"default": {"BACKEND": "huton.contrib.django.HutonCache", "LOCATION": BASE_DIR / "huton"}}
+
+Names are loaded when they are first used, so that this package can be imported without Django.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from huton.contrib.django.cache import HutonCache, aget_node, get_node
+
+__all__ = ["HutonCache", "aget_node", "get_node"]
+
+if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names that are not imported above.
+
+    def __getattr__(name: str) -> object:
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.cache"), name)

@@ -1,0 +1,21 @@
+"""The Django application, which registers the system checks."""
+
+from __future__ import annotations
+
+from django.apps import AppConfig
+from django.core import checks
+
+from huton.contrib.django.checks import check_caches
+
+__all__ = ["HutonConfig"]
+
+
+class HutonConfig(AppConfig):
+    """The application ``huton.contrib.django``. It has no models."""
+
+    name = "huton.contrib.django"
+    label = "huton"
+    verbose_name = "huton"
+
+    def ready(self) -> None:
+        checks.register(check_caches, checks.Tags.caches)

@@ -1,0 +1,398 @@
+"""``HutonCache``, Django's cache backend, and the functions that return its node."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from django.conf import settings
+from django.core.cache import DEFAULT_CACHE_ALIAS, caches
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.exceptions import ImproperlyConfigured
+
+import huton
+import huton.aio
+import huton.sync
+from huton.contrib.django.encoding import batches, decode_value, encode_key, encode_value, is_counter, to_ttl
+from huton.contrib.django.options import CacheOptions, parse_options
+
+__all__ = ["SESSION_PREFIX", "HutonCache", "aget_node", "get_node"]
+
+log = logging.getLogger("huton.contrib.django")
+
+SESSION_PREFIX: Final = "django.contrib.sessions.cache"
+"""The prefix of the keys that Django's cache session engine writes."""
+
+CACHED_DB_PREFIX: Final = "django.contrib.sessions.cached_db"
+"""The prefix of the keys of the ``cached_db`` engine. They are copies of database rows, so they may be evicted."""
+
+PARSED_MAX: Final = 64
+"""How many parsed ``CACHES`` entries a process remembers. At the limit, it forgets all of them."""
+
+# Any, throughout this module: Django accepts any key, value and timeout, and returns what the caller stored.
+
+
+class HutonCache(BaseCache):
+    """A cache in a huton data directory or cluster. Every thread, process and machine sees the same data.
+
+    Values are pickled, so anyone who can write to the cache's buckets can run code in the site's processes.
+
+    Sessions have a bucket of their own, which has no size limit and which ``clear`` does not touch. ``close`` does
+    nothing, because all requests of a process share one node.
+
+    Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum, or ``InvalidRequest`` for a value that
+    is too large.
+    """
+
+    def __init__(self, location: object, params: Mapping[str, Any]) -> None:
+        super().__init__(params if isinstance(params.get("OPTIONS", {}), Mapping) else {})
+        self._location = location
+        self._params = params
+        self._bound: tuple[huton.sync.Node, _Buckets] | None = None
+        if "huton.contrib.django" not in settings.INSTALLED_APPS:
+            # No system check will report an invalid setting, so report it as early as possible.
+            _ = self.options
+
+    @cached_property
+    def options(self) -> CacheOptions:
+        """The validated settings. Raises ``ImproperlyConfigured`` if one is invalid."""
+        return _parse_once(self._location, self._params)
+
+    # ------------------------------------------------------------------ reads
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        data = self._buckets().sync[_is_session(key)].get(self._key(key, version))
+        return default if data is None else decode_value(data)
+
+    async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        data = await (await self._abuckets()).aio[_is_session(key)].get(self._key(key, version))
+        return default if data is None else decode_value(data)
+
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        return self._buckets().sync[_is_session(key)].get(self._key(key, version)) is not None
+
+    async def ahas_key(self, key: Any, version: int | None = None) -> bool:
+        return await (await self._abuckets()).aio[_is_session(key)].get(self._key(key, version)) is not None
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
+        for is_session, batch in work:
+            try:
+                entries = self._buckets().sync[is_session].get_many(list(batch))
+            except huton.InvalidRequest:  # The values are too large for one reply.
+                if not work.split():
+                    raise
+            else:
+                found.update(work.decode(entries))
+        return found
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
+        for is_session, batch in work:
+            try:
+                entries = await (await self._abuckets()).aio[is_session].get_many(list(batch))
+            except huton.InvalidRequest:
+                if not work.split():
+                    raise
+            else:
+                found.update(work.decode(entries))
+        return found
+
+    # ------------------------------------------------------------------ writes
+
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
+        bucket = self._buckets().for_storing(_is_session(key))
+        if ttl == 0:
+            bucket.delete(name)
+        else:
+            bucket.set(name, data, ttl=ttl)
+
+    async def aset(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
+        bucket = await (await self._abuckets()).afor_storing(_is_session(key))
+        if ttl == 0:
+            await bucket.delete(name)
+        else:
+            await bucket.set(name, data, ttl=ttl)
+
+    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Store *value* unless *key* exists, and return whether it was stored. Only one concurrent caller succeeds."""
+        name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
+        bucket = self._buckets().for_storing(_is_session(key))
+        if ttl == 0:
+            return bucket.get(name) is None
+        try:
+            bucket.set(name, data, ttl=ttl, only_if="absent")
+        except huton.CompareFailed:
+            return False
+        return True
+
+    async def aadd(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
+        bucket = await (await self._abuckets()).afor_storing(_is_session(key))
+        if ttl == 0:
+            return await bucket.get(name) is None
+        try:
+            await bucket.set(name, data, ttl=ttl, only_if="absent")
+        except huton.CompareFailed:
+            return False
+        return True
+
+    def set_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        """Store *data*, and return the keys whose values are too large. The old values of those keys are deleted."""
+        work, ttl = _Batches(self, _encode_values(data), version), self._ttl(timeout)
+        for is_session, batch in work:
+            bucket = self._buckets().for_storing(is_session)
+            try:
+                _ = bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl)
+            except huton.InvalidRequest as error:
+                if not work.split():
+                    work.reject(error)
+                    bucket.delete(*batch)
+        return work.rejected
+
+    async def aset_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        work, ttl = _Batches(self, _encode_values(data), version), self._ttl(timeout)
+        for is_session, batch in work:
+            bucket = await (await self._abuckets()).afor_storing(is_session)
+            try:
+                await (bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl))
+            except huton.InvalidRequest as error:
+                if not work.split():
+                    work.reject(error)
+                    await bucket.delete(*batch)
+        return work.rejected
+
+    def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """Atomically add *delta* to the value of *key*, and return the sum. The key keeps its timeout.
+
+        Raises:
+            ValueError: the key does not exist.
+            TypeError: the value and *delta* cannot be added.
+        """
+        name, node = self._key(key, version), self.options.nodes.get()
+        bucket = self._bind(node).sync[_is_session(key)]
+        if is_counter(delta):
+            try:
+                return bucket.increment(name, delta, only_if="present")
+            except huton.CompareFailed:
+                raise _not_found(key) from None
+            except huton.NotAnInteger:
+                pass
+        return node.transact(_add_to_value, bucket.name, name, key, delta)
+
+    async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        name, node = self._key(key, version), await self.options.nodes.aget()
+        bucket = self._bind(node).aio[_is_session(key)]
+        if is_counter(delta):
+            try:
+                return await bucket.increment(name, delta, only_if="present")
+            except huton.CompareFailed:
+                raise _not_found(key) from None
+            except huton.NotAnInteger:
+                pass
+        return await huton.aio.Node.from_sync(node).transact(_add_to_value, bucket.name, name, key, delta)
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        name, ttl, bucket = self._key(key, version), self._ttl(timeout), self._buckets().sync[_is_session(key)]
+        if ttl is None:
+            return bucket.persist(name) or bucket.ttl(name) is not None
+        return bucket.expire(name, ttl)
+
+    async def atouch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        name, ttl, bucket = self._key(key, version), self._ttl(timeout), (await self._abuckets()).aio[_is_session(key)]
+        if ttl is None:
+            return await bucket.persist(name) or await bucket.ttl(name) is not None
+        return await bucket.expire(name, ttl)
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        return self._buckets().sync[_is_session(key)].delete(self._key(key, version)) > 0
+
+    async def adelete(self, key: Any, version: int | None = None) -> bool:
+        return await (await self._abuckets()).aio[_is_session(key)].delete(self._key(key, version)) > 0
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        for is_session, batch in _Batches(self, dict.fromkeys(keys, b""), version):
+            self._buckets().sync[is_session].delete(*batch)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        for is_session, batch in _Batches(self, dict.fromkeys(keys, b""), version):
+            await (await self._abuckets()).aio[is_session].delete(*batch)
+
+    def clear(self) -> None:
+        """Delete all values in the cache's bucket, whatever their ``KEY_PREFIX``. Sessions are not deleted."""
+        self._buckets().sync[False].clear()
+
+    async def aclear(self) -> None:
+        await (await self._abuckets()).aio[False].clear()
+
+    # ------------------------------------------------------------------ internals
+
+    def _key(self, key: Any, version: int | None) -> bytes:
+        return encode_key(self.make_and_validate_key(key, version))
+
+    def _ttl(self, timeout: Any) -> float | None:
+        return to_ttl(self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout)
+
+    def _buckets(self) -> _Buckets:
+        return self._bind(self.options.nodes.get())
+
+    async def _abuckets(self) -> _Buckets:
+        return self._bind(await self.options.nodes.aget())
+
+    def _bind(self, node: huton.sync.Node) -> _Buckets:
+        # The node changes when a test run begins or ends, and from one simulated process to another.
+        bound = self._bound
+        if bound is None or bound[0] is not node:
+            bound = self._bound = (node, _Buckets.of(node, self.options))
+        return bound[1]
+
+
+def get_node(alias: str = DEFAULT_CACHE_ALIAS) -> huton.sync.Node:
+    """Return the node of the cache *alias*, for locks, transactions and buckets of your own.
+
+    The whole process shares this node, so do not close it or use it in a ``with`` statement.
+
+    Raises:
+        ImproperlyConfigured: the cache does not exist, has another backend, or has an invalid setting.
+        NoLeader: the node is not open yet, and its cluster is unreachable.
+    """
+    return _get_cache(alias).options.nodes.get()
+
+
+async def aget_node(alias: str = DEFAULT_CACHE_ALIAS) -> huton.aio.Node:
+    """Like ``get_node``, but return the node with the asyncio API."""
+    return huton.aio.Node.from_sync(await _get_cache(alias).options.nodes.aget())
+
+
+def _get_cache(alias: str) -> HutonCache:
+    cache = caches[alias]
+    if not isinstance(cache, HutonCache):
+        raise ImproperlyConfigured(
+            f"expected CACHES[{alias!r}] to use huton.contrib.django.HutonCache, got {type(cache).__name__}"
+        )
+    return cache
+
+
+_parsed: Final[list[tuple[object, Mapping[str, Any], CacheOptions]]] = []
+
+
+def _parse_once(location: object, params: Mapping[str, Any]) -> CacheOptions:
+    """Like ``parse_options``, but reuse earlier results. Under ASGI, Django creates a backend for each request."""
+    for known_location, known_params, options in _parsed:
+        if known_location == location and known_params == params:
+            return options
+    options = parse_options(location, params)
+    if len(_parsed) >= PARSED_MAX:
+        _parsed.clear()
+    # Copy the nested dicts, so that a later change to the settings does not look like the same entry.
+    copied = {name: dict(value) if isinstance(value, Mapping) else value for name, value in params.items()}
+    _parsed.append((location, copied, options))
+    return options
+
+
+class _Buckets:
+    """The buckets of one cache on one node.
+
+    Attributes:
+        sync, aio: the bucket of cached values and the bucket of sessions, in this order, with each API.
+    """
+
+    _by_node: Final[WeakKeyDictionary[huton.sync.Node, dict[tuple[str, int | None], _Buckets]]] = WeakKeyDictionary()
+
+    def __init__(self, node: huton.sync.Node, options: CacheOptions) -> None:
+        aio_node = huton.aio.Node.from_sync(node)
+        self.sync: Final = (node.bucket(options.bucket), node.bucket(options.sessions_bucket))
+        self.aio: Final = (aio_node.bucket(options.bucket), aio_node.bucket(options.sessions_bucket))
+
+    @classmethod
+    def of(cls, node: huton.sync.Node, options: CacheOptions) -> _Buckets:
+        known, key = cls._by_node.setdefault(node, {}), (options.bucket, options.size_limit)
+        return known.get(key) or known.setdefault(key, cls(node, options))
+
+    def for_storing(self, is_session: bool) -> huton.sync.Bucket:
+        """Return the bucket for a write that stores a value."""
+        return self.sync[is_session]
+
+    async def afor_storing(self, is_session: bool) -> huton.aio.Bucket:
+        """See ``for_storing``."""
+        return self.aio[is_session]
+
+
+class _Batches:
+    """The requests of one ``..._many`` call. Iterating yields whether a batch holds sessions, and the batch's items.
+
+    Attributes:
+        rejected: the caller's keys that were passed to ``reject``.
+    """
+
+    def __init__(self, cache: HutonCache, items: Mapping[Any, bytes], version: int | None) -> None:
+        self.rejected: Final[list[Any]] = []
+        # Several of the caller's keys, such as 1 and "1", can have the same name in the bucket.
+        self._keys: Final[dict[bytes, list[Any]]] = {}
+        by_bucket: tuple[dict[bytes, bytes], dict[bytes, bytes]] = ({}, {})
+        for key, data in items.items():
+            name = cache._key(key, version)
+            self._keys.setdefault(name, []).append(key)
+            by_bucket[_is_session(key)][name] = data
+        pending = [(kind, batch) for kind in (False, True) for batch in batches(by_bucket[kind].items())]
+        self._stack: Final = pending[::-1]
+        self._current: tuple[bool, dict[bytes, bytes]] = (False, {})
+
+    def __iter__(self) -> Iterator[tuple[bool, dict[bytes, bytes]]]:
+        while self._stack:
+            self._current = self._stack.pop()
+            yield self._current
+
+    def split(self) -> bool:
+        """Retry the current batch as two halves. Return False if it has only one key."""
+        is_session, batch = self._current
+        items, middle = list(batch.items()), len(batch) // 2
+        if middle:
+            self._stack.extend([(is_session, dict(items[middle:])), (is_session, dict(items[:middle]))])
+        return middle > 0
+
+    def reject(self, error: huton.InvalidRequest) -> None:
+        """Record that the only key of the current batch cannot be stored."""
+        [name] = self._current[1]
+        self.rejected.extend(self._keys[name])
+        log.warning("set_many did not store the key %r: %s", self._keys[name][0], error)
+
+    def decode(self, entries: Iterable[huton.KeyValue | None]) -> dict[Any, Any]:
+        """Return the values of the *entries* that exist, by the caller's keys."""
+        return {
+            key: decode_value(entry.value) for entry in entries if entry is not None for key in self._keys[entry.key]
+        }
+
+
+def _is_session(key: object) -> bool:
+    return isinstance(key, str) and key.startswith(SESSION_PREFIX) and not key.startswith(CACHED_DB_PREFIX)
+
+
+def _encode_values(data: Mapping[Any, Any]) -> dict[Any, bytes]:
+    return {key: encode_value(value) for key, value in data.items()}
+
+
+def _add_to_value(
+    transaction: huton.sync.Transaction | huton.aio.Transaction, bucket_name: bytes, name: bytes, key: Any, delta: Any
+) -> Any:
+    """Add numbers that huton cannot increment by itself, such as floats and integers beyond 64 bits."""
+    bucket = transaction.bucket(bucket_name)
+    data = bucket.get(name)
+    if data is None:
+        raise _not_found(key)
+    value = decode_value(data) + delta
+    bucket.set(name, encode_value(value), ttl="keep")
+    return value
+
+
+def _not_found(key: Any) -> ValueError:
+    return ValueError(f"Key '{key}' not found")  # The wording of Django's own backends.
