@@ -39,6 +39,7 @@ from huton.api.locks import as_leadership_term
 from huton.api.metrics import Metrics
 from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.open import make_client_config
+from huton.api.rate_limits import RateLimitResult
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transact import call_blocking
 from huton.base.declined import DECLINED
@@ -314,6 +315,64 @@ class Node(Closable):
             return leadership_terms(
                 lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop)
             )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def semaphore(
+        self, name: str | bytes, n: int, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None
+    ) -> Lock:
+        """Return a permit of the semaphore *name*, for use as a context manager. At most *n* are held at a time.
+
+        The permit behaves like a lock: callers wait in order of arrival, a lost permit raises ``LockLost``, and writes
+        accept it as ``holding``. Each holder needs its own permit, so call this method in each thread or task.
+
+        Args:
+            name: 1 to 400 bytes; a str is encoded as UTF-8. Semaphore names are independent of locks and keys.
+            n: the number of permits in the cluster, from 1 to 1,000. If callers pass different numbers, the smallest
+                number among the current holders and waiters applies.
+            ttl, label, timeout: see ``lock``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        try:
+            return Lock(self._inner.semaphore(name, n, ttl=ttl, label=label, timeout=timeout), self._loop)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def rate_limit(
+        self,
+        name: str | bytes,
+        limit: int,
+        *,
+        per: Seconds = 1.0,
+        burst: int | None = None,
+        cost: int = 1,
+        timeout: float | None = None,
+    ) -> RateLimitResult:
+        """Count a hit against the cluster-wide rate limit *name*, and return whether it is allowed and when to retry.
+
+        The limiter is a token bucket, which starts full and refills continuously. An allowed hit takes *cost* tokens,
+        and a denied hit takes none. The call is one write, and never waits for tokens. Calls share a limiter if they
+        pass the same *name*, *limit*, *per* and *burst*.
+
+        Args:
+            name: 1 to 400 bytes; a str is encoded as UTF-8. Limiter names are independent of locks and keys.
+            limit: the number of tokens that the limiter gains in the time *per*.
+            per: seconds, or a ``timedelta``.
+            burst: the number of tokens in a full limiter; *limit* by default.
+            cost: the number of tokens to take, at most *burst*. With 0, the call only reports the limiter's state.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+            NoLeader, Overloaded, StorageFull: the hit was not counted.
+            OutcomeUnknown: the hit may have taken its tokens.
+            NotUpgraded: a member runs an older version.
+        """
+        try:
+            return call(self._loop, timeout, self._inner.rate_limit, name, limit, per=per, burst=burst, cost=cost)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -1502,6 +1561,8 @@ class Lock:
 
     Locks are not re-entrant. If a thread or task is inside a lock's block and requests the same lock without a timeout,
     it gets ``InvalidRequest`` instead of a deadlock.
+
+    ``Node.semaphore`` returns this class too. The object then stands for one of the semaphore's permits.
     """
 
     def __init__(self, inner: inner_locks.Lock, loop: Loop) -> None:

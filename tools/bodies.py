@@ -48,6 +48,7 @@ with suppress(Closed, WrongProcess):
     self._loop.run_sync(self._inner.close)
 """,
     "Node.lock": "return Lock(self._inner.lock(name, ttl=ttl, label=label, timeout=timeout), self._loop)",
+    "Node.semaphore": "return Lock(self._inner.semaphore(ARGUMENTS), self._loop)",
     "Node.lead": """
 return leadership_terms(lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop))
 """,

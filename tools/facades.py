@@ -127,6 +127,7 @@ from huton.api.fencing import FencingToken
 from huton.api.locks import as_leadership_term
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, key_bytes, keys_bytes
 from huton.api.metrics import Metrics
+from huton.api.rate_limits import RateLimitResult
 from huton.base.declined import DECLINED
 from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.status import MemberReport, MemberStatus, NodeStatus

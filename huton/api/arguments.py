@@ -76,12 +76,13 @@ TIMEOUT_S_MAX: Final = TTL_NS_MAX // 10**9
 """The longest timeout: 146 years. A longer timeout, including infinity, is reduced to this value."""
 
 
-def ttl_ns(ttl: object, *, allow_zero: bool = False) -> int:
+def ttl_ns(ttl: object, *, allow_zero: bool = False, name: str = "ttl") -> int:
     """Return *ttl* in nanoseconds.
 
     Args:
         ttl: seconds, or a ``timedelta``.
         allow_zero: whether 0 is valid.
+        name: the argument's name, for the error message.
 
     Raises:
         InvalidRequest: *ttl* is not a positive duration of at most 146 years.
@@ -92,13 +93,13 @@ def ttl_ns(ttl: object, *, allow_zero: bool = False) -> int:
             raise TypeError
         seconds = float(ttl.total_seconds() if isinstance(ttl, timedelta) else ttl)
     except OverflowError:
-        raise InvalidRequest(f"ttl is out of range: expected at most {TTL_NS_MAX // 10**9} seconds") from None
+        raise InvalidRequest(f"{name} is out of range: expected at most {TTL_NS_MAX // 10**9} seconds") from None
     except Exception:
-        raise InvalidRequest(f"ttl is {describe_value(ttl)}: expected seconds or a timedelta") from None
+        raise InvalidRequest(f"{name} is {describe_value(ttl)}: expected seconds or a timedelta") from None
     if allow_zero and seconds == 0:
         return 0
     if not 0 < seconds <= TTL_NS_MAX / 1e9:
-        raise InvalidRequest(f"ttl is {seconds:g}: expected more than 0 and at most {TTL_NS_MAX // 10**9} seconds")
+        raise InvalidRequest(f"{name} is {seconds:g}: expected more than 0 and at most {TTL_NS_MAX // 10**9} seconds")
     return max(1, min(round(seconds * 1e9), TTL_NS_MAX))
 
 

@@ -19,13 +19,12 @@ from huton.kv.commands import (
     Command,
     CommandResult,
     CompareAndSet,
-    LockCommand,
     OnlyIf,
+    Operation,
     RevisionResult,
     Set,
     SetMany,
     SetWithOptions,
-    Sweep,
     TransactionCommand,
     check_items,
     decode_result,
@@ -175,7 +174,7 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
 
 
 async def _submit_fenced(backend: WriteBackend, command: Command, expected: type[A], holding: FencingToken) -> A:
-    assert not isinstance(command, Sweep | TransactionCommand | LockCommand), "only bucket commands can be fenced"
+    assert isinstance(command, Operation), "only bucket commands can be fenced"
     condition = fencing_condition(holding)
     result = await submit_transaction(backend, TransactionCommand((condition,), (command,)))
     if result.unmet is not None:

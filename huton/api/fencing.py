@@ -13,9 +13,10 @@ __all__ = ["FencingToken", "fencing_condition", "lock_lost_error"]
 
 
 class FencingToken(Protocol):
-    """The proof of holding a lock: an acquired ``Lock``, or any object with the same ``name`` and ``fence``.
+    """The proof of holding a lock or a semaphore's permit: an acquired ``Lock``, or a copy of its two attributes.
 
-    ``fence`` is the lock's fencing token. With these two values, another process can write on behalf of the holder.
+    Any object with the same ``name`` and ``fence`` (the fencing token) will do. With these two values, another process
+    can write on behalf of the holder.
     """
 
     @property
@@ -43,11 +44,11 @@ def fencing_condition(holding: FencingToken) -> LockHeld:
             f"holding is {describe_value(holding)}: expected a lock, or an object with a name and a fence"
         ) from None
     if not fence:
-        raise LockLost(f"the lock {quote_bytes(name)} was not acquired; nothing was written")
+        raise LockLost(f"the lock or permit {quote_bytes(name)} was not acquired; nothing was written")
     return LockHeld(name, fence)
 
 
 def lock_lost_error(condition: LockHeld) -> LockLost:
     """Return the ``LockLost`` error for a write that was rejected because the lock in *condition* is not held."""
     name = quote_bytes(condition.name)
-    return LockLost(f"the lock {name} is not held with the fence {condition.fence}; nothing was written")
+    return LockLost(f"the lock or permit {name} is not held with the fence {condition.fence}; nothing was written")

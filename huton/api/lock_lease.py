@@ -1,4 +1,4 @@
-"""The lease on a lock: acquiring it, renewing it and detecting its loss. The simulator runs this code too.
+"""The lease on a lock or permit: acquiring it, renewing it and detecting its loss. The simulator runs this code too.
 
 The holder times the lease on its own clock, starting just before it sends the request, and ends the lease slightly
 earlier than the cluster does. So the holder sees the lease expire before another caller can acquire the lock, unless
@@ -17,7 +17,9 @@ from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, O
 from huton.kv.commands import Acquire, AcquireAttempt, Release, Renew, Withdraw
 from huton.kv.locks import LOCK_NAMESPACE, QUEUE_FULL, acquirable_at, get_lock, is_waiting
 from huton.kv.results import ChangeResult, LockResult
+from huton.kv.semaphores import AcquirePermit, ReleasePermit, RenewPermit, permit_available_at
 from huton.replica.watchers import Watcher
+from huton.statemachine import StateReader
 
 __all__ = ["TRANSIENT_ERRORS", "LockLease", "Sleeper", "local_lease", "wait_until_available"]
 
@@ -52,7 +54,7 @@ class LockLease:
     Args:
         backend: the node to send commands to.
         sleeper: the clock and timer.
-        command: the command that requests the lock.
+        command: the command that requests the lock, or an ``AcquirePermit`` that requests a permit of a semaphore.
         wait_for_lock: given the lock's name and the request's token, waits until the request may be able to succeed.
         on_lost: called once if the lock is lost.
 
@@ -155,7 +157,8 @@ class LockLease:
 
     async def keep_alive(self) -> None:
         """Renew the lease periodically until the lock is lost or released."""
-        command, sleeper = Renew(self._command.name, self._command.token, self.fence), self._sleeper
+        renew = RenewPermit if isinstance(self._command, AcquirePermit) else Renew
+        command, sleeper = renew(self._command.name, self._command.token, self.fence), self._sleeper
         next_at = self._renewed_at + self._command.ttl // RENEWALS_PER_TTL
         while not self.ended:
             await sleeper.wake_at(next_at)
@@ -199,6 +202,8 @@ class LockLease:
         if isinstance(request, AcquireAttempt):
             # Withdraw only this attempt: the client may have sent the same token to other nodes.
             command = Withdraw(request.name, request.attempt)
+        elif isinstance(request, AcquirePermit):
+            command = ReleasePermit(request.name, request.token)
         deadline = sleeper.now() + self._command.ttl
         while self.requested:
             try:
@@ -218,19 +223,22 @@ def local_lease(
 
 
 async def wait_until_available(backend: WatchBackend, sleeper: Sleeper, name: bytes, token: bytes) -> None:
-    """Wait until the node's local state suggests that the waiter with *token* can acquire the lock *name*."""
+    """Wait until the node's local state suggests that the waiter with *token* can acquire the lock *name*.
+
+    If the waiter is in the queue of the semaphore *name* instead, wait until it can acquire a permit.
+    """
     watchers, waited_for = backend.watchers, -1
     watcher = watchers.add(LOCK_NAMESPACE, name)
     try:
         while True:
-            lock = get_lock(backend.state(), name)
-            if lock is None or not is_waiting(lock, token):
+            times = _waiting_times(backend.state(), name, token)
+            if times is None:
                 # The waiter missed its turn, or the local state is stale.
                 await sleeper.wake_at(sleeper.now() + RETRY_NS, watcher)
                 return
-            free_at, cluster_time = acquirable_at(lock, token), backend.cluster_time
+            (until, free_at), cluster_time = times, backend.cluster_time
             # Earlier waiters may leave the queue, so check again when the current lease ends, whichever waiter is next.
-            check_at = free_at if cluster_time >= lock.until else lock.until
+            check_at = free_at if cluster_time >= until else until
             # Cluster time (the replicated clock) stalls on a partitioned node, so also return once the expected wait
             # has passed on the local clock.
             if cluster_time >= free_at or check_at == free_at == waited_for:
@@ -240,3 +248,16 @@ async def wait_until_available(backend: WatchBackend, sleeper: Sleeper, name: by
             waited_for = check_at if sleeper.now() >= deadline else -1
     finally:
         watchers.remove(watcher)
+
+
+def _waiting_times(state: StateReader, name: bytes, token: bytes) -> tuple[int, int] | None:
+    """Return when the waiter with *token* must check its queue again, and when it may acquire the lock or a permit.
+
+    Return None if the waiter is not queued. Tokens are unique, so a waiter is in at most one queue.
+    """
+    lock = get_lock(state, name)
+    if lock is not None and is_waiting(lock, token):
+        return lock.until, acquirable_at(lock, token)
+    # A semaphore wakes its waiters whenever the queue advances, so they need no earlier check.
+    free_at = permit_available_at(state, name, token)
+    return None if free_at is None else (free_at, free_at)

@@ -1,4 +1,4 @@
-"""Distributed locks and leader election. Only one caller in the cluster holds a lock at a time."""
+"""Distributed locks, semaphores and leader election. Only one caller in the cluster holds a lock at a time."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from huton.errors import InvalidRequest, LockLost, LockTaken, RequestError
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
+from huton.kv.semaphores import AcquirePermit
 from huton.node.error_log import ErrorLog
 
 if TYPE_CHECKING:
@@ -127,14 +128,23 @@ class Lock:
 
     Locks are not re-entrant. If a thread or task is inside a lock's block and requests the same lock without a timeout,
     it gets ``InvalidRequest`` instead of a deadlock.
+
+    ``Node.semaphore`` returns this class too. The object then stands for one of the semaphore's permits.
     """
 
-    def __init__(self, backend: NodeBackend, name: bytes, *, ttl_ns: int, label: str, timeout: float | None) -> None:
+    def __init__(
+        self, backend: NodeBackend, name: bytes, *, ttl_ns: int, label: str, timeout: float | None, permits: int = 0
+    ) -> None:
         self._backend = backend
         self._name = name
         self._ttl_ns = ttl_ns
         self._label = label
         self._timeout = timeout
+        # The semaphore's number of permits, or 0 for a plain lock.
+        self._permits = permits
+        self._kind = "semaphore" if permits else "lock"
+        # The subject of error messages.
+        self._description = f"the {'permit of the semaphore' if permits else 'lock'} {quote_bytes(name)}"
         self._fence = 0
         # Whether this lock came from ``Node.lead``; see ``as_leadership_term``.
         self._is_leadership_term = False
@@ -146,7 +156,7 @@ class Lock:
         self._blocks: list[LockBlock] = []
 
     def __repr__(self) -> str:
-        return f"<huton lock {quote_bytes(self._name)}>"
+        return f"<huton {self._kind} {quote_bytes(self._name)}>"
 
     @property
     def name(self) -> bytes:
@@ -175,7 +185,7 @@ class Lock:
             reason = (
                 self._not_held_reason if lease is None or not lease.fence else lease.loss_reason or "it has expired"
             )
-            raise LockLost(f"the lock {quote_bytes(self._name)} is not held: {reason}")
+            raise LockLost(f"{self._description} is not held: {reason}")
 
     async def acquire(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109  # the timeout raises LockTaken
         """Acquire the lock, and keep renewing it until ``release`` is called. ``async with`` calls both methods.
@@ -238,12 +248,23 @@ class Lock:
             InvalidRequest: the timeout is invalid, or the attempt could never succeed.
         """
         seconds = min([given for given in (check_timeout(timeout), self._timeout) if given is not None], default=inf)
-        if seconds == inf and any(block.would_deadlock(self, caller) for block in _open_blocks()):
+        if seconds == inf:
+            self._check_deadlock(caller)
+        return LockAcquisition(caller, seconds)
+
+    def _check_deadlock(self, caller: object) -> None:
+        """Raise ``InvalidRequest`` if the ``with`` blocks of *caller* hold this lock, or all of these permits."""
+        held = [block.lock for block in _open_blocks() if block.holds(self, caller)]
+        if held and not self._permits:
             raise InvalidRequest(
-                f"the lock {quote_bytes(self._name)} is in use by this thread or task, which would wait for itself: "
+                f"{self._description} is in use by this thread or task, which would wait for itself: "
                 "locks are not re-entrant"
             )
-        return LockAcquisition(caller, seconds)
+        if held and len(held) >= min([lock._permits for lock in (self, *held)]):
+            raise InvalidRequest(
+                f"this thread or task holds all permits of the semaphore {quote_bytes(self._name)}, so it would wait "
+                "for itself"
+            )
 
     def _find_block(self, caller: object) -> LockBlock | None:
         """Return the record of the ``with lock`` block that *caller*, a thread or task, is leaving.
@@ -269,9 +290,10 @@ class Lock:
             await trio.lowlevel.cancel_shielded_checkpoint()
             return True
         if current is not None and not current.is_inherited:
-            raise InvalidRequest(f"{self!r} is already in use: call node.lock() once for each holder")
+            raise InvalidRequest(f"{self!r} is already in use: call node.{self._kind}() once for each holder")
         token, node = backend.random.randbytes(TOKEN_BYTES), backend.name
-        command = Acquire(self._name, token, self._ttl_ns, node, self._label, acquisition.timeout != 0)
+        fields = (self._name, token, self._ttl_ns, node, self._label, acquisition.timeout != 0)
+        command = AcquirePermit(*fields, self._permits) if self._permits else Acquire(*fields)
         lease = backend.new_lease(command, acquisition.on_lease_lost)
         acquisition.lease, acquisition.guard = lease, backend.guard
         self._acquisition = acquisition
@@ -342,7 +364,7 @@ class Lock:
         except trio.ClosedResourceError:
             pass
         except Exception as error:
-            _error_log.report(f"renewing the lock {quote_bytes(self._name)}", error)
+            _error_log.report(f"renewing {self._description}", error)
         finally:
             # The node may have been closed.
             lease.mark_lost("it is no longer being renewed")
@@ -371,7 +393,8 @@ class Lock:
                     acquisition.error = error
             else:
                 if not lease.fence:
-                    acquisition.error = LockTaken(f"the lock {quote_bytes(self._name)} is held by another caller")
+                    reason = "has no free permit" if self._permits else "is held by another caller"
+                    acquisition.error = LockTaken(f"the {self._kind} {quote_bytes(self._name)} {reason}")
 
 
 class LockBlock:
@@ -391,9 +414,9 @@ class LockBlock:
             caller
         )
 
-    def would_deadlock(self, lock: Lock, caller: object) -> bool:
-        """Return True if waiting for *lock* would deadlock: *caller* already holds it in this ``with`` block."""
-        same = self.lock._backend is lock._backend and self.lock.name == lock.name
+    def holds(self, lock: Lock, caller: object) -> bool:
+        """Return whether *caller* holds the same lock as *lock*, or a permit of the same semaphore, in this block."""
+        same = self.lock._backend is lock._backend and (self.lock._kind, self.lock.name) == (lock._kind, lock.name)
         return same and self.caller is caller and self.acquisition.is_held
 
     def register(self) -> None:
@@ -420,7 +443,7 @@ class LockBlock:
             return cancelled or isinstance(error, LockLost)
         lease = self.acquisition.lease
         if lease is not None and lease.loss_reason and (cancelled or error is None):
-            raise LockLost(f"the lock {quote_bytes(self.lock.name)} was lost: {lease.loss_reason}")
+            raise LockLost(f"{self.lock._description} was lost: {lease.loss_reason}")
         return cancelled
 
 

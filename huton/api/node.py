@@ -17,14 +17,16 @@ from huton.api.fencing import FencingToken
 from huton.api.interface import NodeBackend
 from huton.api.locks import ClientLockService, Lock, as_leadership_term, leadership_terms
 from huton.api.metrics import Metrics
+from huton.api.rate_limits import RateLimitResult, hit_command, submit_hit
 from huton.api.retries import RetryPolicy, run_with_retries
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.transactions import Transaction
 from huton.api.views import View
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
-from huton.kv.limits import check_label, check_lock_name
+from huton.kv.limits import check_integer, check_label, check_lock_name
 from huton.kv.queries import BucketsQuery
+from huton.kv.semaphores import PERMITS_MAX
 
 if TYPE_CHECKING:
     from huton.api.local import LocalBackend
@@ -195,6 +197,56 @@ class Node:
         to be elected again. The arguments are those of ``lock``.
         """
         return leadership_terms(lambda: as_leadership_term(self.lock(name, ttl=ttl, label=label)))
+
+    def semaphore(
+        self, name: str | bytes, n: int, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None
+    ) -> Lock:
+        """Return a permit of the semaphore *name*, for use as a context manager. At most *n* are held at a time.
+
+        The permit behaves like a lock: callers wait in order of arrival, a lost permit raises ``LockLost``, and writes
+        accept it as ``holding``. Each holder needs its own permit, so call this method in each thread or task.
+
+        Args:
+            name: 1 to 400 bytes; a str is encoded as UTF-8. Semaphore names are independent of locks and keys.
+            n: the number of permits in the cluster, from 1 to 1,000. If callers pass different numbers, the smallest
+                number among the current holders and waiters applies.
+            ttl, label, timeout: see ``lock``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        return Lock(
+            self._backend,
+            check_lock_name(name, "semaphore"),
+            ttl_ns=ttl_ns(ttl),
+            label=check_label(label),
+            timeout=check_timeout(timeout),
+            permits=check_integer("n", n, 1, PERMITS_MAX),
+        )
+
+    async def rate_limit(
+        self, name: str | bytes, limit: int, *, per: Seconds = 1.0, burst: int | None = None, cost: int = 1
+    ) -> RateLimitResult:
+        """Count a hit against the cluster-wide rate limit *name*, and return whether it is allowed and when to retry.
+
+        The limiter is a token bucket, which starts full and refills continuously. An allowed hit takes *cost* tokens,
+        and a denied hit takes none. The call is one write, and never waits for tokens. Calls share a limiter if they
+        pass the same *name*, *limit*, *per* and *burst*.
+
+        Args:
+            name: 1 to 400 bytes; a str is encoded as UTF-8. Limiter names are independent of locks and keys.
+            limit: the number of tokens that the limiter gains in the time *per*.
+            per: seconds, or a ``timedelta``.
+            burst: the number of tokens in a full limiter; *limit* by default.
+            cost: the number of tokens to take, at most *burst*. With 0, the call only reports the limiter's state.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+            NoLeader, Overloaded, StorageFull: the hit was not counted.
+            OutcomeUnknown: the hit may have taken its tokens.
+            NotUpgraded: a member runs an older version.
+        """
+        return await submit_hit(self._backend, hit_command(name, limit, per, burst, cost))
 
     def transaction(self, *, holding: FencingToken | None = None) -> Transaction:
         """Return a transaction that can span all buckets. Use it as a context manager.

@@ -15,6 +15,7 @@ from typing import Final, Union, get_args
 import msgspec
 
 from huton.errors import CommandFailed, InvalidRequest
+from huton.kv import semaphores  # noqa: F401  # declares the semaphore commands
 from huton.kv.conditions import MARKS_SINCE, Condition, ExpiryIs
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.expiry import sweep
@@ -36,6 +37,7 @@ from huton.kv.limits import (
     check_value,
 )
 from huton.kv.locks import Acquire, AcquireAttempt, ForceRelease, LockCommand, Release, Renew, Withdraw
+from huton.kv.rate_limits import Hit
 from huton.kv.results import (
     BAD_COMMAND,
     BAD_COMMAND_MESSAGE,
@@ -134,7 +136,7 @@ class Sweep(LogCommand, frozen=True, tag=10):
         return DeleteResult(sweep(context, state))
 
 
-Command = Operation | LockCommand | TransactionCommand | Sweep
+Command = Operation | LockCommand | Hit | TransactionCommand | Sweep
 """Any log command, for annotations and ``isinstance``."""
 
 COMMAND_SINCE: Final[Mapping[type[LogCommand], int]] = {command: command.since for command in declared(LogCommand)}

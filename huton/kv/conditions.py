@@ -74,7 +74,11 @@ class RangeUnchanged(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class LockHeld(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=5):
-    """A condition that is true if the lock *name* is held with the fencing token *fence* and has not expired."""
+    """A condition that is true if the lock *name* is held with the fencing token *fence* and has not expired.
+
+    The condition is also true for a permit of the semaphore *name*. A fencing token is the revision of one command, so
+    it identifies either a lock or a permit, never both.
+    """
 
     name: LockName
     fence: Revision

@@ -29,6 +29,7 @@ __all__ = [
     "OnlyIf",
     "check_amount",
     "check_bucket_name",
+    "check_integer",
     "check_items",
     "check_key",
     "check_keys",
@@ -91,13 +92,13 @@ def check_bucket_name(name: object) -> bytes:
     return _check_bytes("bucket name", _encode_text("bucket name", name), 1, BUCKET_NAME_BYTES_MAX, " or str")
 
 
-def check_lock_name(name: object) -> bytes:
-    """Validate a lock name and return it as UTF-8 bytes.
+def check_lock_name(name: object, kind: str = "lock") -> bytes:
+    """Validate the name of a lock, or of another *kind* of object outside buckets, and return it as UTF-8 bytes.
 
     Raises:
         InvalidRequest: the name is not 1 to ``LOCK_NAME_BYTES_MAX`` bytes long.
     """
-    return _check_bytes("lock name", _encode_text("lock name", name), 1, LOCK_NAME_BYTES_MAX, " or str")
+    return _check_bytes(f"{kind} name", _encode_text(f"{kind} name", name), 1, LOCK_NAME_BYTES_MAX, " or str")
 
 
 def check_label(label: object) -> str:
@@ -180,7 +181,7 @@ def check_revision(revision: object) -> int:
     Raises:
         InvalidRequest: the revision is not an integer from 0 to 2**63 - 1.
     """
-    return _check_integer("revision", revision, 0, INTEGER_MAX)
+    return check_integer("revision", revision, 0, INTEGER_MAX)
 
 
 def check_amount(amount: object) -> int:
@@ -189,7 +190,7 @@ def check_amount(amount: object) -> int:
     Raises:
         InvalidRequest: the amount is not a signed 64-bit integer.
     """
-    return _check_integer("amount", amount, INTEGER_MIN, INTEGER_MAX)
+    return check_integer("amount", amount, INTEGER_MIN, INTEGER_MAX)
 
 
 def check_range(prefix: bytes, start: bytes | None, stop: bytes | None, limit: int | None) -> None:
@@ -211,7 +212,7 @@ def check_limit(limit: object) -> int | None:
     Raises:
         InvalidRequest: the limit is not None or a non-negative integer.
     """
-    return None if limit is None else _check_integer("limit", limit, 0, INTEGER_MAX)
+    return None if limit is None else check_integer("limit", limit, 0, INTEGER_MAX)
 
 
 def describe_value(value: object) -> str:
@@ -263,7 +264,12 @@ def _check_bytes(name: str, value: object, minimum: int, maximum: int, hint: str
     return value
 
 
-def _check_integer(name: str, value: object, minimum: int, maximum: int) -> int:
+def check_integer(name: str, value: object, minimum: int, maximum: int) -> int:
+    """Validate and return *value*, the argument called *name*.
+
+    Raises:
+        InvalidRequest: the value is not an integer from *minimum* to *maximum*.
+    """
     value = to_builtin(value)
     if type(value) is not int:
         raise InvalidRequest(f"{name} must be an integer, got {describe_value(value)}")

@@ -33,6 +33,7 @@ from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = [
     "CLAIM_WINDOW_NS",
+    "FREED",
     "LOCK_NAMESPACE",
     "QUEUE_FULL",
     "WAITERS_MAX",
@@ -46,18 +47,22 @@ __all__ = [
     "Renew",
     "Withdraw",
     "acquirable_at",
+    "count_claim_windows",
     "get_lock",
     "is_abandoned",
     "is_held",
     "is_waiting",
+    "lazy_sweep_time",
+    "queue_position",
+    "round_up",
     "scan_locks",
 ]
 
 CLAIM_WINDOW_NS: Final = 1_000_000_000
 """How long a free lock is reserved for the waiters on one node, before the next node in the queue may claim it."""
 
-WAITERS_MAX: Final = 1_000
-"""The maximum number of waiters per lock."""
+WAITERS_MAX: int = 1_000
+"""The maximum number of waiters per lock or semaphore. The simulator lowers it."""
 
 LEGACY_SWEEP_INTERVAL_NS: Final = 5_000_000_000
 """The interval at which the records of unused locks are deleted, before data format version 6.
@@ -188,16 +193,16 @@ def acquirable_at(lock: LockRecord | None, token: bytes) -> int:
     return (
         0
         if lock is None
-        else lock.until + _count_claim_windows(lock.queue[: _queue_position(lock.queue, token)]) * CLAIM_WINDOW_NS
+        else lock.until + count_claim_windows(lock.queue[: queue_position(lock.queue, token)]) * CLAIM_WINDOW_NS
     )
 
 
 def is_waiting(lock: LockRecord, token: bytes) -> bool:
     """Return whether *token* is in the lock's queue."""
-    return _queue_position(lock.queue, token) < len(lock.queue)
+    return queue_position(lock.queue, token) < len(lock.queue)
 
 
-def _queue_position(queue: Sequence[LockRequester], token: bytes) -> int:
+def queue_position(queue: Sequence[LockRequester], token: bytes) -> int:
     """Return the number of waiters ahead of *token*, or the queue's length if *token* is not queued."""
     for position, requester in enumerate(queue):
         if requester.token == token:
@@ -205,7 +210,7 @@ def _queue_position(queue: Sequence[LockRequester], token: bytes) -> int:
     return len(queue)
 
 
-def _count_claim_windows(requesters: Sequence[LockRequester]) -> int:
+def count_claim_windows(requesters: Sequence[LockRequester]) -> int:
     """Return the number of distinct nodes from which the waiting clients *requesters* requested a lock.
 
     A free lock is reserved for the waiters of each node in turn, for ``CLAIM_WINDOW_NS`` per node.
@@ -217,7 +222,7 @@ def _count_claim_windows(requesters: Sequence[LockRequester]) -> int:
 
 
 class LockCommand(LogCommand, frozen=True):
-    """A command on a single lock."""
+    """A command on a single lock. The subclasses in ``huton.kv.semaphores`` replace ``execute``."""
 
     name: LockName
 
@@ -264,7 +269,7 @@ class Acquire(LockCommand, frozen=True, tag=16):
         requester = LockRequester(token, self.node, self.label, now, attempt)
         if lock is None:
             return LockRecord(context.revision, until, self.ttl, requester), LockResult(context.revision, until, now)
-        position, free_at = _queue_position(lock.queue, token), acquirable_at(lock, token)
+        position, free_at = queue_position(lock.queue, token), acquirable_at(lock, token)
         waiting = lock.queue[position].with_attempt(attempt) if position < len(lock.queue) else requester
         if now >= free_at:
             # Any waiters ahead in the queue have missed their turn to claim the lock, so they are dropped.
@@ -404,10 +409,7 @@ def _put(context: ApplyContext, name: bytes, old: LockRecord | None, new: LockRe
     if is_abandoned(new, context.cluster_time):
         state.delete(key)
     else:
-        interval = (
-            min(SWEEP_INTERVAL_TTLS * new.ttl, SWEEP_INTERVAL_NS_MAX) if context.version >= LAZY_SWEEP_SINCE else 0
-        )
-        swept_at = _round_up(_abandoned_at(new), interval) if interval else 0
+        swept_at = lazy_sweep_time(_abandoned_at(new), new.ttl) if context.version >= LAZY_SWEEP_SINCE else 0
         new = LockRecord(new.fence, new.until, new.ttl, new.holder, new.queue, swept_at)
         state.put(key, _ENCODER.encode(new.fields))
         sweep_at = _sweep_at(new)
@@ -420,7 +422,7 @@ def _abandoned_at(lock: LockRecord) -> int:
 
     The time is on the cluster's replicated clock.
     """
-    return lock.until + _count_claim_windows(lock.queue) * CLAIM_WINDOW_NS
+    return lock.until + count_claim_windows(lock.queue) * CLAIM_WINDOW_NS
 
 
 def _sweep_at(lock: LockRecord) -> int:
@@ -428,10 +430,15 @@ def _sweep_at(lock: LockRecord) -> int:
 
     The time is on the cluster's replicated clock.
     """
-    return lock.swept_at or _round_up(_abandoned_at(lock), LEGACY_SWEEP_INTERVAL_NS)
+    return lock.swept_at or round_up(_abandoned_at(lock), LEGACY_SWEEP_INTERVAL_NS)
 
 
-def _round_up(time: int, interval: int) -> int:
+def lazy_sweep_time(unused_at: int, ttl: int) -> int:
+    """Return when to delete the record of a lock with the TTL *ttl* that is unused from the time *unused_at*."""
+    return round_up(unused_at, min(SWEEP_INTERVAL_TTLS * ttl, SWEEP_INTERVAL_NS_MAX))
+
+
+def round_up(time: int, interval: int) -> int:
     """Round *time* up to a multiple of *interval*."""
     return time + -time % interval
 

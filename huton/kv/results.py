@@ -27,6 +27,7 @@ __all__ = [
     "FailureResult",
     "FoundKey",
     "GetResult",
+    "HitResult",
     "IncrementResult",
     "LengthResult",
     "LockResult",
@@ -160,6 +161,20 @@ class LockResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     cluster_time: Revision
 
 
+class HitResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=14):
+    """The result of a ``Hit`` on a rate limiter. It needs data format version 9.
+
+    Attributes:
+        remaining: the number of whole tokens that are left.
+        retry_after: 0 if the hit was allowed, and otherwise the nanoseconds until the limiter has enough tokens.
+        reset_after: the nanoseconds until the limiter is full.
+    """
+
+    remaining: Revision
+    retry_after: Revision
+    reset_after: Revision
+
+
 CommandResult = (
     RevisionResult
     | DeleteResult
@@ -171,6 +186,7 @@ CommandResult = (
     | FailureResult
     | TransactionResult
     | LockResult
+    | HitResult
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

@@ -28,6 +28,7 @@ from huton.kv.results import (
     TransactionResult,
     check_result_size,
 )
+from huton.kv.semaphores import is_permit_held
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["TransactionCommand", "first_unmet", "is_too_large"]
@@ -128,7 +129,7 @@ def _holds(condition: Condition, state: StateReader) -> bool:
     if isinstance(condition, RangeUnchanged):
         return _is_unchanged(condition, state)
     if isinstance(condition, LockHeld):
-        return is_held(state, condition.name, condition.fence)
+        return is_held(state, condition.name, condition.fence) or is_permit_held(state, condition.name, condition.fence)
     if isinstance(condition, StayedAbsent):
         return stayed_absent(state, condition.bucket, condition.key, condition.revision)
     record = get_record(state, condition.bucket, condition.key)

@@ -110,6 +110,8 @@ VALID_ARGUMENTS: dict[str, object] = {
     "items": {"k": b"1"},
     "key": "k",
     "keys": ["k"],
+    "limit": 5,
+    "n": 2,
     "name": "unknown",
     "revision": 0,
     "ttl": 60,

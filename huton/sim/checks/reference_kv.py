@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right, insort
 
-from huton.kv.commands import CompareAndSet, Delete, LockCommand, Set, Sweep, TransactionCommand, decode_command
+from huton.kv.commands import CompareAndSet, Delete, Operation, Set, decode_command
 from huton.kv.keyspace import KeyValue
 from huton.sim.run_state import RunState
 from huton.sim.workloads.scans import ScanRange
@@ -45,7 +45,7 @@ class ReferenceStore:
     def _apply(self, index: int, revision: int, data: bytes) -> None:
         """Apply the encoded command *data*. Only the command types that clients use in this bucket are supported."""
         command = decode_command(data)
-        if isinstance(command, Sweep | TransactionCommand | LockCommand) or command.bucket != self._bucket:
+        if not isinstance(command, Operation) or command.bucket != self._bucket:
             return
         if isinstance(command, Delete):
             for key in command.keys:

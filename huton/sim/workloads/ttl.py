@@ -14,9 +14,8 @@ from huton.kv.commands import (
     Expire,
     Increment,
     IncrementWithTtl,
-    LockCommand,
+    Operation,
     SetWithOptions,
-    Sweep,
     TransactionCommand,
     decode_command,
     encode_command,
@@ -122,7 +121,7 @@ class ExpiryModel:
 
     def _apply(self, index: int, revision: int, data: bytes) -> None:
         command = decode_command(data)
-        if isinstance(command, Sweep | TransactionCommand | LockCommand) or command.bucket != TTL_BUCKET:
+        if not isinstance(command, Operation) or command.bucket != TTL_BUCKET:
             return
         if isinstance(command, Clear):
             for history in self._keys.values():

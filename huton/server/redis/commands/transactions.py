@@ -22,9 +22,7 @@ from huton.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
     Get,
-    LockCommand,
     Operation,
-    Sweep,
     TransactionCommand,
     check_keys,
     decode_command,
@@ -231,7 +229,7 @@ class _CommandRecorder:
 
     def submit(self, source: CommandSource) -> Awaitable[bytes]:
         command = decode_command(source if isinstance(source, bytes) else source())
-        assert not isinstance(command, Sweep | LockCommand), "Redis clients cannot submit these commands"
+        assert isinstance(command, Operation | TransactionCommand), "Redis clients cannot submit these commands"
         return CallbackFuture(partial(self._record, command))
 
     def _record(self, command: Operation | TransactionCommand, resume: Callable[[bytes | Exception], None]) -> None:
