@@ -40,7 +40,7 @@ nox.options.sessions = ["lint", "types", "tests", "sim"]
 PARALLEL = ("--numprocesses", str(3 * int(JOBS)), "--dist", "worksteal")
 """Half of the tests start nodes and mostly wait, so three workers per core keep the CPU busy."""
 
-NOT_SLOW = ("-m", "not slow")
+NOT_SLOW = ("-m", "not slow and not long")
 
 VERSION_SENSITIVE_TESTS = (
     *("tests/cli/test_signals.py", "tests/cli/test_streams.py", "tests/base/test_tls.py", "tests/api/test_config.py"),
@@ -153,7 +153,14 @@ def tests(session: nox.Session) -> None:
 def slow(session: nox.Session) -> None:
     """Run the slow tests, such as those of whole clusters under load."""
     session.install("-e", ".", *group("tests"))
-    run_tests(session, "-m", "slow")
+    run_tests(session, "-m", "slow and not long")
+
+
+@nox.session
+def long(session: nox.Session) -> None:
+    """Run the slow tests that ``.ci/run`` has no time for, such as complete runs of the benchmarks."""
+    session.install("-e", ".", *group("tests"))
+    run_tests(session, "-m", "long")
 
 
 @nox.session
@@ -439,12 +446,20 @@ def proof(session: nox.Session) -> None:
 def specs(session: nox.Session) -> None:
     """Model-check the TLA+ specifications, and validate simulated runs against them. Needs Java."""
     _install_tlc(session)
-    session.run("python", "-m", "specs", "models", "--jobs", JOBS)
+    session.run("python", "-m", "specs", "models", "--only", "correct", "--jobs", JOBS)
     fresh = ("--seeds", "0..29", "--seconds", "5", "--records", "1500")
     session.run(
         "python", "-m", "specs", "traces", "sim/schedules", "specs/schedules", *fresh, "--cover", "--jobs", JOBS
     )
-    session.run("pytest", "--numprocesses", JOBS, "tests/specs")
+    session.run("pytest", "tests/specs/test_defects.py", "-k", "M01")
+
+
+@nox.session(name="specs-mutants")
+def specs_mutants(session: nox.Session) -> None:
+    """Check that TLC refutes every broken specification, and rejects the traces of mutated code. Needs Java."""
+    _install_tlc(session)
+    session.run("python", "-m", "specs", "models", "--only", "refuted", "--jobs", JOBS)
+    session.run("pytest", "--numprocesses", JOBS, "tests/specs/test_defects.py")
 
 
 @nox.session(name="specs-full")

@@ -29,15 +29,18 @@ def main() -> None:
 @main.command()
 @click.argument("names", nargs=-1)
 @click.option("--full", is_flag=True, help="Also check the slow models.")
+@click.option("--only", type=click.Choice(["correct", "refuted"]), help="Check only the models of this kind.")
 @click.option("--steps", is_flag=True, help="Also print the counterexamples that are expected.")
 @jobs_option
-def models(*, names: tuple[str, ...], full: bool, steps: bool, jobs: int) -> None:
+def models(*, names: tuple[str, ...], full: bool, only: str | None, steps: bool, jobs: int) -> None:
     """Check the named models with TLC (default: all quick models)."""
     chosen = [model for model in find_models(full=full or bool(names)) if not names or model.name in names]
     if len(chosen) < len(names):
         raise click.UsageError(
             f"unknown model; choose from {', '.join(model.name for model in find_models(full=True))}"
         )
+    if only is not None:
+        chosen = [model for model in chosen if (model.expected_violation is None) == (only == "correct")]
     failures = 0
     for model, outcome in check_models(chosen, jobs):
         result = f"{outcome.violation} refuted" if outcome.violation else "no violation"

@@ -135,7 +135,7 @@ def test_shares_are_per_caller_and_not_per_process() -> None:
     assert max(Counter(commits.callers).values()) <= 15
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("processes", "tasks"), [(1, 16), (16, 1)])
 def test_48_callers_reach_a_quarter_of_the_rate_of_one_caller_at_the_leader(processes: int, tasks: int) -> None:
     alone, together = Commits(50), Commits(48 * 5)

@@ -136,7 +136,7 @@ def test_fill_writes_every_key(program: Path) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
+@pytest.mark.long
 @needs_go
 def test_compare_with_released_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The released code must run, although the checkout has a newer package of the same name."""
@@ -252,7 +252,7 @@ def test_generator_drives_replicated_redis(program: Path, tmp_path: Path) -> Non
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
+@pytest.mark.long
 @needs_go
 def test_growth_end_to_end(tmp_path: Path) -> None:
     """Random reads find every key, and a wiped member catches up."""
@@ -268,7 +268,7 @@ def test_growth_end_to_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
+@pytest.mark.long
 @needs_go
 @pytest.mark.skipif(not HAS_ETCD, reason="needs etcd-server and golang-etcd-server-dev")
 def test_generator_drives_etcd(tmp_path: Path) -> None:
@@ -296,7 +296,7 @@ def test_set_many_end_to_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
+@pytest.mark.long
 def test_programs_end_to_end(tmp_path: Path) -> None:
     result = tmp_path / "result.json"
     bench("programs", "--rounds", "1", "--seconds", "0.2", "--json", str(result))
@@ -306,7 +306,7 @@ def test_programs_end_to_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
+@pytest.mark.long
 @needs_go
 def test_soak_end_to_end(tmp_path: Path) -> None:
     """Each interval has the clients' throughput and latency and the agents' resource use."""
@@ -340,7 +340,7 @@ def test_inconsistent_backup_is_detected(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
+@pytest.mark.long
 @needs_go
 def test_chores_end_to_end(tmp_path: Path) -> None:
     """A short run makes and restores a backup, and measures scrapes."""

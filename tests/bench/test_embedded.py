@@ -38,7 +38,7 @@ def test_stalls_during_checkpoints_are_reported(tmp_path: Path, monkeypatch: pyt
     assert list(measure_stalls(tmp_path, 2.0)) == ["load", "load: during checkpoints"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.real_time
 def test_the_quick_mode_prints_every_target(tmp_path: Path) -> None:
     pytest.importorskip("diskcache")

@@ -45,7 +45,7 @@ def test_a_mutant_is_rejected_at_its_first_incorrect_step(mutant: str) -> None:
     try:
         require_tlc()
     except ToolMissingError as error:
-        pytest.skip(f"{error} (`nox -s specs` runs this)")
+        pytest.skip(f"{error} (`nox -s specs-mutants` runs this)")
     case = DEFECT_CASES[mutant]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
     with mutated_package(read_mutant(ROOT / "tests" / "mutants" / f"{mutant}.toml")) as directory:
