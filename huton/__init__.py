@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from huton.api.protocols import WatchedBucketProtocol as WatchedBucketProtocol
     from huton.api.protocols import WatchesProtocol as WatchesProtocol
     from huton.api.protocols import WatchProtocol as WatchProtocol
+    from huton.api.rate_limits import RateLimitResult as RateLimitResult
+    from huton.api.simulation_hook import process_local as process_local
     from huton.api.status import MemberReport as MemberReport
     from huton.api.status import MemberStatus as MemberStatus
     from huton.api.status import NodeStatus as NodeStatus
@@ -155,6 +157,7 @@ _HOMES = {
     "OutcomeUnknown": "huton.errors",
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
+    "RateLimitResult": "huton.api.rate_limits",
     "RemoteError": "huton.errors",
     "RequestError": "huton.errors",
     "RunsElsewhere": "huton.errors",
@@ -180,6 +183,7 @@ _HOMES = {
     "connect": "huton.api.open",
     "open": "huton.api.open",
     "open_node": "huton.api.open",
+    "process_local": "huton.api.simulation_hook",
 }
 
 # Without ``open``, so that a star import does not hide the built-in function.
