@@ -60,6 +60,7 @@ from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
+from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
 
@@ -577,7 +578,8 @@ class Bucket:
     ``LockLost`` otherwise.
 
     Each method lists only its specific errors. In addition, every write can raise ``InvalidRequest``, ``NoLeader`` or
-    ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``.
+    ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``. In a bucket
+    with a size limit, a write can raise ``ValueTooLarge``.
 
     Every read can raise ``InvalidRequest``. Linearizable reads can also raise ``NoLeader`` or ``Overloaded``. Local
     reads raise ``NoLeader`` only if the node does not belong to a cluster yet.
@@ -883,6 +885,33 @@ class Bucket:
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
+
+    async def set_size_limit(self, n_bytes: int | None) -> None:
+        """Limit the bucket's size to *n_bytes*, which makes it a cache. None removes the limit.
+
+        The size is the bytes of all keys and values, plus 128 for each key. A write that takes the bucket above its
+        limit evicts expired keys first, and then the least recently written keys. Watches and transactions see an
+        eviction as a deletion. A key that alone exceeds the limit is refused with ``ValueTooLarge``.
+
+        The limit is replicated, and stays when the bucket is cleared. If the bucket already has this limit, the call
+        costs only a read. If a large bucket is above its new limit, it shrinks in the background.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        try:
+            return await call(self._loop, self._inner.set_size_limit, n_bytes)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def usage(self) -> BucketUsage:
+        """Return the bucket's number of keys, its size and its size limit.
+
+        Raises:
+            NotUpgraded: the client is connected to a member that runs an older version.
+        """
+        return await call(self._loop, self._inner.usage)
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
@@ -1959,6 +1988,18 @@ class CodedBucket(Generic[V, K]):
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
+
+    async def set_size_limit(self, n_bytes: int | None) -> None:
+        """See ``Bucket.set_size_limit``."""
+        try:
+            await self._raw.set_size_limit(n_bytes)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def usage(self) -> BucketUsage:
+        """See ``Bucket.usage``."""
+        return await self._raw.usage()
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False

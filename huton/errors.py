@@ -21,6 +21,7 @@ HutonError
             CompareFailed   the key did not meet the write's condition
                 Conflict    data that a transaction read has changed: retry the transaction
             NotAnInteger    an increment found a value that is not a 64-bit integer, or would overflow
+            ValueTooLarge   a key with its value exceeds the size limit of the whole bucket
     RemoteError             a peer or client violated the protocol; only that connection is closed
         FrameError          a frame is malformed or too large
         WrongCluster        the peer belongs to another cluster
@@ -75,6 +76,7 @@ __all__ = [
     "SessionExpired",
     "StorageError",
     "StorageFull",
+    "ValueTooLarge",
     "ViewExpired",
     "WrongCluster",
     "WrongIdentity",
@@ -210,12 +212,23 @@ class NotAnInteger(CommandFailed):
         super().__init__(self.CODE, message)
 
 
+class ValueTooLarge(CommandFailed):
+    """A key with its value is larger than the size limit of its bucket. The key's previous value is unchanged."""
+
+    CODE = "over-size-limit"
+
+    def __init__(self, message: str) -> None:
+        super().__init__(self.CODE, message)
+
+
 def command_failed(code: str, message: str) -> CommandFailed:
     """Return the exception for an error *code* received over the wire."""
     if code == CompareFailed.CODE:
         return CompareFailed(message)
     if code == NotAnInteger.CODE:
         return NotAnInteger(message)
+    if code == ValueTooLarge.CODE:
+        return ValueTooLarge(message)
     return CommandFailed(code, message)
 
 

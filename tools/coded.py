@@ -33,6 +33,7 @@ from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.iteration import AsyncMap
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.errors import InvalidRequest
+from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView

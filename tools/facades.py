@@ -110,6 +110,7 @@ from huton.errors import Conflict, InvalidRequest, WrongProcess
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.kv.commands import OnlyIf
+from huton.kv.buckets import BucketUsage
 from huton.kv.machine import KeyValue
 from huton.api import bucket as inner_bucket
 from huton.api import bucket_view as inner_bucket_view

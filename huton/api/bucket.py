@@ -28,6 +28,7 @@ from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.watch import Watch, check_cluster_id
 from huton.base.declined import DECLINED, Declined
 from huton.errors import CompareFailed
+from huton.kv.buckets import BucketUsage, SetSizeLimit
 from huton.kv.commands import (
     ChangeResult,
     Clear,
@@ -44,9 +45,9 @@ from huton.kv.commands import (
     check_range,
     check_revision,
 )
-from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.limits import KEY_BYTES_MAX, check_size_limit
 from huton.kv.machine import KeyValue
-from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, ValueQuery
+from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, UsageQuery, ValueQuery
 
 __all__ = ["Bucket"]
 
@@ -75,7 +76,8 @@ class Bucket:
     ``LockLost`` otherwise.
 
     Each method lists only its specific errors. In addition, every write can raise ``InvalidRequest``, ``NoLeader`` or
-    ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``.
+    ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``. In a bucket
+    with a size limit, a write can raise ``ValueTooLarge``.
 
     Every read can raise ``InvalidRequest``. Linearizable reads can also raise ``NoLeader`` or ``Overloaded``. Local
     reads raise ``NoLeader`` only if the node does not belong to a cluster yet.
@@ -323,6 +325,33 @@ class Bucket:
     async def count(self, *, min_revision: int | None = None) -> int:
         """Return the number of keys in the bucket."""
         return await self._backend.query(CountQuery(self._name), min_revision)
+
+    # ------------------------------------------------------------------ size limit
+
+    async def set_size_limit(self, n_bytes: int | None) -> None:
+        """Limit the bucket's size to *n_bytes*, which makes it a cache. None removes the limit.
+
+        The size is the bytes of all keys and values, plus 128 for each key. A write that takes the bucket above its
+        limit evicts expired keys first, and then the least recently written keys. Watches and transactions see an
+        eviction as a deletion. A key that alone exceeds the limit is refused with ``ValueTooLarge``.
+
+        The limit is replicated, and stays when the bucket is cleared. If the bucket already has this limit, the call
+        costs only a read. If a large bucket is above its new limit, it shrinks in the background.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        limit = check_size_limit(n_bytes)
+        if (await self.usage()).size_limit != limit:
+            await submit(self._backend, SetSizeLimit(self._name, limit), ChangeResult)
+
+    async def usage(self) -> BucketUsage:
+        """Return the bucket's number of keys, its size and its size limit.
+
+        Raises:
+            NotUpgraded: the client is connected to a member that runs an older version.
+        """
+        return await self._backend.query(UsageQuery(self._name))
 
     # ------------------------------------------------------------------ iteration
 

@@ -19,6 +19,7 @@ from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.watch import Watch
 from huton.errors import InvalidRequest
+from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
 
 __all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
@@ -244,6 +245,18 @@ class CodedBucket(Generic[V, K]):
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
+
+    async def set_size_limit(self, n_bytes: int | None) -> None:
+        """See ``Bucket.set_size_limit``."""
+        try:
+            await self._raw.set_size_limit(n_bytes)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def usage(self) -> BucketUsage:
+        """See ``Bucket.usage``."""
+        return await self._raw.usage()
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False

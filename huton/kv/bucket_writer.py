@@ -1,4 +1,4 @@
-"""Apply a command's changes to one bucket, and maintain its key count and expiry index.
+"""Apply a command's changes to one bucket, and maintain its key count, expiry index and size account.
 
 Expired keys are treated as absent. Each change to a key is recorded for watchers as a
 ``huton.statemachine.ChangeRecord`` whose namespace is the bucket.
@@ -6,13 +6,13 @@ Expired keys are treated as absent. Each change to a key is recorded for watcher
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from huton.errors import CommandFailed
 from huton.kv.absence_marks import LAST_MARK_EXPIRY_KEY, MARK_RECORD, get_mark, mark_key
 from huton.kv.keyspace import (
     BUCKET_COUNT,
-    HAS_CLEARED_KEY,
     HEADER,
     LAST_BUCKET_NUMBER_KEY,
     NEXT_EXPIRY_KEY,
@@ -20,7 +20,7 @@ from huton.kv.keyspace import (
     STRING_KIND,
     bucket_key,
     bucket_prefix,
-    cleared_prefix_key,
+    discard_prefix,
     expiry_key,
     is_expired,
     next_header,
@@ -31,6 +31,7 @@ from huton.kv.keyspace import (
 )
 from huton.kv.limits import TTL_NS_MAX
 from huton.kv.results import BAD_COMMAND
+from huton.kv.size_limit import EVICTED_KEYS_MAX, SizeAccount, account_key, new_account
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
 from huton.statemachine import StateWriter
 from huton.statemachine.context import ApplyContext
@@ -61,6 +62,8 @@ class BucketWriter:
         name: the bucket's name.
         revision: the command's revision.
         cluster_time: the command's timestamp on the cluster's replicated clock.
+        account: the bucket's size and limit, or None if it has no size limit. If there is an account, every change to
+            a key's record must be reported to it, and the command must call ``evict`` after its last write.
     """
 
     def __init__(self, context: ApplyContext, name: bytes, state: StateWriter) -> None:
@@ -79,6 +82,8 @@ class BucketWriter:
         self._changes = context.changes
         self.revision = context.revision
         self.cluster_time = context.cluster_time
+        account = state.get_cached(account_key(name))
+        self.account = None if account is None else SizeAccount(state, name, self._prefix, account)
 
     def expiry_after(self, ttl: int) -> int:
         """Return the time at which a key expires if the current command gives it this *ttl*.
@@ -104,11 +109,27 @@ class BucketWriter:
             return None
         return record
 
+    def check_fits(self, items: dict[bytes, bytes]) -> None:
+        """Check that ``put`` will accept each key and value in *items*.
+
+        Raises:
+            ValueTooLarge: one key with its value exceeds the bucket's size limit.
+        """
+        if self.account is not None:
+            for key, value in items.items():
+                self.account.check_fits(key, len(value))
+
     def put(self, key: bytes, old: bytes | None, value: bytes, expiry: int = 0) -> None:
-        """Set *key* to *value*. *old* is the key's current record. The key expires at *expiry*; 0 means never."""
-        revision = self.revision
+        """Set *key* to *value*. *old* is the key's current record. The key expires at *expiry*; 0 means never.
+
+        Raises:
+            ValueTooLarge: the key with its value exceeds the bucket's size limit. Nothing was written.
+        """
+        revision, account = self.revision, self.account
+        if account is not None:
+            account.check_fits(key, len(value))
         created, version = revision, 0
-        stored = old or self._expired.get(key)
+        stored = old or self._expired.pop(key, None)
         if stored is None:
             self._count_delta += 1
         elif old is None:
@@ -121,12 +142,14 @@ class BucketWriter:
         record = pack_header(created, revision, version + 1, self._data_version, expiry) + value
         self._state.put(self._prefix + key, record)
         self._record_change(SET, key, record, old)
+        if account is not None:
+            account.replace(key, stored, record)
 
     def set(self, key: bytes, value: bytes) -> None:
         """Set *key* without a TTL. This is faster than ``put`` if the key exists and has no TTL."""
         state_key = self._prefix + key
         old = self._state.get(state_key)
-        if old is None or not old.startswith(NO_TTL_PREFIX):
+        if old is None or not old.startswith(NO_TTL_PREFIX) or self.account is not None:
             self.put(key, old and self.get(key), value)
             return
         record = next_header(old, self.revision) + value
@@ -138,7 +161,12 @@ class BucketWriter:
 
         For speed, this method handles the common cases itself instead of calling ``put``: new keys, and existing keys
         that have no TTL.
+
+        Raises:
+            ValueTooLarge: see ``check_fits``. Nothing was written.
         """
+        self.check_fits(items)
+        always_put = self._data_version == 1 or self.account is not None
         get, put = self._state.get, self._state.put
         prefix, name, revision, changes, size = self._prefix, self.name, self.revision, self._changes, HEADER.size
         new_key_header = HEADER.pack(size, STRING_KIND, revision, revision, 1)
@@ -146,7 +174,7 @@ class BucketWriter:
         for key, value in items.items():
             state_key = prefix + key
             old = get(state_key)
-            if (old is not None and old[0] != size) or self._data_version == 1:
+            if (old is not None and old[0] != size) or always_put:
                 self.put(key, self.get(key), value)
                 continue
             if old is None:
@@ -165,13 +193,17 @@ class BucketWriter:
         changed = pack_header(*record_revisions(record), self._data_version, expiry) + value
         self._state.put(self._prefix + key, changed)
         self._record_change(TTL, key, changed, record)
+        if self.account is not None:
+            self.account.replace(key, record, changed)
 
-    def remove(self, key: bytes, record: bytes) -> None:
-        """Delete *key*, whose current record is *record*."""
+    def remove(self, key: bytes, record: bytes, kind: str = DELETED) -> None:
+        """Delete *key*, whose current record is *record*. Watchers see a change of this *kind*."""
         self._schedule_expiry(key, record_expiry(record), 0)
         self._state.delete(self._prefix + key)
         self._count_delta -= 1
-        self._record_change(DELETED, key, None, record)
+        self._record_change(kind, key, None, record)
+        if self.account is not None:
+            self.account.replace(key, record, None)
 
     def mark_absent(self, key: bytes, expiry: int) -> None:
         """Store a mark stating that *key* does not exist. Creating the key removes the mark.
@@ -202,9 +234,12 @@ class BucketWriter:
         """Delete the expired record at *state_key* if it belongs to this bucket. Return whether it was deleted."""
         if not state_key.startswith(self._prefix):
             return False
-        self._record_change(EXPIRED, state_key[len(self._prefix) :], None, self._state.get(state_key))
+        key, record = state_key[len(self._prefix) :], self._state.get(state_key)
+        self._record_change(EXPIRED, key, None, record)
         self._state.delete(state_key)
         self._count_delta -= 1
+        if self.account is not None:
+            self.account.replace(key, record, None)
         return True
 
     def clear(self) -> int:
@@ -215,14 +250,54 @@ class BucketWriter:
         if self._record is None:
             return 0
         self._state.delete(self._key)
-        self._state.put(cleared_prefix_key(self._prefix), self._prefix)
-        self._state.put(HAS_CLEARED_KEY, b"")
+        discard_prefix(self._state, self._prefix)
+        if self.account is not None:
+            self.account.clear()
         self._record_change(BUCKET_CLEARED, b"", None, None)
         count: int = BUCKET_COUNT.unpack_from(self._record)[0]
         return count
 
+    def set_size_limit(self, limit: int | None) -> bool:
+        """Set the bucket's size limit, or remove it if *limit* is None. Return whether the limit has changed."""
+        account = self.account
+        if limit == (None if account is None else account.limit):
+            return False
+        if account is None:
+            assert limit is not None
+            record = new_account(limit, self.revision)
+            self._state.put(account_key(self.name), record)
+            self.account = SizeAccount(self._state, self.name, self._prefix, record)
+        elif limit is None:
+            account.remove_limit()
+            self.account = None
+        else:
+            account.change_limit(limit)
+        self.work_off_backlog()
+        return True
+
+    def evict(self, keys_max: int = EVICTED_KEYS_MAX) -> int:
+        """Delete up to *keys_max* keys to make room for the command's writes, and return how many were deleted."""
+        account = self.account
+        if account is None or not account.must_evict:
+            return 0
+        return self._remove_victims(account.victims(self.revision, self.cluster_time, keys_max))
+
+    def work_off_backlog(self) -> int:
+        """Measure or evict the next few keys of a bucket with a size limit, and return how many were deleted."""
+        account = self.account
+        return 0 if account is None else self._remove_victims(account.background_victims(self.cluster_time))
+
+    def _remove_victims(self, victims: Iterator[tuple[bytes, bytes]]) -> int:
+        count = 0
+        for key, record in victims:
+            self.remove(key, record, EXPIRED if is_expired(record, self.cluster_time) else DELETED)
+            count += 1
+        return count
+
     def close(self) -> None:
-        """Update the key count in the bucket's record. The record exists only while the bucket has keys."""
+        """Store the size account and the key count. The count's record exists only while the bucket has keys."""
+        if self.account is not None:
+            self.account.save()
         if not self._count_delta:
             return
         record = self._record

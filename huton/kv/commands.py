@@ -16,6 +16,7 @@ import msgspec
 
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv import semaphores  # noqa: F401  # declares the semaphore commands
+from huton.kv.buckets import SetSizeLimit
 from huton.kv.conditions import MARKS_SINCE, Condition, ExpiryIs
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.expiry import sweep
@@ -103,6 +104,7 @@ __all__ = [
     "RevisionResult",
     "Set",
     "SetMany",
+    "SetSizeLimit",
     "SetWithOptions",
     "Sweep",
     "TransactionCommand",
@@ -127,7 +129,7 @@ __all__ = [
 
 
 class Sweep(LogCommand, frozen=True, tag=10):
-    """Reclaim the disk space of a batch of expired or cleared keys."""
+    """Reclaim the disk space of a batch of expired or cleared keys, and enforce new size limits."""
 
     since = 2
     frees_space = True
@@ -136,7 +138,7 @@ class Sweep(LogCommand, frozen=True, tag=10):
         return DeleteResult(sweep(context, state))
 
 
-Command = Operation | LockCommand | Hit | TransactionCommand | Sweep
+Command = Operation | LockCommand | Hit | TransactionCommand | SetSizeLimit | Sweep
 """Any log command, for annotations and ``isinstance``."""
 
 COMMAND_SINCE: Final[Mapping[type[LogCommand], int]] = {command: command.since for command in declared(LogCommand)}

@@ -68,6 +68,7 @@ class Operation(LogCommand, frozen=True):
         raise NotImplementedError
 
     def execute(self, context: ApplyContext, state: StateWriter) -> CommandResult:
+        """Apply the operation as part of a transaction, which evicts keys only after its last operation."""
         bucket = BucketWriter(context, self.bucket, state)
         result = self.apply(bucket)
         bucket.close()

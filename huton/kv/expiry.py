@@ -3,11 +3,12 @@
 Expired and cleared keys are invisible to readers. Their records remain until a ``Sweep`` command deletes them. The
 leader proposes a sweep whenever such records exist. Each sweep resumes where the previous one stopped: a scan from the
 beginning would have to skip every key that was deleted since the last checkpoint.
+
+A sweep also does the background work for size limits: it measures a bucket that has just been given a limit, or evicts
+keys from a bucket whose limit was lowered. See ``huton.kv.size_limit``.
 """
 
 from __future__ import annotations
-
-from typing import Final
 
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.keyspace import (
@@ -20,45 +21,61 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     scan_expiries,
 )
+from huton.kv.size_limit import HAS_BACKLOG_KEY, scan_backlog
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["next_sweep_time", "sweep"]
 
-SWEEP_KEYS_MAX: Final = 256
-"""The maximum number of keys that one ``Sweep`` deletes."""
+SWEEP_KEYS_MAX: int = 256
+"""The maximum number of expired or cleared keys that one ``Sweep`` deletes."""
 
 
 def next_sweep_time(state: StateReader) -> int | None:
-    """Return when expired keys or the keys of cleared buckets must next be deleted, or None if there are none.
+    """Return when the next ``Sweep`` command is needed, or None if none is needed.
 
     The result is a time on the cluster's replicated clock.
     """
-    if state.get_cached(HAS_CLEARED_KEY) is not None:
+    if state.get_cached(HAS_CLEARED_KEY) is not None or state.get_cached(HAS_BACKLOG_KEY) is not None:
         return 0
     record = state.get_cached(NEXT_EXPIRY_KEY)
     return None if record is None else int.from_bytes(record[:8], "big")
 
 
 def sweep(context: ApplyContext, state: StateWriter) -> int:
-    """Delete the next batch of expired keys and keys of cleared buckets, and return how many were deleted."""
+    """Delete the next batch of expired, cleared and evicted keys, and return how many were deleted."""
     count = 0
     if state.get_cached(HAS_CLEARED_KEY) is not None:
         count = _sweep_cleared(state)
     if count < SWEEP_KEYS_MAX:
         count += _sweep_expired(context, state, SWEEP_KEYS_MAX - count)
+    if state.get_cached(HAS_BACKLOG_KEY) is not None:
+        count += _sweep_backlog(context, state)
+    return count
+
+
+def _sweep_backlog(context: ApplyContext, state: StateWriter) -> int:
+    """Do one step of background work for a bucket with a size limit, and return how many keys were evicted."""
+    name = next(scan_backlog(state), None)
+    if name is None:
+        state.delete(HAS_BACKLOG_KEY)
+        return 0
+    bucket = BucketWriter(context, name, state)
+    count = bucket.work_off_backlog()
+    bucket.close()
     return count
 
 
 def _sweep_cleared(state: StateWriter) -> int:
-    """Delete up to ``SWEEP_KEYS_MAX`` keys of cleared buckets, and return how many were deleted."""
+    """Delete up to ``SWEEP_KEYS_MAX`` records of cleared buckets and unused indexes, and return their number."""
     count = 0
     for prefix, start in scan_cleared_prefixes(state):
+        holds_keys = prefix.startswith(b"k")
         for state_key, record in state.scan(start, prefix_end(prefix)):
             if count == SWEEP_KEYS_MAX:
                 state.put(cleared_prefix_key(prefix), state_key)
                 return count
             state.delete(state_key)
-            if record_expiry(record):
+            if holds_keys and record_expiry(record):
                 state.delete(expiry_key(record_expiry(record), state_key))
             count += 1
         state.delete(cleared_prefix_key(prefix))

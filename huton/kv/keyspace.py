@@ -7,7 +7,7 @@
     "d"                                             a lower bound for the first "e" key, without the "e"
     "e" expiry u64, then a key's state key          the key's bucket (the expiry index)
     "f"                                             empty; present while there are "g" records
-    "g" prefix                                      the first unswept key of the cleared bucket with this prefix
+    "g" prefix                                      the first unswept record with this prefix (see ``discard_prefix``)
 
 Data version 1 has no bucket numbers. Its bucket records contain only the count, and its keys are stored as
 
@@ -28,7 +28,7 @@ from typing import Final
 from huton.kv.entry import KeyValue
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, check_range
 from huton.kv.ttl import unpack_time
-from huton.statemachine import StateReader
+from huton.statemachine import StateReader, StateWriter
 
 __all__ = [
     "BUCKET_COUNT",
@@ -43,6 +43,8 @@ __all__ = [
     "bucket_prefix",
     "cleared_prefix_key",
     "count_keys",
+    "discard_prefix",
+    "expiry_bytes",
     "expiry_key",
     "get_entry",
     "get_expiry",
@@ -51,6 +53,7 @@ __all__ = [
     "get_with_expired",
     "is_expired",
     "list_buckets",
+    "mod_revision_bytes",
     "next_header",
     "numbered_prefix",
     "pack_header",
@@ -66,6 +69,7 @@ __all__ = [
     "scan_records",
     "scan_with_expired",
     "to_key_value",
+    "value_size",
 ]
 
 BUCKET_COUNT: Final = Struct(">Q")
@@ -334,6 +338,21 @@ def record_value(record: bytes) -> bytes:
     return record[record[0] or _REVISIONS_SIZE :]
 
 
+def value_size(record: bytes) -> int:
+    """Return the size of the value in a key's *record*, as it counts towards the size limit of the key's bucket."""
+    return len(record) - (record[0] or _REVISIONS_SIZE)
+
+
+def mod_revision_bytes(record: bytes) -> bytes:
+    """Return the mod_revision in a key's *record* as 8 bytes, which sort like the number."""
+    return record[10:18] if record[0] else record[8:16]
+
+
+def expiry_bytes(record: bytes) -> bytes:
+    """Return the expiry time in a key's *record* as 8 bytes, which sort like the time. They are empty without a TTL."""
+    return record[_HEADER_SIZE:_EXPIRING_SIZE] if record[0] == _EXPIRING_SIZE else b""
+
+
 def to_key_value(key: bytes, record: bytes, now: int) -> KeyValue:
     """Convert *key* and its *record* to a ``KeyValue``.
 
@@ -363,6 +382,12 @@ def scan_expiries(reader: StateReader, start: bytes) -> Iterator[tuple[bytes, by
 def cleared_prefix_key(prefix: bytes) -> bytes:
     """Return the storage key of the record that marks the keys with *prefix* as belonging to a cleared bucket."""
     return b"g" + prefix
+
+
+def discard_prefix(state: StateWriter, prefix: bytes) -> None:
+    """Have later ``Sweep`` commands delete all records that begin with *prefix*, which must never be used again."""
+    state.put(cleared_prefix_key(prefix), prefix)
+    state.put(HAS_CLEARED_KEY, b"")
 
 
 def scan_cleared_prefixes(reader: StateReader) -> Iterator[tuple[bytes, bytes]]:

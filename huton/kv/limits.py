@@ -39,6 +39,7 @@ __all__ = [
     "check_only_if",
     "check_range",
     "check_revision",
+    "check_size_limit",
     "check_value",
     "describe_value",
     "to_builtin",
@@ -213,6 +214,15 @@ def check_limit(limit: object) -> int | None:
         InvalidRequest: the limit is not None or a non-negative integer.
     """
     return None if limit is None else check_integer("limit", limit, 0, INTEGER_MAX)
+
+
+def check_size_limit(limit: object) -> int | None:
+    """Validate and return the size limit of a bucket, in bytes; None means no limit.
+
+    Raises:
+        InvalidRequest: the limit is not None or a positive integer.
+    """
+    return None if limit is None else check_integer("the size limit", limit, 1, INTEGER_MAX)
 
 
 def describe_value(value: object) -> str:

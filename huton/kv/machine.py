@@ -31,6 +31,9 @@ __all__ = ["KeyValue", "KeyValueMachine"]
 _SET_PREFIX: Final = encode_command(Set(b"", b"", b""))[:2]
 """The first bytes of every encoded ``Set``."""
 
+EVICTIONS_MAX: Final = 16
+"""A batch ends after this many of its commands have evicted keys. Each has to scan all the batch's earlier changes."""
+
 # Module-level aliases for the write path: compiled code looks up imported names on every use.
 _decode_set: Final = msgspec.msgpack.Decoder(Set).decode
 _encode_result: Final = encode_result
@@ -58,9 +61,10 @@ class KeyValueMachine:
         if context.version < _NEWEST_SINCE:
             check_version(decoded, context.version)
         if isinstance(decoded, Operation):
-            # ``Operation.execute``, inlined because this is the machine's hottest path.
             bucket = BucketWriter(context, decoded.bucket, state)
             outcome = decoded.apply(bucket)
+            if bucket.account is not None:
+                bucket.evict()
             bucket.close()
             return _encode_result(outcome)
         result = _encode_result(decoded.execute(context, state))
@@ -79,6 +83,7 @@ class KeyValueMachine:
             return []  # A subclass may override ``apply``.
         results: list[bytes] = []
         bucket: BucketWriter | None = None
+        evictions = 0
         for command in commands:
             if not command.startswith(_SET_PREFIX) or len(command) > _COMMAND_BYTES_MAX:
                 break
@@ -87,9 +92,13 @@ class KeyValueMachine:
                 break
             if bucket is None:
                 bucket = BucketWriter(context, decoded.bucket, state)
-            elif decoded.bucket != bucket.name or context.changes.size > changes_bytes_max:
+            elif (
+                decoded.bucket != bucket.name or context.changes.size > changes_bytes_max or evictions == EVICTIONS_MAX
+            ):
                 break
             bucket.set(decoded.key, decoded.value)
+            if bucket.account is not None and bucket.evict():
+                evictions += 1
             results.append(_encode_result(_REVISION_RESULT(bucket.revision)))
             bucket.revision += 1
         if bucket is not None:
@@ -97,7 +106,7 @@ class KeyValueMachine:
         return results
 
     def next_maintenance(self, state: StateReader) -> tuple[int, bytes] | None:
-        """Return when expired or cleared keys must next be removed, and the command that removes them.
+        """Return when expired, cleared or evicted keys must next be removed, and the command that removes them.
 
         See ``Maintenance``.
         """

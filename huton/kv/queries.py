@@ -16,6 +16,7 @@ from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar, get_args
 import msgspec
 
 from huton.errors import InvalidRequest
+from huton.kv.buckets import BucketUsage, bucket_usage
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, TransactionCommand
 from huton.kv.conditions import Condition
 from huton.kv.field_types import AtMostKeysMax, BucketName, Key, Keys, RangeBound, Revision
@@ -52,6 +53,7 @@ __all__ = [
     "TransactionQuery",
     "TtlQuery",
     "TurnsQuery",
+    "UsageQuery",
     "ValueQuery",
     "encode_query",
     "evaluate_query",
@@ -59,14 +61,14 @@ __all__ = [
 
 R = TypeVar("R")
 
-QUERY_BYTES_MAX: Final = 16 << 20
+QUERY_BYTES_MAX: int = 16 << 20
 """The maximum total size of the keys and values in a remote client's result. A single key may exceed it."""
 
-PAGE_KEYS: Final = 1_000
+PAGE_KEYS: int = 1_000
 """The most keys in a ``Page``. A remote client's scan also reads this many keys between checks of the result size."""
 
-PAGE_BYTES: Final = 1 << 20
-KEYS_ONLY_PAGE_BYTES: Final = 16 << 20
+PAGE_BYTES: int = 1 << 20
+KEYS_ONLY_PAGE_BYTES: int = 16 << 20
 """A ``Page`` ends before the records that it reads exceed this size, but it holds at least one key.
 
 A page without values has a limit too, because the node still reads the whole records, and blocks while it does.
@@ -360,6 +362,17 @@ class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
 
     def evaluate(self, context: ReadContext) -> list[bytes]:
         return contended_locks(context.state, context.now, self.token)
+
+
+class UsageQuery(Query[BucketUsage], frozen=True, tag=11):
+    """Query a bucket's key count, size and size limit."""
+
+    since: ClassVar[int] = 3
+
+    bucket: BucketName
+
+    def evaluate(self, context: ReadContext) -> BucketUsage:
+        return bucket_usage(context.state, self.bucket)
 
 
 # ---------------------------------------------------------------------- remote clients

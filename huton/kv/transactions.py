@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Union
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv import values  # noqa: F401  # declares the operations
 from huton.kv.absence_marks import stayed_absent
+from huton.kv.bucket_writer import BucketWriter
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.field_types import AtMostKeysMax
@@ -29,16 +30,20 @@ from huton.kv.results import (
     check_result_size,
 )
 from huton.kv.semaphores import is_permit_held
+from huton.kv.size_limit import EVICTED_KEYS_MAX, account_key
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["TransactionCommand", "first_unmet", "is_too_large"]
 
-EXPIRED_KEYS_MAX: Final = KEYS_MAX
+EXPIRED_KEYS_MAX: int = KEYS_MAX
 """The maximum number of expired but still stored keys that a ``RangeUnchanged`` check skips.
 
 If a range contains more such keys, the check reports the range as changed, because reading on would block the node.
 ``Sweep`` commands will soon remove those keys.
 """
+
+EVICTION_COST_MIN: Final = 100
+"""Evicting from a bucket counts as at least this many keys, because it scans all the transaction's changes."""
 
 if TYPE_CHECKING:
     AnyOperation = Operation
@@ -79,12 +84,14 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
         unmet = first_unmet(self.conditions, state)
         results: list[CommandResult] = []
         size = 0
-        for operation in self.then if unmet is None else self.otherwise:
+        operations = self.then if unmet is None else self.otherwise
+        for operation in operations:
             result = _try_operation(context, operation, state, continue_on_error=self.continue_on_error)
             if isinstance(result, GetResult):
                 size += _result_size(result)
                 check_result_size(size)
             results.append(result)
+        _evict(context, operations, state)
         return TransactionResult(unmet, context.revision, context.cluster_time, tuple(results))  # type: ignore[arg-type]  # operation results
 
 
@@ -98,6 +105,17 @@ def _try_operation(
         if error.code == RESULT_TOO_LONG or not (continue_on_error or isinstance(error, CompareFailed)):
             raise
         return FailureResult(error.code, str(error))
+
+
+def _evict(context: ApplyContext, operations: Sequence[Operation], state: StateWriter) -> None:
+    """Make room for the writes of *operations* in those buckets that have a size limit."""
+    keys_left = EVICTED_KEYS_MAX
+    for name in dict.fromkeys([operation.bucket for operation in operations]):
+        if state.get_cached(account_key(name)) is not None:
+            bucket = BucketWriter(context, name, state)
+            if evicted := bucket.evict(keys_left):
+                keys_left = max(0, keys_left - max(evicted, EVICTION_COST_MIN))
+            bucket.close()
 
 
 def is_too_large(command: TransactionCommand) -> bool:

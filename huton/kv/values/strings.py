@@ -106,6 +106,7 @@ class SetWithOptions(Operation, frozen=True, tag=6):
             if self.expected_revision is not None:
                 _check_revision(old, self.expected_revision)
         expiry = 0 if self.ttl is None else bucket.expiry_after(self.ttl)
+        bucket.check_fits(items)
         for key, old in found:
             keeps_ttl = self.keep_ttl and old is not None
             bucket.put(key, old, items[key], record_expiry(old) if keeps_ttl and old is not None else expiry)
