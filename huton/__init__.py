@@ -90,12 +90,14 @@ if TYPE_CHECKING:
     from huton.errors import SessionExpired as SessionExpired
     from huton.errors import StorageError as StorageError
     from huton.errors import StorageFull as StorageFull
+    from huton.errors import ValueTooLarge as ValueTooLarge
     from huton.errors import ViewExpired as ViewExpired
     from huton.errors import WrongCluster as WrongCluster
     from huton.errors import WrongIdentity as WrongIdentity
     from huton.errors import WrongProcess as WrongProcess
     from huton.errors import WrongThread as WrongThread
     from huton.eventloop.thread_guard import Closed as Closed
+    from huton.kv.buckets import BucketUsage as BucketUsage
     from huton.kv.machine import KeyValue as KeyValue
 
     __version__: str
@@ -106,6 +108,7 @@ _HOMES = {
     "Batch": "huton.api.changes",
     "Bucket": "huton.api.bucket",
     "BucketProtocol": "huton.api.protocols",
+    "BucketUsage": "huton.kv.buckets",
     "BucketView": "huton.api.bucket_view",
     "Change": "huton.api.changes",
     "ClientMetrics": "huton.api.metrics",
@@ -170,6 +173,7 @@ _HOMES = {
     "TransactionBucketProtocol": "huton.api.protocols",
     "TransactionProtocol": "huton.api.protocols",
     "TransactionsProtocol": "huton.api.protocols",
+    "ValueTooLarge": "huton.errors",
     "View": "huton.api.views",
     "ViewExpired": "huton.errors",
     "Watch": "huton.api.watch",
