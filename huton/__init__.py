@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from huton.api.coded_bucket import CodedTransactionBucket as CodedTransactionBucket
     from huton.api.coded_bucket import CodedWatch as CodedWatch
     from huton.api.locks import Lock as Lock
+    from huton.api.memoize import AsyncMemoized as AsyncMemoized
+    from huton.api.memoize import Memoized as Memoized
+    from huton.api.memoize import Memoizer as Memoizer
     from huton.api.metrics import ClientMetrics as ClientMetrics
     from huton.api.metrics import Histogram as Histogram
     from huton.api.metrics import Metrics as Metrics
@@ -105,6 +108,7 @@ if TYPE_CHECKING:
 _HOMES = {
     "Address": "huton.config",
     "AdminRequestRefused": "huton.errors",
+    "AsyncMemoized": "huton.api.memoize",
     "Batch": "huton.api.changes",
     "Bucket": "huton.api.bucket",
     "BucketProtocol": "huton.api.protocols",
@@ -143,6 +147,8 @@ _HOMES = {
     "MemberRemoved": "huton.errors",
     "MemberReport": "huton.api.status",
     "MemberStatus": "huton.api.status",
+    "Memoized": "huton.api.memoize",
+    "Memoizer": "huton.api.memoize",
     "Metrics": "huton.api.metrics",
     "Mirror": "huton.api.mirror",
     "NameTaken": "huton.errors",

@@ -28,7 +28,7 @@ from collections.abc import (
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
 from huton.api import bucket as inner_bucket
 from huton.api import bucket_view as inner_bucket_view
@@ -63,6 +63,9 @@ from huton.eventloop.thread_guard import Closed
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
+
+if TYPE_CHECKING:
+    from huton.api.memoize import Memoizer
 
 # Without ``open``, so that a star import does not hide the built-in function.
 __all__ = [
@@ -987,6 +990,41 @@ class Bucket:
         try:
             loop = pin_to_process(self._loop)
             return Mirror(self._inner.mirror(prefix, max_bytes=max_bytes), loop)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def memoize(
+        self,
+        *,
+        ttl: Seconds | None,
+        name: str | None = None,
+        key: Callable[..., object] | None = None,
+        lease: Seconds = 10.0,
+        timeout: float | None = None,
+    ) -> Memoizer:
+        """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
+
+        One caller in the cluster computes a missing result, and the others wait for it. Exceptions are not cached.
+        The decorated function raises the errors of a linearizable read or a write, and ``InvalidRequest`` if an
+        argument has no stable key or the result cannot be stored.
+
+        Args:
+            ttl: how long a result is kept, in seconds or as a ``timedelta``; None keeps it indefinitely.
+            name: the start of the results' keys. By default it is the function's module and qualified name.
+            key: a function that takes the same arguments, and returns the values that identify the result.
+            lease: how long the others wait for a caller that crashed while it was computing.
+            timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        try:
+            from huton.bridge.memoize import runners
+
+            return self._inner.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_runners(
+                runners(self._loop)
+            )
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -2075,6 +2113,22 @@ class CodedBucket(Generic[V, K]):
         """See ``Bucket.mirror``."""
         try:
             return self._raw.mirror(self._coder.encode_key(prefix), max_bytes=max_bytes)._with_coder(self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def memoize(
+        self,
+        *,
+        ttl: Seconds | None,
+        name: str | None = None,
+        key: Callable[..., object] | None = None,
+        lease: Seconds = 10.0,
+        timeout: float | None = None,
+    ) -> Memoizer:
+        """See ``Bucket.memoize``."""
+        try:
+            return self._raw.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_coder(self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

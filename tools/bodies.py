@@ -40,6 +40,10 @@ BODIES: Final = {
     "View.bucket": _bucket("BucketView"),
     **_iterators("BucketView", "PageIterator", "self._loop.run_sync("),
     "BucketView.__iter__": "return self.keys()",
+    "Bucket.memoize": """
+from huton.bridge.memoize import runners
+return self._inner.memoize(ARGUMENTS)._with_runners(runners(self._loop))
+""",
     "Bucket.__aiter__": "return self.keys()",
     "Node.__repr__": "return repr(self._inner)",
     "Bucket.__repr__": "return repr(self._inner)",

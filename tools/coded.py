@@ -21,9 +21,9 @@ HEADER: Final = '''
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from types import TracebackType
-from typing import Generic, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
 from huton.api.changes import Batch, K
@@ -39,6 +39,9 @@ from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.watch import Watch
+
+if TYPE_CHECKING:
+    from huton.api.memoize import Memoizer
 
 __all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
 
@@ -80,6 +83,7 @@ RESULTS: Final = {
     "list[KeyValue | None]": ("list[Entry[V, K] | None]", "list(map(self._coder.decode_optional_entry, {}))"),
     "list[KeyValue]": ("list[Entry[V, K]]", "self._coder.decode_entries({})"),
     "Batch[bytes]": ("Batch[V, K]", "self._coder.decode_batch({})"),
+    "Memoizer": ("Memoizer", "{}._with_coder(self._coder)"),
     "Watch": ("CodedWatch[V, K]", "CodedWatch({}, self._coder)"),
     "Mirror[bytes, bytes]": ("Mirror[K, V]", "{}._with_coder(self._coder)"),
 }

@@ -74,7 +74,7 @@ from collections.abc import Mapping, Sequence, ValuesView
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
 ''',
     "sync": '''
@@ -97,7 +97,7 @@ from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, 
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 ''',
 }
@@ -155,6 +155,9 @@ CONVERTED_ARGUMENTS: Final = {"keys": "keys_bytes(keys)", "items": "item_bytes(i
 """Arguments that may be lazy, and so are read in the caller's thread: their code must not run in the node's loop."""
 
 MODULE_GLOBALS: Final = """
+if TYPE_CHECKING:
+    from huton.api.memoize import Memoizer
+
 # Without ``open``, so that a star import does not hide the built-in function.
 __all__ = [
     "Bucket",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
-from typing import TypeVar, cast, overload
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, TypeVar, cast, overload
 
 from huton.api.arguments import (
     ExpireWhen,
@@ -13,6 +13,7 @@ from huton.api.arguments import (
     Ttl,
     check_batch,
     check_flag,
+    check_timeout,
     item_bytes,
     key_bytes,
     parse_expire_when,
@@ -27,7 +28,7 @@ from huton.api.iteration import AsyncPageIterator, item_of, key_of, page_query, 
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.watch import Watch, check_cluster_id
 from huton.base.declined import DECLINED, Declined
-from huton.errors import CompareFailed
+from huton.errors import CompareFailed, InvalidRequest
 from huton.kv.buckets import BucketUsage, SetSizeLimit
 from huton.kv.commands import (
     ChangeResult,
@@ -48,6 +49,9 @@ from huton.kv.commands import (
 from huton.kv.limits import KEY_BYTES_MAX, check_size_limit
 from huton.kv.machine import KeyValue
 from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, UsageQuery, ValueQuery
+
+if TYPE_CHECKING:
+    from huton.api.memoize import Memoizer
 
 __all__ = ["Bucket"]
 
@@ -422,6 +426,43 @@ class Bucket:
         # Only the backend of a node can open a watch, and the mirror starts its task after that.
         backend = cast("NodeBackend", self._backend)
         return Mirror(self.watch(checked), checked, max_bytes, backend)
+
+    # ------------------------------------------------------------------ caching
+
+    def memoize(
+        self,
+        *,
+        ttl: Seconds | None,
+        name: str | None = None,
+        key: Callable[..., object] | None = None,
+        lease: Seconds = 10.0,
+        timeout: float | None = None,
+    ) -> Memoizer:
+        """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
+
+        One caller in the cluster computes a missing result, and the others wait for it. Exceptions are not cached.
+        The decorated function raises the errors of a linearizable read or a write, and ``InvalidRequest`` if an
+        argument has no stable key or the result cannot be stored.
+
+        Args:
+            ttl: how long a result is kept, in seconds or as a ``timedelta``; None keeps it indefinitely.
+            name: the start of the results' keys. By default it is the function's module and qualified name.
+            key: a function that takes the same arguments, and returns the values that identify the result.
+            lease: how long the others wait for a caller that crashed while it was computing.
+            timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        from huton.api.memoize import Memoizer
+        from huton.api.memoize_store import ResultStore
+
+        try:
+            lease_ns = ttl_ns(lease)
+        except InvalidRequest as error:
+            raise InvalidRequest(str(error).replace("ttl", "lease", 1)) from None
+        expiry_ns, backend = None if ttl is None else ttl_ns(ttl), cast("NodeBackend", self._backend)
+        return Memoizer(ResultStore(backend, self._name, expiry_ns, lease_ns, check_timeout(timeout)), name, key)
 
     # ------------------------------------------------------------------ local reads
 

@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from types import TracebackType
-from typing import Generic, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
 from huton.api.bucket import Bucket
@@ -21,6 +21,9 @@ from huton.api.watch import Watch
 from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
+
+if TYPE_CHECKING:
+    from huton.api.memoize import Memoizer
 
 __all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
 
@@ -332,6 +335,22 @@ class CodedBucket(Generic[V, K]):
         """See ``Bucket.mirror``."""
         try:
             return self._raw.mirror(self._coder.encode_key(prefix), max_bytes=max_bytes)._with_coder(self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def memoize(
+        self,
+        *,
+        ttl: Seconds | None,
+        name: str | None = None,
+        key: Callable[..., object] | None = None,
+        lease: Seconds = 10.0,
+        timeout: float | None = None,
+    ) -> Memoizer:
+        """See ``Bucket.memoize``."""
+        try:
+            return self._raw.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_coder(self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

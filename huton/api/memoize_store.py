@@ -1,0 +1,198 @@
+"""Stores memoized results, and decides which caller computes a missing one.
+
+The caller that computes a result holds a lock, and first writes a *marker* key next to the result's key. It stores the
+result in a transaction that requires both the lock and the unchanged marker. Invalidation deletes the marker together
+with the result, so a computation that began before an invalidation cannot store its result afterwards.
+
+Everything in this module runs in the node's event loop.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Final
+from weakref import WeakValueDictionary
+
+import attrs
+import trio
+
+from huton.api.backend import put, submit, submit_transaction
+from huton.api.fencing import fencing_condition
+from huton.api.interface import NodeBackend
+from huton.api.iteration import AsyncPageIterator, key_of, page_query, read_page
+from huton.api.locks import Lock
+from huton.api.memoize_keys import DIGEST_CHARS
+from huton.base.text import quote_bytes
+from huton.errors import InvalidRequest, LockLost, LockTaken, NoLeader, OutcomeUnknown, Overloaded, RequestError
+from huton.eventloop.thread_guard import ThreadGuard
+from huton.kv.commands import (
+    ChangeResult,
+    Delete,
+    DeleteResult,
+    Expire,
+    SetWithOptions,
+    TransactionCommand,
+    check_value,
+)
+from huton.kv.conditions import AtRevision
+from huton.kv.queries import ValueQuery
+
+__all__ = ["Computation", "ResultStore"]
+
+MARKER_SUFFIX: Final = b":computing"
+
+MARKER_TTL_NS: Final = 24 * 3600 * 10**9
+"""When the marker of a crashed caller expires. A computation that takes longer does not store its result."""
+
+DELETE_BATCH: Final = 2000
+"""How many keys ``ResultStore.invalidate_all`` deletes in one write."""
+
+_running: Final[WeakValueDictionary[tuple[ThreadGuard, bytes], Computation]] = WeakValueDictionary()
+"""The computations that hold or wait for a lock, by their node's guard and the lock's name.
+
+Other callers in the same process wait here, so that each process takes only one place in the lock's queue.
+"""
+
+
+@attrs.frozen
+class ResultStore:
+    """The results in the bucket named *bucket*. The last three attributes are the validated arguments of ``memoize``."""
+
+    backend: NodeBackend
+    bucket: bytes
+    ttl_ns: int | None
+    lease_ns: int
+    timeout: float | None
+
+    async def invalidate(self, key: bytes) -> None:
+        """Delete the result at *key*, and keep a running computation from storing its result."""
+        await self._delete([key, key + MARKER_SUFFIX])
+
+    async def invalidate_all(self, prefix: bytes) -> None:
+        """Invalidate all results of the function whose keys start with *prefix*."""
+        batch: list[bytes] = []
+        query = page_query(self.bucket, prefix, start=None, stop=None, reverse=False, keys_only=True)
+        async for found in AsyncPageIterator(partial(read_page, self.backend), query, key_of):
+            key = found.removesuffix(MARKER_SUFFIX)
+            # A marker may be replaced by its result before the batch is written, so always delete both.
+            if len(key) == len(prefix) + DIGEST_CHARS:
+                batch += (key, key + MARKER_SUFFIX)
+            if len(batch) >= DELETE_BATCH:
+                await self._delete(batch)
+                batch = []
+        if batch:
+            await self._delete(batch)
+
+    async def _delete(self, keys: list[bytes]) -> None:
+        await submit(self.backend, Delete(self.bucket, tuple(keys)), DeleteResult)
+
+
+class Computation:
+    """One attempt by *caller*, a thread or task, to get the result at *key*.
+
+    The caller runs ``begin``, then ``save`` if it had to compute the result, and in every case ``end``.
+    """
+
+    def __init__(self, store: ResultStore, key: bytes, caller: object) -> None:
+        self._store: Final = store
+        self._bucket: Final = store.bucket
+        self._backend: Final = store.backend
+        self._key: Final = key
+        self._marker: Final = key + MARKER_SUFFIX
+        self._caller: Final = caller
+        self._lock_name: Final = b"memoize/%b/%b" % (store.bucket, key)
+        self._lock: Lock | None = None
+        self._guard: ThreadGuard | None = None
+        self._marker_revision = 0
+        self._has_result = False
+        self._ended: Final = trio.Event()
+
+    async def begin(self) -> bytes | None:
+        """Return the stored result, possibly after waiting for another caller. Return None if the caller must compute.
+
+        Raises:
+            LockTaken: another caller is still computing at the end of the timeout.
+            InvalidRequest: the caller would wait for itself.
+            RequestError: the cluster does not reply.
+        """
+        started = self._backend.clock.now()
+        data = await self._read()
+        while data is None and (other := _running.get((self._backend.guard, self._lock_name))) is not None:
+            if other._caller is self._caller:
+                raise InvalidRequest(
+                    f"the memoized call {quote_bytes(self._key)} calls itself with the same arguments, "
+                    "and would wait for its own result"
+                )
+            with trio.move_on_after(self._remaining_s(started)):
+                await other._ended.wait()
+            if not other._ended.is_set():
+                raise self._timeout_error()
+            if other._has_result:
+                data = await self._read()
+        if data is not None or self._ended.is_set():
+            return data
+        return await self._begin_with_lock(self._remaining_s(started))
+
+    async def _begin_with_lock(self, timeout_s: float) -> bytes | None:
+        self._guard = self._backend.guard
+        _running[self._guard, self._lock_name] = self
+        self._lock = Lock(self._backend, self._lock_name, ttl_ns=self._store.lease_ns, label="memoize", timeout=None)
+        try:
+            await self._lock.acquire(timeout=None if timeout_s == inf else timeout_s)
+        except LockTaken:
+            raise self._timeout_error() from None
+        data = await self._read()
+        self._has_result = data is not None
+        if data is None:
+            with suppress(LockLost):  # The caller then computes a result only for itself.
+                self._marker_revision = await put(
+                    self._backend, self._bucket, {self._marker: b""}, MARKER_TTL_NS, holding=self._lock
+                )
+        return data
+
+    async def save(self, data: bytes) -> None:
+        """Store the result *data*, unless the lock was lost, the key was invalidated, or the cluster does not reply.
+
+        Raises:
+            InvalidRequest: *data* is too large.
+        """
+        name, items = self._bucket, ((self._key, check_value(data, self._backend.value_bytes_max)),)
+        if self._lock is None or not self._marker_revision:
+            return
+        transaction = TransactionCommand(
+            (fencing_condition(self._lock), AtRevision(name, self._marker, (self._marker_revision,))),
+            (Delete(name, (self._marker,)), SetWithOptions(name, items, self._store.ttl_ns)),
+        )
+        with suppress(NoLeader, Overloaded, OutcomeUnknown):
+            self._has_result = (await submit_transaction(self._backend, transaction)).unmet is None
+
+    def end(self) -> None:
+        """Let the next caller proceed. The lock is released in the background."""
+        if self._guard is not None and self._guard.is_forked:
+            return
+        self._ended.set()
+        if self._guard is not None and self._lock is not None:
+            del _running[self._guard, self._lock_name]
+            self._backend.start_soon(self._release, self._lock)
+
+    async def _release(self, lock: Lock) -> None:
+        with suppress(trio.ClosedResourceError):
+            if self._marker_revision and not self._has_result:
+                with suppress(RequestError):
+                    delete_marker = Expire(self._bucket, self._marker, 0, None, self._marker_revision)
+                    await submit(self._backend, delete_marker, ChangeResult)
+            await lock.release()
+
+    async def _read(self) -> bytes | None:
+        return await self._backend.query(ValueQuery(self._bucket, self._key))
+
+    def _remaining_s(self, started: int) -> float:
+        timeout = self._store.timeout
+        return inf if timeout is None else max(0, timeout - (self._backend.clock.now() - started) / 1e9)
+
+    def _timeout_error(self) -> LockTaken:
+        return LockTaken(
+            f"another caller is still computing {quote_bytes(self._key)} after {self._store.timeout:g} s of waiting"
+        )

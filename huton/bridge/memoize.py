@@ -1,0 +1,53 @@
+"""Connects memoized functions in threads and in asyncio tasks to the node's trio thread."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from threading import current_thread
+from typing import TypeVar
+
+import attrs
+
+from huton.api.memoize import AsyncRunner, BlockingRunner
+from huton.bridge import asyncio, threads
+from huton.bridge.trio_thread import Loop
+
+__all__ = ["runners"]
+
+T = TypeVar("T")
+
+
+def runners(loop: Loop) -> tuple[BlockingRunner, AsyncRunner]:
+    """Return the runners for plain and for async functions. ``huton.sync`` and ``huton.aio`` accept both."""
+    return _ThreadRunner(loop), _TaskRunner(loop)
+
+
+@attrs.frozen
+class _ThreadRunner:
+    loop: Loop
+
+    def caller(self) -> object:
+        return current_thread()
+
+    def call_soon(self, function: Callable[[], None]) -> None:
+        self.loop.call_soon(function)
+
+    def run(self, function: Callable[[], Awaitable[T]]) -> T:
+        return threads.call(self.loop, None, function)
+
+
+@attrs.frozen
+class _TaskRunner:
+    loop: Loop
+
+    def caller(self) -> object:
+        return asyncio.current_task()
+
+    def call_soon(self, function: Callable[[], None]) -> None:
+        self.loop.call_soon(function)
+
+    async def run(self, function: Callable[[], Awaitable[T]]) -> T:
+        return await asyncio.call(self.loop, function)
+
+    async def checkpoint(self) -> None:
+        await asyncio.checkpoint()

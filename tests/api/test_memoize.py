@@ -1,0 +1,331 @@
+"""``Bucket.memoize``. The tests of faults run on a simulated cluster, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from functools import partial
+
+import pytest
+import trio
+
+import huton
+import huton.aio
+import huton.sync
+from huton.testing import SyncCluster, simulate
+from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.support.forking import forked_child
+
+
+@pytest.fixture(scope="module")
+def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[huton.sync.Node]:
+    with huton.sync.open_node(single_node_config(tmp_path_factory.mktemp("node"))) as node:
+        node.wait_ready()
+        yield node
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[huton.sync.Node]:
+    with huton.sync.open(tmp_path_factory.mktemp("shared"), shared=True) as node:
+        yield node
+
+
+@pytest.fixture
+def cache(embedded: huton.sync.Node):
+    embedded.bucket("cache").clear()
+    return embedded.bucket("cache", codec="json")
+
+
+@pytest.fixture(params=["embedded", "shared", "remote"])
+def any_cache(request: pytest.FixtureRequest, embedded: huton.sync.Node):
+    with huton.sync.connect(embedded.address) as client:
+        node = client if request.param == "remote" else request.getfixturevalue(request.param)
+        node.bucket("cache").clear()
+        yield node.bucket("cache", codec="json")
+
+
+@pytest.mark.real_time
+def test_a_result_is_computed_once_until_it_is_invalidated(any_cache) -> None:
+    calls = []
+
+    @any_cache.memoize(ttl=timedelta(minutes=1))
+    def pair(a: int, b: int = 2):
+        """Return both numbers."""
+        calls.append((a, b))
+        return a, b
+
+    # The first caller gets the decoded result too, so a hit and a miss are indistinguishable.
+    assert [pair(1), pair(1, 2), pair(b=2, a=1), pair(3)] == [[1, 2], [1, 2], [1, 2], [3, 2]]
+    assert calls == [(1, 2), (3, 2)]
+    assert [50 < entry.ttl <= 60 for entry in any_cache.scan()] == [True, True]
+    pair.invalidate(1)
+    assert [pair(1), pair(3)] == [[1, 2], [3, 2]]
+    assert calls[2:] == [(1, 2)]
+    pair.invalidate_all()
+    assert any_cache.count() == 0
+    assert (pair.__name__, pair.__doc__, list(inspect.signature(pair).parameters)) == (
+        "pair",
+        "Return both numbers.",
+        ["a", "b"],
+    )
+
+
+@pytest.mark.real_time
+def test_none_is_cached_and_exceptions_are_not(cache) -> None:
+    outcomes = [KeyError("first"), None]
+
+    @cache.memoize(ttl=None)
+    def lookup():
+        if isinstance(outcome := outcomes.pop(0), Exception):
+            raise outcome
+
+    with pytest.raises(KeyError, match="first"):
+        lookup()
+    assert (lookup(), lookup(), cache.count()) == (None, None, 1)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("how", ["invalidate", "invalidate_all", "clear"])
+def test_a_result_that_is_invalidated_during_its_computation_is_not_stored(any_cache, how: str) -> None:
+    prices = [1, 2]
+
+    @any_cache.memoize(ttl=60)
+    def price():
+        if len(prices) == 2:
+            getattr(any_cache if how == "clear" else price, how)()
+        return prices.pop(0)
+
+    assert [price(), price(), price()] == [1, 2, 2]
+
+
+@pytest.mark.real_time
+def test_invalidate_all_handles_many_results_and_spares_other_functions(cache) -> None:
+    short, long = (cache.memoize(ttl=60, name=name)(lambda: 1) for name in ("a", "a:b"))
+    cache.set_many({f"a:{number:064x}": number for number in range(2500)})
+    assert short() == long() == 1
+    short.invalidate_all()
+    assert [key[:4] for key in cache] == [b"a:b:"]
+
+
+@pytest.mark.real_time
+def test_threads_share_one_computation(any_cache) -> None:
+    calls, started = [], threading.Barrier(8)
+
+    @any_cache.memoize(ttl=60)
+    def report():
+        calls.append(1)
+        return len(calls)
+
+    def call(_):
+        started.wait(DEADLINE_S)
+        return report()
+
+    with ThreadPoolExecutor(8) as pool:
+        assert list(pool.map(call, range(8))) == [1] * 8
+
+
+@pytest.mark.real_time
+def test_an_async_function_can_use_a_blocking_bucket_and_survives_cancellation(any_cache) -> None:
+    async def main():
+        started = asyncio.Event()
+
+        @any_cache.memoize(ttl=60)
+        async def report():
+            if not started.is_set():
+                started.set()
+                await asyncio.Future()
+            return "second"
+
+        assert inspect.iscoroutinefunction(report)
+        first = asyncio.create_task(report())
+        await started.wait()
+        others = asyncio.gather(*[report() for _ in range(20)])
+        first.cancel()
+        assert await others == ["second"] * 20
+        await report.invalidate()
+
+    asyncio.run(main())
+    assert any_cache.count() == 0
+
+
+@pytest.mark.real_time
+def test_a_waiter_times_out_and_a_call_does_not_wait_for_itself(cache) -> None:
+    @cache.memoize(ttl=60, timeout=0.01)
+    def report():
+        with ThreadPoolExecutor(1) as pool, pytest.raises(huton.LockTaken, match="still computing"):
+            pool.submit(report).result()
+        with pytest.raises(huton.InvalidRequest, match="calls itself"):
+            report()
+        return "done"
+
+    assert report() == "done"
+
+
+@pytest.mark.real_time
+def test_methods_and_recursive_functions(cache) -> None:
+    class Account:
+        number = 7
+
+        @cache.memoize(ttl=60, key=lambda self, year: (self.number, year))
+        def total(self, year):
+            return [self.number, year, fibonacci(10)]
+
+    @cache.memoize(ttl=60)
+    def fibonacci(n):
+        return n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2)
+
+    assert Account().total(2027) == [7, 2027, 55]
+    Account.total.invalidate(Account(), 2027)
+    assert cache.count() == 11
+
+
+@pytest.mark.real_time
+def test_a_forked_child_does_not_wait_for_its_copy_of_the_parents_computation(shared) -> None:
+    def child():
+        with pytest.raises(huton.LockTaken):
+            report(1)
+        assert report(2) == 2
+
+    @shared.bucket("forks", codec="json").memoize(ttl=60, timeout=0.05)
+    def report(number):
+        if number == 1:
+            with forked_child(child):
+                pass
+        return number
+
+    assert report(1) == 1
+    assert shared.bucket("forks").count() == 2
+
+
+@pytest.mark.real_time
+def test_misuse_is_refused(cache, embedded) -> None:
+    def numbers():
+        yield 1
+
+    async def coroutine():
+        pass
+
+    memoize = partial(cache.memoize, ttl=1)
+    for attempt, message in [
+        (lambda: memoize(ttl=0), "ttl"),
+        (lambda: memoize(lease="long"), "lease"),
+        (lambda: memoize(timeout=-1), "timeout"),
+        (lambda: memoize(key="users"), "expected a function"),
+        (lambda: memoize(name="n" * 201)(abs), "201 bytes"),
+        (lambda: memoize()(lambda: 1), "pass name="),
+        (lambda: memoize()(numbers), "generator"),
+        (lambda: memoize()(classmethod(abs)), "above the memoize decorator"),
+        (lambda: memoize(name="f")(lambda: coroutine())(), "async def"),
+        (lambda: memoize(name="f")(lambda: {1})(), "cannot encode"),
+        (lambda: memoize(name="f")(lambda: "x" * (1 << 23))(), "bytes"),
+        (lambda: embedded.bucket("cache").memoize(ttl=1)(abs)(1), 'codec="json"'),
+    ]:
+        with pytest.raises(huton.InvalidRequest, match=message):
+            attempt()
+
+
+@pytest.mark.parametrize("loop", ["trio", "asyncio"])
+def test_one_caller_in_the_cluster_computes(huton_cluster: SyncCluster, loop: str) -> None:
+    calls, results = [], []
+
+    async def program(node):
+        @node.bucket("cache", codec="text").memoize(ttl=60, lease=1)
+        async def report():
+            calls.append(node.name)
+            await (trio if loop == "trio" else asyncio).sleep(3)  # Longer than the lease, which is renewed.
+            return node.name
+
+        results.append(await report())
+
+    for _ in range(3):
+        huton_cluster.start(program, loop=loop)
+    huton_cluster.finished()
+    assert len(calls) == 1
+    assert results == calls * 9
+
+
+def test_a_trio_bucket_refuses_a_plain_function(huton_cluster: SyncCluster) -> None:
+    async def program(node):
+        with pytest.raises(huton.InvalidRequest, match="make it async"):
+            node.bucket("cache").memoize(ttl=60)(abs)
+
+    huton_cluster.start(program, loop="trio")
+    huton_cluster.finished()
+
+
+def slow_report(node, results: dict[str, str]) -> None:
+    @node.bucket("cache", codec="text").memoize(ttl=600, lease=2)
+    def report():
+        time.sleep(5)
+        return node.name
+
+    results[node.name] = report()
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
+def test_another_caller_takes_over_and_the_first_stores_nothing(huton_cluster: SyncCluster, fault: str) -> None:
+    first, second = [name for name in huton_cluster.names if name != huton_cluster.leader]
+    results: dict[str, str] = {}
+    huton_cluster.start(slow_report, results, on=first)
+    huton_cluster.sleep(1)
+    huton_cluster.start(slow_report, results, on=second)
+    if fault == "kill":
+        huton_cluster.kill(first)
+    else:
+        getattr(huton_cluster, fault)(first, seconds=4.5 if fault == "pause" else 20)
+    huton_cluster.sleep(30)
+    assert results == ({second: second} if fault == "kill" else {first: first, second: second})
+    assert [entry.value for entry in huton_cluster.bucket("cache").scan()] == [second.encode()]
+
+
+def test_a_caller_whose_lease_expired_stores_nothing_even_without_a_successor(huton_cluster: SyncCluster) -> None:
+    member = next(name for name in huton_cluster.names if name != huton_cluster.leader)
+    results: dict[str, str] = {}
+    huton_cluster.start(slow_report, results, on=member)
+    huton_cluster.sleep(1)
+    huton_cluster.pause(member, 6)
+    huton_cluster.sleep(15)
+    assert (results, huton_cluster.bucket("cache").count()) == ({member: member}, 0)
+
+
+def test_a_call_without_a_quorum_raises_and_does_not_compute(huton_cluster: SyncCluster) -> None:
+    def program(node):
+        time.sleep(5)
+        with pytest.raises(huton.NoLeader):
+            node.bucket("cache").memoize(ttl=60, name="f")(lambda: pytest.fail("computed"))()
+
+    huton_cluster.start(program, on=huton_cluster.names[0])
+    huton_cluster.sleep(1)
+    huton_cluster.kill(huton_cluster.names[1:])
+    huton_cluster.finished()
+
+
+@simulate(seeds=5, faults="all", lasting=3)
+async def test_no_call_returns_a_result_from_before_a_finished_invalidation(cluster) -> None:
+    source, invalidated = [0], [0]
+
+    async def program(node):
+        @node.bucket("cache", codec="json").memoize(ttl=600, lease=1)
+        async def read():
+            version = source[0]
+            await trio.sleep(0.3)
+            return version
+
+        for step in range(4):
+            if node.name == cluster.names[0]:
+                source[0] += 1
+                await read.invalidate()
+                invalidated[0] = source[0]
+                await trio.sleep(0.2 + 0.1 * step)
+            else:
+                at_least = invalidated[0]
+                assert await read() >= at_least
+                await trio.sleep(0.1)
+
+    cluster.start(program)
+    await cluster.finished(200)
