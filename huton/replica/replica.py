@@ -167,7 +167,6 @@ class Replica:
             and raft.role is LEADER
             and raft.log.term_at(applied) == raft.current_term
             and raft.commit_index <= applied
-            and raft.announced_durable_index <= applied
         )
 
     @property

@@ -1,248 +1,95 @@
 """Check direct reads for linearizability with real processes: ``python -m tests.direct_reads --help``.
 
-In each round, workers and threads use one data directory while its node is killed and replaced, workers are stopped and
-killed, and other members join. The recorded history must be linearizable.
+The check runs directed scenarios (tests/direct_reads/scenarios.py) and then random rounds. With --broken, it removes
+one safeguard at a time from a copy of huton, and expects the scenario for that safeguard to find a violation.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import logging
-import multiprocessing
 import os
-import signal
 import subprocess
 import sys
 import tempfile
 import time
 import tomllib
-from collections import Counter
-from collections.abc import Callable, Iterator
-from itertools import count
+from contextlib import closing
 from pathlib import Path
 
-import attrs
 import msgspec
 
-import huton
-from huton.sim.consistency.history import Operation
-from huton.sim.consistency.linearizability import VerdictKind, check
 from huton.sim.mutants import Mutant, MutantEdit, mutated_package
-from tests.direct_reads import processes
-from tests.node.cluster import free_address
+from tests.direct_reads.oracle import VIOLATION_EXIT_CODE
+from tests.direct_reads.rounds import run_rounds
+from tests.direct_reads.scenarios import SCENARIOS
+from tests.direct_reads.stage import Stage
 
 ROOT = Path(__file__).parents[2]
 SAFEGUARDS = Path(__file__).with_name("safeguards.toml")
 
-DEADLINE_S = 60.0
-VIOLATION_EXIT_CODE = 3
-SAFEGUARD_ROUNDS = 8
-"""A broken safeguard must cause a violation within this many rounds."""
+ROUNDS = "rounds"
+"""The name that selects the random rounds, wherever a scenario's name is expected."""
 
 
-class Round:
-    """The processes of one cluster in *directory*. Each phase lasts until a process has finished *writes* writes."""
-
-    def __init__(self, directory: Path, writes: int) -> None:
-        self._directory, self._writes = directory, writes
-        self._running: dict[str, multiprocessing.Process] = {}
-        self._numbers = count()
-        self._first = huton.Config(
-            name="n1",
-            data_dir=directory / "n1",
-            bind=free_address(),
-            expect=1,
-            election_timeout=0.3,
-            request_timeout=20.0,
-            checkpoint_bytes=4 << 10,  # One ``set_many`` fills the overlay, so applying must wait for a checkpoint.
-            map_size_bytes=1 << 28,
-        )
-
-    def run(self, *, joins_embedded_node: bool) -> Iterator[None]:
-        """Run the phases, and yield whenever the history so far is worth checking."""
-        node = self._start(processes.shared_node)
-        self._wait(lambda: (self._first.data_dir / "shared.socket").exists(), "the node to listen")
-        survivor, victim = self._start(processes.worker), self._start(processes.worker)
-        self._wait_for_writes(victim)
-        self._signal(victim, signal.SIGSTOP)
-        self._wait_for_writes(survivor)
-        self._signal(victim, signal.SIGCONT)
-        self._wait_for_writes(victim)
-        self._kill(victim)
-        self._start(processes.worker)
-
-        successors = [processes.shared_node, processes.embedded_node] * 2
-        for program in successors if joins_embedded_node else [*successors, processes.shared_node]:
-            self._kill(node)
-            node = self._start(program)
-            client = survivor if program is processes.shared_node else node
-            self._wait_for_writes(client)
-            yield
-
-        second = self._join("n2", learner=True)
-        self._wait_for_writes(second)
-        yield
-        (request := self._directory / "promote").touch()
-        self._wait(lambda: not request.exists() or self._has_reported_violation(), "n2 to become a voter")
-        self._wait_for_writes(second)
-        # With three voters, the other two can elect a leader and write while n1 learns nothing.
-        self._wait_for_writes(self._join("n3", learner=False))
-        self._signal(node, signal.SIGSTOP)
-        self._wait_for_writes(second)
-        self._signal(node, signal.SIGCONT)
-        self._wait_for_writes(client)
-        yield
-
-    def close(self) -> None:
-        for name in list(self._running):
-            self._kill(name)
-
-    def _join(self, name: str, *, learner: bool) -> str:
-        place = {"name": name, "data_dir": self._directory / name, "bind": free_address()}
-        config = attrs.evolve(self._first, **place, expect=None, join=(self._first.bind,), learner=learner)
-        return self._start(processes.embedded_node, config)
-
-    def _start(self, program: Callable[..., None], config: huton.Config | None = None) -> str:
-        name = f"{program.__name__}{next(self._numbers)}"
-        (path := self._directory / f"{name}.jsonl").touch()
-        # A fork is much faster than a new interpreter, and this process has no threads.
-        self._running[name] = multiprocessing.get_context("fork").Process(
-            target=processes.run_program, args=(program, config or self._first, path)
-        )
-        self._running[name].start()
-        return name
-
-    def _signal(self, name: str, number: int) -> None:
-        os.kill(self._running[name].pid, number)
-
-    def _kill(self, name: str) -> None:
-        process = self._running.pop(name)
-        process.kill()
-        process.join()
-
-    def _wait_for_writes(self, name: str) -> None:
-        with (self._directory / f"{name}.jsonl").open("rb") as file:
-            file.seek(0, os.SEEK_END)
-            done = 0
-
-            def has_finished() -> bool:
-                nonlocal done
-                done += file.read().count(b'["done"')
-                return done >= self._writes or self._has_reported_violation()
-
-            self._wait(has_finished, f"{self._writes} writes by {name}")
-
-    def _has_reported_violation(self) -> bool:
-        return (self._directory / processes.VIOLATION_FILE).exists()
-
-    def _wait(self, condition: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + DEADLINE_S
-        while not condition():
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"timed out waiting for {what}")
-            time.sleep(0.01)
-
-
-def find_violations(directory: Path, totals: Counter[str]) -> Iterator[str]:
-    """Yield the violations in the history files in *directory*, and add the numbers of operations to *totals*."""
-    operations: list[Operation] = []
-    # The files are still growing. A later read may have seen a write that is missing from a file read earlier.
-    started_at = time.monotonic_ns()
-    for path in directory.glob("*.jsonl"):
-        # The last line is empty, or is incomplete.
-        lines = [json.loads(line) for line in path.read_text().split("\n")[:-1]]
-        returned = {line[1]: line[2] for line in lines if line[0] == "done"}
-        direct = {}
-        for kind, *fields in lines:
-            if kind == "violation":
-                yield fields[0]
-            elif kind == "direct":
-                direct = fields[0]
-            elif kind == "set" or (kind == "get" and fields[3] < started_at):
-                value = fields[1] and fields[1].encode()
-                operations.append(
-                    Operation(
-                        client=path.stem,
-                        kind=kind,
-                        key=fields[0].encode(),
-                        value=value if kind == "set" else None,
-                        expected=None,
-                        call=fields[2],
-                        returned=returned.get(fields[1]) if kind == "set" else fields[3],
-                        output=None if kind == "set" else value,
-                    )
-                )
-        totals.update(direct, writes=len(returned))
-    verdict = check(operations, steps_max=100_000_000)
-    assert verdict.kind is not VerdictKind.UNKNOWN, verdict.evidence
-    if verdict.kind is VerdictKind.ILLEGAL:
-        yield f"not linearizable: {verdict.evidence}"
-
-
-def run_rounds(rounds: int, writes: int) -> int:
-    """Run the check, and return the exit code."""
-    logging.disable(logging.WARNING)
-    totals: Counter[str] = Counter()
-    for number in range(rounds):
-        with tempfile.TemporaryDirectory() as directory:
-            round_ = Round(Path(directory), writes)
-            try:
-                for _ in round_.run(joins_embedded_node=number % 2 == 1):
-                    counts: Counter[str] = Counter()
-                    for violation in find_violations(Path(directory), counts):
-                        print(f"round {number + 1}: {violation}")
-                        return VIOLATION_EXIT_CODE
-            finally:
-                round_.close()
-            totals.update(counts)
-    print("linearizable: {writes} writes, {mapped} mapped reads, {embedded} direct reads in threads".format_map(totals))
-    return 0 if totals["mapped"] and totals["embedded"] else 1
+def run_scenario(name: str) -> int:
+    """Run one scenario, and return the exit code."""
+    with tempfile.TemporaryDirectory() as directory, closing(Stage(Path(directory))) as stage:
+        SCENARIOS[name](stage)
+        stage.finish()
+        violation = next(stage.violations(), None)
+    print(f"{name}: {violation or 'ok'}", flush=True)
+    return 0 if violation is None else VIOLATION_EXIT_CODE
 
 
 def read_safeguards() -> list[Mutant]:
-    """Return a mutant for each safeguard. Its `checks` hold the id of the test that must fail, if there is one."""
+    """Return a mutant for each safeguard. Its `checks` are the scenarios that must each find a violation."""
     return [
-        Mutant(
-            name,
-            SAFEGUARDS,
-            fields.pop("about"),
-            (fields.pop("test"),) if "test" in fields else (),
-            (msgspec.convert(fields, MutantEdit),),
-        )
+        Mutant(name, SAFEGUARDS, fields.pop("about"), fields.pop("caught_by"), (msgspec.convert(fields, MutantEdit),))
         for name, fields in tomllib.loads(SAFEGUARDS.read_text()).items()
     ]
 
 
-def break_safeguard(mutant: Mutant, writes: int) -> bool:
-    """Run the check on a copy of huton without one safeguard, and return whether it found a violation."""
+def break_safeguard(mutant: Mutant, scenario: str, options: list[str]) -> bool:
+    """Run *scenario* on a copy of huton without one safeguard, and return whether it found a violation."""
+    started_at = time.monotonic()
     with mutated_package(mutant) as directory:
-        if mutant.checks:
-            command, expected = ["pytest", "-q", "-o", f"pythonpath={directory} .", *mutant.checks], 1
-        else:
-            command = ["tests.direct_reads", f"--rounds={SAFEGUARD_ROUNDS}", f"--writes={writes}"]
-            expected = VIOLATION_EXIT_CODE
+        command = [sys.executable, "-P", "-m", "tests.direct_reads", scenario, *options]
         environment = {**os.environ, "PYTHONPATH": f"{directory}{os.pathsep}{ROOT}"}
-        result = subprocess.run(
-            [sys.executable, "-P", "-m", *command], cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True
-        )
-    is_caught = result.returncode == expected
-    evidence = mutant.checks[0] if mutant.checks else result.stdout.partition("\n")[0]
-    print(f"{mutant.name:<24} {'caught' if is_caught else 'NOT CAUGHT'}: {evidence[:120]}", flush=True)
+        result = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
+    is_caught = result.returncode == VIOLATION_EXIT_CODE
+    verdict, evidence = "caught" if is_caught else "NOT CAUGHT", " ".join(result.stdout.split())
+    print(f"{mutant.name:<24} {time.monotonic() - started_at:4.1f}s {verdict} by {evidence[:160]}", flush=True)
     return is_caught
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.direct_reads", description=__doc__.partition("\n\n")[2])
-    parser.add_argument("--rounds", type=int, default=10)
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"run only these scenarios, or '{ROUNDS}'")
+    parser.add_argument("--rounds", type=int, default=10, help="the number of random rounds")
     parser.add_argument("--writes", type=int, default=150, help="the length of each phase of a round")
     parser.add_argument("--broken", nargs="*", metavar="NAME", help="break these safeguards, or all, one at a time")
     arguments = parser.parse_args()
-    if arguments.broken is None:
-        return run_rounds(arguments.rounds, arguments.writes)
     mutants = {mutant.name: mutant for mutant in read_safeguards()}
-    results = [break_safeguard(mutants[name], arguments.writes) for name in arguments.broken or mutants]
-    return 0 if all(results) else 1
+    for given, known in ((arguments.scenarios, [*SCENARIOS, ROUNDS]), (arguments.broken or (), mutants)):
+        if unknown := [name for name in given if name not in known]:
+            parser.error(f"unknown name {unknown[0]!r}: choose from {', '.join(known)}")
+    scenarios = [name for name in arguments.scenarios or [*SCENARIOS, ROUNDS] if name != ROUNDS or arguments.rounds]
+
+    if arguments.broken is None:
+        logging.disable(logging.ERROR)
+        return max(
+            run_rounds(arguments.rounds, arguments.writes) if name == ROUNDS else run_scenario(name)
+            for name in scenarios
+        )
+    options = [f"--rounds={arguments.rounds}", f"--writes={arguments.writes}"]
+    results = [
+        break_safeguard(mutants[name], scenario, options)
+        for name in arguments.broken or mutants
+        for scenario in mutants[name].checks
+        if scenario in scenarios
+    ]
+    return 0 if results and all(results) else 1
 
 
 if __name__ == "__main__":

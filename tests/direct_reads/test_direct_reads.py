@@ -8,12 +8,13 @@ import sys
 import pytest
 
 from huton.sim.mutants import mutated_sources
-from tests.direct_reads.__main__ import ROOT, read_safeguards
+from tests.direct_reads.__main__ import ROOT, ROUNDS, read_safeguards
+from tests.direct_reads.scenarios import SCENARIOS
 
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_direct_reads_are_linearizable_while_processes_are_killed_and_members_join() -> None:
+def test_scenarios_and_one_random_round_find_no_violation() -> None:
     command = [sys.executable, "-m", "tests.direct_reads", "--rounds=1", "--writes=20"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
@@ -22,3 +23,10 @@ def test_direct_reads_are_linearizable_while_processes_are_killed_and_members_jo
 
 def test_each_broken_safeguard_still_matches_the_code() -> None:
     assert all(mutated_sources(mutant) for mutant in read_safeguards())
+
+
+def test_each_safeguard_has_a_scenario_and_each_scenario_a_safeguard() -> None:
+    scenarios = [set(mutant.checks) - {ROUNDS} for mutant in read_safeguards()]
+
+    assert all(scenarios)
+    assert set().union(*scenarios) == set(SCENARIOS)
