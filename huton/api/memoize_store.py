@@ -58,7 +58,7 @@ Other callers in the same process wait here, so that each process takes only one
 
 @attrs.frozen
 class ResultStore:
-    """The results in the bucket named *bucket*. The last three attributes are the validated arguments of ``memoize``."""
+    """The results in the bucket named *bucket*. The last three attributes are validated arguments of ``memoize``."""
 
     backend: NodeBackend
     bucket: bytes
