@@ -11,7 +11,17 @@ from typing import TYPE_CHECKING, Final
 
 import attr
 
-from huton.kv.commands import Acquire, AcquireAttempt, Release, Renew, TransactionCommand, Withdraw, decode_command
+from huton.errors import RemoteError
+from huton.kv.commands import (
+    Acquire,
+    AcquireAttempt,
+    ForceRelease,
+    Release,
+    Renew,
+    TransactionCommand,
+    Withdraw,
+    decode_command,
+)
 from huton.kv.conditions import LockHeld
 from huton.kv.results import ChangeResult, LockResult, TransactionResult, decode_result
 from huton.raft.effects import Persist
@@ -20,7 +30,7 @@ from huton.sim.checks.base import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
-from huton.sim.workloads.locks import LockClient
+from huton.sim.workloads.locks import LOCK_NAMES, LockClient
 from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
@@ -38,7 +48,7 @@ After this time, the waiting clients of the next node get their turn.
 HOLD_COMMAND_TAGS: Final = (16, 17, 19)
 """Tags of the commands that acquire or renew a lock."""
 
-LOCK_COMMAND_TAGS: Final = (11, 18, 20, *HOLD_COMMAND_TAGS)
+LOCK_COMMAND_TAGS: Final = (11, 18, 20, 21, *HOLD_COMMAND_TAGS)
 """Tags of all commands that can involve a lock."""
 
 DRIFT_MAX: Final = 0.004
@@ -84,6 +94,17 @@ class LockModel:
                 nodes.append(node)
         return self.expires_at + len(nodes) * QUEUE_GRACE_NS
 
+    def release(self, command: Release | Withdraw | ForceRelease, now: int) -> bool:
+        """Apply *command*, and return whether it frees the lock or removes a waiter."""
+        if isinstance(command, ForceRelease):
+            token = self.token if command.fence == self.fence and now < self.expires_at else b""
+        else:
+            token = command.token if isinstance(command, Release) else self.token_with_only_attempt(command.attempt)
+        if self.token == token and now < self.expires_at:
+            self.expires_at = now
+            return True
+        return self.dequeue(token, with_predecessors=False)
+
     def dequeue(self, token: bytes, *, with_predecessors: bool) -> bool:
         """Remove the client identified by *token* from the queue of waiters, and return whether it was queued."""
         for position, (other, _) in enumerate(self.queue):
@@ -105,7 +126,7 @@ class LockSafety(Check):
         super().__init__(world, run_state)
         self._locks: dict[bytes, LockModel] = {}
         self._last_revision = 0
-        self._enabled = world.options.workload.lockers > 0
+        self._enabled = world.options.workload.lockers + world.options.workload.apps > 0
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         if not self._enabled or context.revision <= self._last_revision:
@@ -115,27 +136,28 @@ class LockSafety(Check):
             return
         decoded, now = decode_command(command), context.cluster_time
         if isinstance(decoded, TransactionCommand):
-            for condition in decoded.conditions:
-                if isinstance(condition, LockHeld):
-                    self._check_guarded_write(condition, result, now)
+            for position, condition in enumerate(decoded.conditions):
+                # Any other name belongs to a semaphore, which has its own check.
+                if isinstance(condition, LockHeld) and condition.name in self._locks:
+                    self._check_guarded_write(condition, position, result, now)
             return
-        assert isinstance(decoded, Acquire | Renew | Release | Withdraw)
+        assert isinstance(decoded, Acquire | Renew | Release | Withdraw | ForceRelease)
         lock = self._locks.setdefault(decoded.name, LockModel())
         if now >= lock.available_at(b""):
             # The grace periods of all waiters have passed.
             lock.queue.clear()
-        outcome = decode_result(result)
-        if isinstance(decoded, Release | Withdraw):
-            assert isinstance(outcome, ChangeResult)
-            token = decoded.token if isinstance(decoded, Release) else lock.token_with_only_attempt(decoded.attempt)
-            holds = lock.token == token and now < lock.expires_at
-            if outcome.changed != (holds or lock.dequeue(token, with_predecessors=False)):
-                raise self.violation(f"{command!r} returns {outcome!r} at time {now}, but the model has {lock!r}")
-            if holds:
-                lock.expires_at = now
+        outcome = _decode(result)
+        if isinstance(decoded, Release | Withdraw | ForceRelease):
+            before = repr(lock)
+            if outcome != ChangeResult(lock.release(decoded, now)):
+                raise self.violation(f"{command!r} returns {outcome!r} at time {now}, but the model has {before}")
+            return
+        if (outcome is None) != (isinstance(decoded, Acquire) and self._finds_queue_full(decoded, lock, now)):
+            raise self.violation(f"{command!r} returns {result!r} at time {now}, but the model has {lock!r}")
+        if outcome is None:
             return
         assert isinstance(outcome, LockResult)
-        if isinstance(decoded, Acquire) and outcome.fence == context.revision:
+        if isinstance(decoded, Acquire) and outcome.fence == context.revision and decoded.name in LOCK_NAMES:
             self._check_prompt_handover(decoded, lock, now)
         if isinstance(decoded, Renew):
             holds = (lock.token, lock.fence) == (decoded.token, decoded.fence) and now < lock.expires_at
@@ -160,6 +182,11 @@ class LockSafety(Check):
         if expected:
             lock.token, lock.fence, lock.expires_at, lock.ttl = decoded.token, expected, now + ttl, ttl
 
+    def _finds_queue_full(self, acquire: Acquire, lock: LockModel, now: int) -> bool:
+        """Return whether *acquire* would join a queue that has reached a lowered limit."""
+        joins = acquire.waits and not lock.holds_or_waits(acquire.token, now) and now < lock.available_at(acquire.token)
+        return joins and 0 < self.world.options.limits.lock_waiters <= len(lock.queue)
+
     def _check_prompt_handover(self, acquire: Acquire, lock: LockModel, now: int) -> None:
         """Check that, in a healthy cluster, the first waiter acquires the lock promptly after it becomes free."""
         world = self.world
@@ -176,11 +203,12 @@ class LockSafety(Check):
                 f"the first waiter in a healthy cluster must get it within {QUEUE_GRACE_NS / SECOND:g} s: {lock!r}"
             )
 
-    def _check_guarded_write(self, condition: LockHeld, result: bytes, now: int) -> None:
-        outcome = decode_result(result)
-        lock = self._locks.get(condition.name, LockModel())
+    def _check_guarded_write(self, condition: LockHeld, position: int, result: bytes, now: int) -> None:
+        """Check the verdict on *condition*, which is at *position* among the conditions of a transaction."""
+        outcome, lock = _decode(result), self._locks[condition.name]
+        unmet = outcome.unmet if isinstance(outcome, TransactionResult) else None
         holds = lock.fence == condition.fence and now < lock.expires_at
-        if isinstance(outcome, TransactionResult) and (outcome.unmet is None) != holds:
+        if (unmet is None or unmet >= position) and (unmet != position) != holds:
             raise self.violation(
                 f"a write guarded by {condition!r} {'fails' if holds else 'succeeds'} at time {now}, but the "
                 f"model has {lock!r}"
@@ -194,13 +222,22 @@ class LockSafety(Check):
             return  # The clients had no time to clean up.
         cluster_time = max(self.run_state.cluster_times, default=0)
         vanished = [token for client in self.world.workloads_of(LockClient) for token in client.abandoned_tokens]
-        for name, lock in self._locks.items():
+        for name in LOCK_NAMES:
+            lock = self._locks.get(name, LockModel())
             left = [token for token, _ in lock.queue if cluster_time < lock.available_at(b"")]
             left += [lock.token] if cluster_time < lock.expires_at else []
             if not self.world.quorum_lost and not all(token in vanished for token in left):
                 raise self.violation(
                     f"no client wants lock {name!r} at time {cluster_time}, but the model still has {lock!r}"
                 )
+
+
+def _decode(result: bytes) -> object:
+    """Return the decoded *result* of a command, or None if the command failed."""
+    try:
+        return decode_result(result)
+    except RemoteError:
+        return None
 
 
 class LockLossDetected(Check):
@@ -227,7 +264,7 @@ class LockLossDetected(Check):
             return
         self._last_revision = context.revision
         if command[1] in HOLD_COMMAND_TAGS:
-            decoded, outcome = decode_command(command), decode_result(result)
+            decoded, outcome = decode_command(command), _decode(result)
             assert isinstance(decoded, Acquire | Renew)
             if isinstance(outcome, LockResult) and outcome.fence:
                 written = self._written_at.get(outcome.cluster_time, self.world.now)

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from huton.api.backend import submit, submit_transaction
 from huton.api.lock_lease import LockLease, local_lease
-from huton.errors import NotUpgraded, RequestError
+from huton.errors import NotUpgraded, Overloaded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
 from huton.kv.conditions import LockHeld
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LockClient"]
+__all__ = ["LOCK_NAMES", "LockClient"]
 
 LOCK_NAMES: Final = (b"nightly", b"nightly", b"mail")
 GUARDED_BUCKET: Final = b"held"
@@ -56,9 +56,11 @@ class LockClient:
         abandoned_tokens: the tokens of the acquisitions, granted or still waiting, that the client never released.
     """
 
+    letter: ClassVar[str] = "l"
+
     def __init__(self, world: BaseWorld, number: int) -> None:
         self._world = world
-        self.name = f"l{number}"
+        self.name = f"{self.letter}{number}"
         self._count = 0
         self.open = 0
         # The lease that the client believes it holds, the lock's name, and the member and process in which the client
@@ -169,7 +171,9 @@ class LockClient:
             self.abandoned_tokens[token] = None
             raise
         except RequestError as error:
-            world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)
+            # With a lowered limit, the lock's queue may be full.
+            if not (isinstance(error, Overloaded) and world.options.limits.lock_waiters):
+                world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)
         lease.end()
         if abandon % 8 == 0 and not world.healed:
             self.abandoned_tokens[token] = None

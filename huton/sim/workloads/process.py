@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from huton.api.backend import WriteBackend
 from huton.errors import CommandFailed, NoLeader, OutcomeUnknown
 from huton.eventloop.coroutines import CallbackFuture
-from huton.kv.commands import VALUE_BYTES_MAX, LockCommand, decode_command
+from huton.kv.commands import VALUE_BYTES_MAX, Hit, LockCommand, decode_command
 from huton.replica import Answer, CommandSource, LocalReadReady, Overtaken, Replica
 from huton.replica.change_history import ChangeHistory
 from huton.replica.watchers import Watcher, Watchers
@@ -104,8 +104,8 @@ class ProcessBackend:
         member, checks = self._member, self._world.checks
         data = self.command = command if isinstance(command, bytes) else command()
         result = (await self._request(lambda on_done: member.submit(data, on_done))).result  # type: ignore[union-attr]
-        if isinstance(decode_command(data), LockCommand):
-            pass  # The checks identify a command by its bytes, and lock commands are not unique.
+        if isinstance(decode_command(data), LockCommand | Hit):
+            pass  # The checks identify a command by its bytes, and these commands are not unique.
         elif isinstance(result, bytes | CommandFailed):
             checks.on_write_acknowledged(member, data)
         elif not isinstance(result, OutcomeUnknown | Overtaken):
