@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from huton.kv.backup import BucketChunk, iter_live_keys, restored_records
+from huton.kv.backup import BackupRecord, iter_backup_records, restored_records
 from huton.kv.machine import KeyValueMachine
 from huton.raft.types import (
     DATA_VERSION,
@@ -59,17 +59,17 @@ The counter wraps around to 0 when it reaches this number.
 """
 
 
-def initial_state_records(groups: Iterable[BucketChunk], revision: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the initial state of a new cluster that holds the keys in *groups*, as (key, value) storage records.
+def initial_state_records(records: Iterable[BackupRecord], revision: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the initial state of a new cluster that holds the backed-up *records*, as (key, value) storage records.
 
-    The records are unique but unordered.
+    The storage records are unique but unordered.
 
     Args:
-        groups: the keys, in chunks. All chunks of one bucket must be consecutive.
+        records: the keys in chunks, and the size limits. All chunks of one bucket must be consecutive.
         revision: the last known revision of the old cluster.
     """
     yield revision_record(revision + REVISION_BUMP)
-    yield from restored_records(groups, DATA_VERSION)
+    yield from restored_records(records, DATA_VERSION)
 
 
 def next_cluster_info(previous: ClusterInfo, me: Member, randbytes: Callable[[int], bytes]) -> ClusterInfo:
@@ -130,9 +130,4 @@ def inherited_state_records(applied: AppliedState) -> Iterator[tuple[bytes, byte
     """
     state = applied.overlay
     revision = applied.revisions.last if applied.revisions.is_counted else applied.index
-    return initial_state_records(_groups(state), revision)
-
-
-def _groups(state: LiveState) -> Iterator[BucketChunk]:
-    for group, _ in iter_live_keys(state, state.cluster_time):
-        yield group
+    return initial_state_records(iter_backup_records(state), revision)

@@ -2,12 +2,17 @@
 
 The format is independent of the on-disk state layout, so that all later versions can read it. docs/formats.md,
 "Backups", specifies it; tests/repository/test_formats_page.py checks the code against it.
+
+Version 1 of the format holds only keys. Version 2 adds *records*, each with a tag that says what kind of record it is.
+To back up something new, declare a ``TaggedRecord``, yield it from ``_iter_tagged_records``, and convert it in
+``restored_records``. A state without such records is written as version 1, so that older releases can read its backup.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from struct import Struct
 from typing import BinaryIO, Final, TypeVar
 from zlib import crc32
@@ -15,6 +20,7 @@ from zlib import crc32
 import msgspec
 
 from huton.errors import CorruptRecord, FormatTooNew
+from huton.kv.field_types import BucketName, SizeLimit
 from huton.kv.keyspace import (
     BUCKET_COUNT,
     LAST_BUCKET_NUMBER_KEY,
@@ -31,12 +37,25 @@ from huton.kv.keyspace import (
     record_value,
     remaining_ns,
 )
+from huton.kv.size_limit import HAS_BACKLOG_KEY, limited_buckets, restored_account
 from huton.kv.ttl import pack_time
 from huton.statemachine import StateReader
 
-__all__ = ["BackupKey", "BackupReader", "BucketChunk", "backup_blocks", "iter_live_keys", "restored_records"]
+__all__ = [
+    "BackupKey",
+    "BackupReader",
+    "BackupRecord",
+    "BucketChunk",
+    "SizeLimitRecord",
+    "backup_blocks",
+    "iter_backup_records",
+    "restored_records",
+]
 
-FIRST_LINE: Final = b"huton-backup 1\n"
+FIRST_LINE: Final = b"huton-backup %d\n"
+
+FORMAT_VERSION: Final = 2
+"""The newest version of the backup format."""
 
 BLOCK_PREFIX: Final = Struct(">II")
 """A backup block's header: its payload size and checksum. The checksum is seeded with the previous block's."""
@@ -46,12 +65,16 @@ T = TypeVar("T")
 HEADER_BLOCK: Final = 1
 KEYS_BLOCK: Final = 2
 END_BLOCK: Final = 3
+RECORDS_BLOCK: Final = 4
 
-BLOCK_BYTES: Final = 1 << 16
+BLOCK_BYTES: int = 1 << 16
 """A backup block is complete once this many bytes of state were read for it.
 
 Reading that much pauses the event loop for about 1 ms.
 """
+
+BLOCK_RECORDS: Final = 256
+"""The maximum number of tagged records in one backup block."""
 
 BLOCK_BYTES_MAX: Final = 1 << 26
 """The maximum size of a backup block: more than ``BLOCK_BYTES`` plus the largest value."""
@@ -68,9 +91,23 @@ The TTL is packed as in ``huton.kv.ttl``; 0 means no expiry.
 BucketChunk = tuple[bytes, list[BackupKey]]
 """A bucket name and a batch of that bucket's keys."""
 
+
+class SizeLimitRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
+    """The size limit of a bucket, which need not have any keys."""
+
+    bucket: BucketName
+    limit: SizeLimit
+
+
+TaggedRecord = SizeLimitRecord
+"""The kinds of records that a backup holds besides keys. Never reuse a tag, or change a released record's fields."""
+
+BackupRecord = BucketChunk | TaggedRecord
+
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _HEADER_DECODER: Final = msgspec.msgpack.Decoder(tuple[int, bytes, int])
 _KEYS_DECODER: Final = msgspec.msgpack.Decoder(list[BucketChunk])
+_RECORDS_DECODER: Final = msgspec.msgpack.Decoder(list[TaggedRecord])
 _END_DECODER: Final = msgspec.msgpack.Decoder(tuple[int])
 
 
@@ -86,12 +123,19 @@ def backup_blocks(
         cluster_id: the id of the cluster.
         written_ns: the wall-clock time of the backup, in nanoseconds since 1970.
     """
-    checksum, count = crc32(FIRST_LINE), 0
+    tagged = _iter_tagged_records(state)
+    records = list(islice(tagged, BLOCK_RECORDS))
+    first_line = FIRST_LINE % (FORMAT_VERSION if records else 1)
+    checksum, count = crc32(first_line), 0
     block, checksum = _encode_block(checksum, HEADER_BLOCK, (revision, cluster_id, written_ns))
-    yield FIRST_LINE + block
+    yield first_line + block
+    while records:
+        block, checksum = _encode_block(checksum, RECORDS_BLOCK, records)
+        yield block
+        records = list(islice(tagged, BLOCK_RECORDS))
     chunks: list[BucketChunk] = []
     size = 0
-    for chunk, bytes_read in iter_live_keys(state, cluster_time):
+    for chunk, bytes_read in _iter_live_keys(state, cluster_time):
         if chunk[1]:
             chunks.append(chunk)
             count += len(chunk[1])
@@ -107,7 +151,19 @@ def backup_blocks(
     yield _encode_block(checksum, END_BLOCK, (count,))[0]
 
 
-def iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[BucketChunk, int]]:
+def iter_backup_records(state: StateReader) -> Iterator[BackupRecord]:
+    """Yield what ``BackupReader.records`` would read from a backup of *state*."""
+    yield from _iter_tagged_records(state)
+    for chunk, _ in _iter_live_keys(state, state.cluster_time):
+        yield chunk
+
+
+def _iter_tagged_records(state: StateReader) -> Iterator[TaggedRecord]:
+    for bucket, limit, _, _ in limited_buckets(state):
+        yield SizeLimitRecord(bucket, limit)
+
+
+def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[BucketChunk, int]]:
     """Yield the unexpired keys of *state* in batches. All keys in a batch belong to the same bucket.
 
     Each batch comes with the number of bytes that were read to produce it.
@@ -168,11 +224,12 @@ class BackupReader:
         line = file.readline(40)
         match = re.fullmatch(rb"huton-backup ([1-9][0-9]{0,8})\n", line)
         if match is None:
-            if FIRST_LINE.startswith(line):
+            if any((FIRST_LINE % version).startswith(line) for version in range(1, FORMAT_VERSION + 1)):
                 raise _truncated_error(len(line))
             raise CorruptRecord("not a huton backup: the file does not start with 'huton-backup'")
-        if line != FIRST_LINE:
-            raise FormatTooNew(f"backup format version {int(match[1])} requires a newer version of huton")
+        self._version = int(match[1])
+        if self._version > FORMAT_VERSION:
+            raise FormatTooNew(f"backup format version {self._version} requires a newer version of huton")
         # The offsets of the last block that was read and of the next block.
         self._block_offset, self._next_offset = 0, len(line)
         self._checksum = crc32(line)
@@ -182,9 +239,23 @@ class BackupReader:
         self.revision, self.cluster_id, self.written_ns = self._decode(_HEADER_DECODER, content)
 
     def chunks(self) -> Iterator[BucketChunk]:
-        """Yield all keys in batches, ordered by bucket and key. Each batch is verified before it is yielded."""
-        count, last = 0, (b"", b"")
-        for content in self._read_key_blocks():
+        """Yield all keys in batches, as ``records`` does, and skip the other records."""
+        return (record for record in self.records() if isinstance(record, tuple))
+
+    def records(self) -> Iterator[BackupRecord]:
+        """Yield the tagged records, and all keys in batches. Each item is verified before it is yielded.
+
+        The keys are ordered by bucket and key.
+        """
+        count, last, last_limited = 0, (b"", b""), b""
+        for kind, content in self._read_data_blocks():
+            if kind == RECORDS_BLOCK:
+                for record in self._decode(_RECORDS_DECODER, content):
+                    if record.bucket <= last_limited:
+                        raise self._malformed_error()
+                    last_limited = record.bucket
+                    yield record
+                continue
             for bucket, keys in self._decode(_KEYS_DECODER, content):
                 for item in keys:
                     position = bucket, item[0]
@@ -198,19 +269,19 @@ class BackupReader:
 
     def check(self) -> int:
         """Verify the rest of the backup and return its number of keys."""
-        for _ in self._read_key_blocks():
+        for _ in self._read_data_blocks():
             pass
         return self._count
 
-    def _read_key_blocks(self) -> Iterator[bytes]:
-        """Yield the contents of each backup block that holds keys, then read the block that ends the backup."""
+    def _read_data_blocks(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the kind and content of each block of keys or records, then read the block that ends the backup."""
         while True:
             kind, content = self._read_block()
             if kind == END_BLOCK:
                 break
-            if kind != KEYS_BLOCK:
+            if kind != KEYS_BLOCK and (kind != RECORDS_BLOCK or self._version == 1):
                 raise self._malformed_error()
-            yield content
+            yield kind, content
         (self._count,) = self._decode(_END_DECODER, content)
         if self._file.read(1):
             raise CorruptRecord(f"unexpected data after the end of the backup, at byte {self._next_offset}")
@@ -249,18 +320,25 @@ class BackupReader:
 # Convert a backup to the initial state of a restored cluster, in the layout of ``huton.kv.keyspace``.
 
 
-def restored_records(chunks: Iterable[BucketChunk], data_version: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the state records that store the backed-up keys in *chunks*, for a new cluster whose clock starts at 0.
+def restored_records(records: Iterable[BackupRecord], data_version: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the state records that store the backed-up *records*, for a new cluster whose clock starts at 0.
 
-    The records are unique but unordered. Keys keep their revisions and remaining TTLs.
+    The state records are unique but unordered. Keys keep their revisions and remaining TTLs. The new cluster measures
+    the buckets with a size limit in the background.
 
     Args:
-        chunks: the keys. All chunks of one bucket must be consecutive.
+        records: the contents of a backup. All chunks of one bucket must be consecutive.
         data_version: the data version to write; at least 2.
     """
     number, count = 0, 0
     name = prefix = earliest_expiry = b""
-    for bucket, keys in chunks:
+    has_limits = False
+    for record in records:
+        if isinstance(record, SizeLimitRecord):
+            has_limits = True
+            yield from restored_account(record.bucket, record.limit)
+            continue
+        bucket, keys = record
         if bucket != name:
             if count:
                 yield bucket_key(name), BUCKET_COUNT.pack(count) + prefix
@@ -281,3 +359,5 @@ def restored_records(chunks: Iterable[BucketChunk], data_version: int) -> Iterat
         yield LAST_BUCKET_NUMBER_KEY, number.to_bytes(8, "big")
     if earliest_expiry:
         yield NEXT_EXPIRY_KEY, earliest_expiry
+    if has_limits:
+        yield HAS_BACKLOG_KEY, b""

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
 import attrs
-import msgspec
 
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.declarations import LogCommand
-from huton.kv.field_types import BucketName
+from huton.kv.field_types import BucketName, SizeLimit
 from huton.kv.keyspace import count_keys
-from huton.kv.limits import INTEGER_MAX
 from huton.kv.results import ChangeResult
 from huton.kv.size_limit import SIZE_LIMITS_SINCE, read_account
 from huton.statemachine import ApplyContext, StateReader, StateWriter
@@ -26,7 +22,7 @@ class SetSizeLimit(LogCommand, frozen=True, tag=23):
     """
 
     bucket: BucketName
-    limit: Annotated[int, msgspec.Meta(ge=1, le=INTEGER_MAX)] | None
+    limit: SizeLimit | None
 
     since = SIZE_LIMITS_SINCE
 

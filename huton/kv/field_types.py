@@ -32,6 +32,7 @@ __all__ = [
     "RangeBound",
     "Revision",
     "Size",
+    "SizeLimit",
     "Ttl",
 ]
 
@@ -43,6 +44,7 @@ OneToKeysMax = msgspec.Meta(min_length=1, max_length=KEYS_MAX)
 Keys = Annotated[tuple[Key, ...], OneToKeysMax]
 Revision = Annotated[int, msgspec.Meta(ge=0, le=INTEGER_MAX)]
 Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 32)]
+SizeLimit = Annotated[int, msgspec.Meta(ge=1, le=INTEGER_MAX)]
 Integer = Annotated[int, msgspec.Meta(ge=INTEGER_MIN, le=INTEGER_MAX)]
 Ttl = Annotated[int, msgspec.Meta(ge=1, le=TTL_NS_MAX)]
 PackedTime = Annotated[int, msgspec.Meta(ge=0)]

@@ -50,7 +50,7 @@ def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:
     """
     with _open_backup(path) as file:
         backup = BackupReader(file)
-        yield from initial_state_records(backup.chunks(), backup.revision)
+        yield from initial_state_records(backup.records(), backup.revision)
         log.info("restored %s, a backup of cluster %s at revision %d", path, backup.cluster_id.hex(), backup.revision)
 
 
