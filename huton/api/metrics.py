@@ -87,6 +87,8 @@ class Metrics:
         clients: an agent's counters for "redis" and "http"; empty for an embedded node.
         wrong_passwords, wrong_tokens: the numbers of failed authentication attempts by clients.
         keys: the number of keys in each of the first 100 buckets.
+        evicted_keys: for the first 100 buckets that have a size limit, the number of unexpired keys that the cluster
+            has evicted since the bucket got a limit.
     """
 
     status: NodeStatus
@@ -107,6 +109,7 @@ class Metrics:
     wrong_passwords: int
     wrong_tokens: int
     keys: Mapping[bytes, int] = attrs.field(factory=dict)
+    evicted_keys: Mapping[bytes, int] = attrs.field(factory=dict)
 
     @property
     def log_free_bytes(self) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 import attrs
@@ -14,6 +15,7 @@ from huton.api.status import MemberReport, MemberStatus, NodeStatus, StatusDetai
 from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN, RateLimitedLog
 from huton.errors import CorruptRecord, NoLeader
 from huton.kv.keyspace import bucket_counts
+from huton.kv.size_limit import limited_buckets
 from huton.node.core import NodeCore
 from huton.node.histogram import BOUNDS_NS, LatencyHistogram
 from huton.node.interface import Core
@@ -125,7 +127,9 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
     """
     core.guard.check_task()
     with suppress(NoLeader):  # The node has no cluster yet, or is receiving a snapshot.
-        metrics = attrs.evolve(metrics, keys=dict(bucket_counts(core.state(), BUCKETS_MAX)))
+        state = core.state()
+        evicted = {name: count for name, _, _, count in islice(limited_buckets(state), BUCKETS_MAX)}
+        metrics = attrs.evolve(metrics, keys=dict(bucket_counts(state, BUCKETS_MAX)), evicted_keys=evicted)
     try:
         free_space = await core.free_space()
     except CorruptRecord:

@@ -250,6 +250,15 @@ class HttpClient:
             response = _read_response(stream)
         self._raise_for_status(response)
 
+    def usage(self, bucket: str) -> dict[str, Any]:
+        """Return the number of keys in *bucket*, its size and its size limit."""
+        return self._get_json(f"{_bucket_path(bucket)}/usage", "keys", "size", "size_limit")
+
+    def set_size_limit(self, bucket: str, limit: int | None) -> None:
+        """Set the size limit of *bucket* in bytes, or remove it if *limit* is None."""
+        method, query = ("DELETE", "") if limit is None else ("PUT", f"?bytes={limit}")
+        self._request_no_content(method, f"{_bucket_path(bucket)}/size-limit{query}")
+
     def locks(self) -> Iterator[dict[str, Any]]:
         """Yield the locks that have a holder or waiters, from ``/v1/locks``."""
         query = ""
@@ -418,9 +427,13 @@ def _is_local(address: Address) -> bool:
         return False
 
 
-def _keys_path(bucket: str, key: bytes | None = None) -> str:
+def _bucket_path(bucket: str) -> str:
     # A shell argument may not be valid UTF-8; fsencode restores its original bytes.
-    keys = f"/v1/buckets/{quote(os.fsencode(bucket), safe='')}/keys"
+    return f"/v1/buckets/{quote(os.fsencode(bucket), safe='')}"
+
+
+def _keys_path(bucket: str, key: bytes | None = None) -> str:
+    keys = f"{_bucket_path(bucket)}/keys"
     return keys if key is None else f"{keys}/{quote(key, safe='')}"
 
 

@@ -21,6 +21,7 @@ from huton.cli.locks import locks
 from huton.cli.members import members, transfer
 from huton.cli.options import EXIT_OUTPUT_FAILED
 from huton.cli.recover import recover
+from huton.cli.size_limit import size_limit
 from huton.cli.status import status
 from huton.cli.watch import watch
 
@@ -89,6 +90,7 @@ def demo(once: bool) -> None:
 
 
 for command in (
-    *(agent, status, get, set_, delete, scan, watch, import_, export, backup, recover, locks, members, transfer),
+    *(agent, status, get, set_, delete, scan, watch, size_limit),
+    *(import_, export, backup, recover, locks, members, transfer),
 ):
     main.add_command(command)

@@ -23,6 +23,7 @@ from huton.errors import (
     Overloaded,
     RequestError,
     StorageFull,
+    ValueTooLarge,
 )
 
 __all__ = [
@@ -49,6 +50,7 @@ _ERROR_STATUSES: Final[tuple[tuple[type[RequestError], int, str], ...]] = (
     (LockTaken, 409, "lock-taken"),
     (NotUpgraded, 409, "not-upgraded"),
     (OrderRefused, 409, "order-refused"),
+    (ValueTooLarge, 413, ValueTooLarge.CODE),
     (InvalidRequest, 400, "invalid-request"),
 )
 

@@ -65,7 +65,7 @@ def _format_metrics(metrics: Metrics) -> Iterator[str]:
         *_cluster_metrics(metrics),
         *_disk_metrics(metrics),
         *_client_metrics(metrics),
-        _bucket_metrics(metrics),
+        *_bucket_metrics(metrics),
     ):
         yield from family.lines()
     for name, help, histogram in (
@@ -189,18 +189,25 @@ def _client_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     )
 
 
-def _bucket_metrics(metrics: Metrics) -> MetricFamily:
+def _bucket_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
+    yield MetricFamily(
+        "huton_keys", "gauge", "Number of keys per bucket, for the first 100 buckets.", _per_bucket(metrics.keys)
+    )
+    yield MetricFamily(
+        "huton_evicted_keys_total",
+        "counter",
+        "Unexpired keys that the cluster has evicted, for the first 100 buckets with a size limit.",
+        _per_bucket(metrics.evicted_keys),
+    )
+
+
+def _per_bucket(counts: Mapping[bytes, int]) -> list[tuple[dict[str, str], int]]:
     found: dict[str, int] = {}
-    for name, count in metrics.keys.items():
+    for name, count in counts.items():
         # Bucket names that decode to the same text share one series.
         text = name.decode("utf-8", "backslashreplace")
         found[text] = found.get(text, 0) + count
-    return MetricFamily(
-        "huton_keys",
-        "gauge",
-        "Number of keys per bucket, for the first 100 buckets.",
-        [({"bucket": name}, count) for name, count in found.items()],
-    )
+    return [({"bucket": name}, count) for name, count in found.items()]
 
 
 def _format_histogram(name: str, help: str, histogram: Histogram) -> Iterator[str]:

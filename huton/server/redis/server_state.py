@@ -9,7 +9,16 @@ import attrs
 
 from huton.api.backend import WatchBackend
 from huton.api.status import NodeStatus
-from huton.errors import CommandFailed, NoLeader, NotAnInteger, OutcomeUnknown, Overloaded, RequestError, StorageFull
+from huton.errors import (
+    CommandFailed,
+    NoLeader,
+    NotAnInteger,
+    OutcomeUnknown,
+    Overloaded,
+    RequestError,
+    StorageFull,
+    ValueTooLarge,
+)
 from huton.eventloop.env import Env
 from huton.kv.results import NOT_A_NUMBER, VALUE_TOO_LONG
 from huton.server.common.listener import ConnectionStats
@@ -39,6 +48,7 @@ _ERROR_PREFIXES: Final[tuple[tuple[type[RequestError], str], ...]] = (
     (OutcomeUnknown, "OUTCOMEUNKNOWN"),
     (Overloaded, "OVERLOADED"),
     (StorageFull, "STORAGEFULL"),
+    (ValueTooLarge, "OOM"),
 )
 
 _REDIS_WORDED_CODES: Final = (VALUE_TOO_LONG, NOT_A_NUMBER)

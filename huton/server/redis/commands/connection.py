@@ -5,10 +5,12 @@ from __future__ import annotations
 import hmac
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 from urllib.parse import quote_from_bytes
 
-from huton.errors import InvalidRequest
+from huton.errors import InvalidRequest, NoLeader
+from huton.kv.buckets import bucket_usage
 from huton.server.redis.command_spec import ADMIN, ALWAYS, CONNECTION, GENERIC, HIDDEN, SERVER, LocalCommand
 from huton.server.redis.commands.info import DATABASES, REDIS_VERSION, redis_role
 from huton.server.redis.numbers import parse_integer
@@ -232,4 +234,8 @@ def config(session: RedisSession, command: Command) -> Reply:
         return unknown_subcommand(command, "GET with a pattern")
     patterns = [compile_pattern(pattern.lower()) for pattern in command[2:]]
     settings = {**_CONFIG, b"maxclients": str(session.server.stats.connections_max).encode()}
+    with suppress(NoLeader):  # The node is not in a cluster yet.
+        if limit := bucket_usage(session.backend.state(), session.bucket).size_limit:
+            # Task queues read the policy to warn that their jobs may be evicted.
+            settings |= {b"maxmemory": b"%d" % limit, b"maxmemory-policy": b"allkeys-lru"}
     return {name: text for name, text in settings.items() if any(pattern.matches(name) for pattern in patterns)}

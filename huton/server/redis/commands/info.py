@@ -8,6 +8,7 @@ from typing import Final
 
 from huton.errors import NoLeader
 from huton.kv.keyspace import count_keys
+from huton.kv.size_limit import limited_buckets
 from huton.server.redis.command_spec import ADMIN, SERVER, LocalCommand
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.server_state import ServerState
@@ -66,7 +67,15 @@ def _stats_section(server: ServerState) -> Mapping[str, object]:
         "total_commands_processed": server.commands_processed,
         "acl_access_denied_auth": server.stats.wrong_passwords,
         "unfinished_scans": len(server.cursors),
+        "evicted_keys": _count_evicted_keys(server),
     }
+
+
+def _count_evicted_keys(server: ServerState) -> int:
+    try:
+        return sum([evicted for _, _, _, evicted in limited_buckets(server.backend.state())])
+    except NoLeader:
+        return 0  # The node is not in a cluster yet.
 
 
 def _replication_section(server: ServerState) -> Mapping[str, object]:
