@@ -205,9 +205,11 @@ async def connect(
 
 @asynccontextmanager
 async def _connect(config: ClientConfig) -> AsyncIterator[Node]:
-    process = simulated_process.get()
-    if process is not None:
-        process.refuse("huton.connect")
+    if simulated_process.get() is not None:
+        # A simulated client talks to the member on which its program runs.
+        async with open_node(Config(name="client", data_dir="client", expect=1)) as node:
+            yield node
+        return
     from huton.api.remote.open import open_cluster
 
     async with open_cluster(config) as backend:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from huton.config import Config
 
@@ -21,10 +21,6 @@ class SimulationHook(Protocol):
 
     def join(self, config: Config) -> InProcessBackend:
         """Return the backend of this process's simulated node, or raise an error if *config* cannot be simulated."""
-        ...
-
-    def refuse(self, what: str) -> NoReturn:
-        """Raise an error saying that the feature described by *what* is not available in a simulation."""
         ...
 
     def local(self, factory: Callable[[], T]) -> T:

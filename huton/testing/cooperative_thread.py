@@ -1,4 +1,4 @@
-"""Cooperative threads for simulated processes. Each runs one event loop, and only one thread runs at a time.
+"""Cooperative threads for simulated processes. Only one of them runs at a time.
 
 A program runs until all its tasks are blocked, then yields with ``CooperativeThread.wait``. The scheduler picks the
 next thread with ``CooperativeThread.resume``. A crash is simulated by never resuming a thread.
@@ -9,12 +9,24 @@ from __future__ import annotations
 import sys
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final
 
 from huton.errors import HutonError
 
-__all__ = ["NEVER", "CooperativeThread", "DriverThread", "Killed", "NotSimulated", "StuckProgram", "current"]
+__all__ = [
+    "NEVER",
+    "CooperativeThread",
+    "DriverThread",
+    "Killed",
+    "NotSimulated",
+    "StuckProgram",
+    "activity",
+    "current",
+    "unsimulated",
+]
 
 NEVER: Final = 1 << 62
 """A deadline that is never reached."""
@@ -51,6 +63,19 @@ class _CurrentThread(threading.local):
 current: Final = _CurrentThread()
 """``current.thread`` is the ``CooperativeThread`` that the calling OS thread runs, or None."""
 
+activity: Final[ContextVar[str]] = ContextVar("activity", default="")
+"""The name of the HTTP request that the calling code handles, such as "request 7", or an empty string."""
+
+
+@contextmanager
+def unsimulated() -> Iterator[None]:
+    """Give the calling thread real locks, sockets and threads inside the block."""
+    thread, current.thread = current.thread, None
+    try:
+        yield
+    finally:
+        current.thread = thread
+
 
 class CooperativeThread:
     """One thread of a simulated process.
@@ -66,8 +91,10 @@ class CooperativeThread:
         done: whether the thread has finished. ``error`` holds its exception, if any.
         terminating: whether the thread is unwinding. Its cleanup code has no effect on the cluster.
         in_user_code: whether it is running the user's program, as opposed to setting up or closing its event loop.
-            Only user code is barred from using sockets, threads and so on.
+            Only user code is barred from using sockets, subprocesses and so on.
         is_sync: whether it has no event loop. Such a thread is terminated by raising ``Killed``.
+        is_blocked: whether it is waiting for another thread, in ``block``.
+        trio_parent: the thread whose trio event loop started this thread as a worker, if any.
     """
 
     def __init__(self, name: str, body: Callable[[CooperativeThread], object], now: Callable[[], int]) -> None:
@@ -78,6 +105,8 @@ class CooperativeThread:
         self.terminating = False
         self.in_user_code = False
         self.is_sync = False
+        self.is_blocked = False
+        self.trio_parent: CooperativeThread | None = None
         self.error: BaseException | None = None
         self._body = body
         self._now = now
@@ -85,9 +114,11 @@ class CooperativeThread:
         self._skipped_ns = 0
         self._shutdown_waits = 0
         self._os_thread: threading.Thread | None = None
-        self._resume_lock = threading.Lock()
+        self._is_killed = False
+        with unsimulated():
+            self._resume_lock = threading.Lock()
+            self._yield_lock = threading.Lock()
         self._resume_lock.acquire()
-        self._yield_lock = threading.Lock()
         self._yield_lock.acquire()
 
     @property
@@ -113,8 +144,8 @@ class CooperativeThread:
             StuckProgram: the thread did neither within ``STUCK_TIMEOUT_S``.
         """
         if self._os_thread is None:
-            self._os_thread = threading.Thread(target=self._run, name=f"huton: {self.name}", daemon=True)
-            self._os_thread.start()
+            self.start_in(threading.Thread(name=f"huton: {self.name}"))
+        assert self._os_thread is not None
         self._resume_lock.release()
         if not self._yield_lock.acquire(timeout=STUCK_TIMEOUT_S):
             # A running thread cannot be stopped, so abandon it.
@@ -126,13 +157,31 @@ class CooperativeThread:
                 f"blocked in a real call at\n{stack}"
             )
 
+    def start_in(self, os_thread: threading.Thread) -> None:
+        """Start *os_thread* as the OS thread of this thread. It does nothing until the first ``resume``."""
+        with unsimulated():
+            os_thread.daemon = True
+            vars(os_thread)["run"] = self._run
+            os_thread.start()
+        self._os_thread = os_thread
+
     def terminate(self) -> None:
-        """Unwind the thread. Its ``finally`` blocks run but have no effect on the cluster."""
-        if self._os_thread is None:
-            self.done = True
-        if not self.done:
-            self.terminating = True
-            self.resume()
+        """Make the thread unwind when it is resumed. Its ``finally`` blocks run but have no effect on the cluster.
+
+        A thread that is waiting for another thread keeps waiting, because it may be an idle worker that the cleanup
+        code needs. ``kill`` ends that wait.
+        """
+        self.terminating = True
+        self.wake_at = NEVER if self.is_blocked else 0
+
+    def kill(self) -> None:
+        """Make this terminating thread raise ``Killed`` instead of waiting for another thread."""
+        self._is_killed = True
+        self.wake()
+
+    def wake(self) -> None:
+        """End this thread's wait in ``block``."""
+        self.wake_at = 0
 
     def send(self, callback: Callable[[], object] = lambda: None) -> None:
         """Queue *callback* to run in this thread. Only the currently running thread may call this."""
@@ -144,14 +193,14 @@ class CooperativeThread:
         current.thread = self
         self._resume_lock.acquire()
         try:
-            if not self.terminating:
-                self._body(self)
+            self._body(self)
         except Killed:
             pass
         except BaseException as error:
             self.error = error
         finally:
             self.done = True
+            current.thread = None
             self._yield_lock.release()
 
     def wait(self, until: int, *, wake_on_callback: bool = True) -> None:
@@ -167,6 +216,16 @@ class CooperativeThread:
         if self.terminating and self.is_sync:
             raise Killed
 
+    def block(self, until: int) -> None:
+        """Yield to the scheduler until another thread calls ``wake``, or until the virtual time *until*."""
+        if not self._is_killed:
+            self.wake_at, self._wake_on_callback = NEVER if self.terminating else until, False
+            self.is_blocked = True
+            self._yield_to_scheduler()
+            self.is_blocked = False
+        if self._is_killed:
+            raise Killed
+
     def _yield_to_scheduler(self) -> None:
         self._yield_lock.release()
         self._resume_lock.acquire()
@@ -178,14 +237,18 @@ class CooperativeThread:
         the thread's requests get no replies.
         """
         self._shutdown_waits += 1
-        if self.callbacks:
-            return
-        if until >= NEVER or self._shutdown_waits > SHUTDOWN_WAITS_MAX:
-            # The wait would never end, so abandon the thread.
+        if self._shutdown_waits > SHUTDOWN_WAITS_MAX:
             self.done = True
             while True:
                 self._yield_to_scheduler()
-        self._skipped_ns += max(0, until - self.now)
+        if self.callbacks:
+            return
+        if until < NEVER:
+            self._skipped_ns += max(0, until - self.now)
+        else:
+            # Only a worker thread can end this wait. If none does, the thread is abandoned.
+            self.wake_at, self._wake_on_callback = NEVER, True
+            self._yield_to_scheduler()
 
     def sleep(self, seconds: float) -> None:
         """Block for *seconds* of virtual time, like ``time.sleep``."""
@@ -220,5 +283,5 @@ class DriverThread(CooperativeThread):
             self.wake_at, self._wake_on_callback = until, wake_on_callback
             self._drive(self)
 
-    def terminate(self) -> None:
-        self.terminating = True
+    def block(self, until: int) -> None:
+        self.wait(until, wake_on_callback=False)

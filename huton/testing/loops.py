@@ -9,7 +9,7 @@ import asyncio
 import selectors
 import sys
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextvars import Context
 from functools import cache
 from importlib.metadata import entry_points
@@ -22,15 +22,23 @@ import attrs
 import trio
 import trio.testing
 
-from huton.testing.cooperative_thread import NEVER, CooperativeThread
+from huton.testing.cooperative_thread import NEVER, CooperativeThread, unsimulated
 
-__all__ = ["LOOP_ADAPTERS", "LoopAdapter", "LoopKind", "trio_scheduler_rng", "user_stack"]
+__all__ = ["LOOP_ADAPTERS", "LoopAdapter", "LoopKind", "VirtualTimeLoop", "trio_scheduler_rng", "user_stack"]
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 LoopKind = Literal["trio", "asyncio", "plain"]
 """The event loop of a program; "plain" for a synchronous function."""
+
+WORKER_THREADS_MAX: Final = 32
+"""The size of asyncio's default thread pool. The standard size depends on the machine."""
+
+BUSY_ITERATIONS_MAX: Final = 1_000
+"""An asyncio loop that has run this many iterations without waiting lets other threads run, for ``BUSY_WAIT_S``."""
+
+BUSY_WAIT_S: Final = 0.001
 
 
 @attrs.frozen
@@ -75,7 +83,8 @@ async def _drive_clock(thread: CooperativeThread, clock: trio.testing.MockClock,
         if statistics.tasks_runnable:
             continue
         timeout = statistics.seconds_to_next_deadline
-        thread.wait(NEVER if timeout == inf else thread.now + max(0, ceil(timeout * 1e9)))
+        if scope.cancel_called or not thread.terminating:
+            thread.wait(NEVER if timeout == inf else thread.now + max(0, ceil(timeout * 1e9)))
         if thread.terminating:
             scope.cancel()
         thread.run_callbacks()
@@ -113,12 +122,18 @@ class _Selector(selectors.SelectSelector):
     def __init__(self, thread: CooperativeThread) -> None:
         super().__init__()
         self._thread = thread
+        self._busy_iterations = 0
         self.task: asyncio.Task[None] | None = None
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         thread = self._thread
+        self._busy_iterations += 1
+        if timeout == 0 and self._busy_iterations > BUSY_ITERATIONS_MAX:
+            timeout = BUSY_WAIT_S
         if timeout is None or timeout > 0:
-            thread.wait(NEVER if timeout is None else thread.now + ceil(timeout * 1e9))
+            self._busy_iterations = 0
+            if self.task is None or not thread.terminating:
+                thread.wait(NEVER if timeout is None else thread.now + ceil(timeout * 1e9))
             if thread.terminating and self.task is not None:
                 task, self.task = self.task, None
                 task.cancel()
@@ -126,12 +141,15 @@ class _Selector(selectors.SelectSelector):
         return []
 
 
-class _VirtualTimeLoop(asyncio.SelectorEventLoop):
+class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """The standard asyncio event loop, on virtual time."""
 
-    def __init__(self, thread: CooperativeThread, selector: _Selector) -> None:
-        super().__init__(selector)
+    def __init__(self, thread: CooperativeThread) -> None:
+        self.selector: Final = _Selector(thread)
+        with unsimulated():  # The loop creates a socket pair, which it never uses here.
+            super().__init__(self.selector)
         self._thread = thread
+        self._workers = ThreadPoolExecutor(WORKER_THREADS_MAX)
 
     def time(self) -> float:
         return self._thread.now / 1e9
@@ -145,13 +163,9 @@ class _VirtualTimeLoop(asyncio.SelectorEventLoop):
         return handle
 
     def run_in_executor(self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
-        """Call *func* immediately in this thread, because a worker thread would run in real time."""
-        future: asyncio.Future[T] = self.create_future()
-        try:
-            future.set_result(func(*args))
-        except Exception as error:
-            future.set_exception(error)
-        return future
+        """Call *func* in a simulated thread, even if *executor* is a process pool."""
+        pool = executor if isinstance(executor, ThreadPoolExecutor) else self._workers
+        return super().run_in_executor(pool, func, *args)
 
     def add_signal_handler(self, sig: int, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         """Do nothing: simulated programs receive no signals."""
@@ -161,17 +175,17 @@ class _VirtualTimeLoop(asyncio.SelectorEventLoop):
 
 
 def _run_asyncio(thread: CooperativeThread, function: Callable[[], Awaitable[None]]) -> None:
-    selector = _Selector(thread)
+    loop = VirtualTimeLoop(thread)
 
     async def main() -> None:
-        selector.task = asyncio.current_task()
+        loop.selector.task = asyncio.current_task()
         thread.in_user_code = True
         try:
             await function()
         finally:
             thread.in_user_code = False
 
-    with asyncio.Runner(debug=False, loop_factory=lambda: _VirtualTimeLoop(thread, selector)) as runner:
+    with asyncio.Runner(debug=False, loop_factory=lambda: loop) as runner:
         runner.run(main())
 
 

@@ -11,9 +11,10 @@ from typing import Final, ParamSpec, TypeVar
 
 import trio
 
+from huton.api.simulation_hook import SimulationHook, simulated_process
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.eventloop.thread_guard import Closed, ThreadGuard
-from huton.testing.cooperative_thread import NEVER, CooperativeThread
+from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
 
 __all__ = ["CooperativeLock", "SimulatedLoop"]
 
@@ -36,6 +37,8 @@ class CooperativeLock:
             if thread.now >= deadline:
                 return False
             thread.wait(deadline)
+            if thread.terminating:
+                raise Closed("this node is closed")
             thread.run_callbacks()
         self._locked = True
         return True
@@ -50,14 +53,20 @@ class SimulatedLoop(TrioLoop):
 
     Args:
         thread: the thread that runs ``serve``, and with it the process's node.
-        caller: the program's thread, which calls the node.
+        main: the process's main thread.
+        owner: the only process that may use the loop, or None if all processes may.
     """
 
-    def __init__(self, thread: CooperativeThread, caller: CooperativeThread) -> None:
+    def __init__(self, thread: CooperativeThread, main: CooperativeThread, owner: SimulationHook | None) -> None:
         self.thread: Final = thread
-        self._caller = caller
+        self._main_thread = main
+        self._owner = owner
         # Set by ``serve``. Calls that arrive earlier wait in the thread's queue.
         self._ready: trio.Event | None = None
+
+    @property
+    def _caller(self) -> CooperativeThread:
+        return current.thread or self._main_thread
 
     async def serve(self) -> None:
         """Execute calls until the process terminates."""
@@ -73,7 +82,13 @@ class SimulatedLoop(TrioLoop):
     def release(self) -> None:
         """Do nothing: the loop runs as long as its process."""
 
+    def submit(self, call: LoopCall[T]) -> LoopCall[T]:
+        self._check_process()
+        return super().submit(call)
+
     def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        self._check_process()
+        caller = self._caller
         results: list[tuple[T | None, Exception | None]] = []
 
         def run() -> None:
@@ -81,12 +96,13 @@ class SimulatedLoop(TrioLoop):
                 results.append((function(*args, **kwargs), None))
             except Exception as error:
                 results.append((None, error))
-            self._caller.send()
+            caller.send()
 
         self._schedule(run)
         while not results:
-            self._caller.wait(NEVER)
-            if self._caller.terminating:
+            caller.wait(NEVER)
+            caller.run_callbacks()
+            if caller.terminating:
                 raise Closed("this node is closed")
         value, error = results[0]
         if error is not None:
@@ -96,6 +112,13 @@ class SimulatedLoop(TrioLoop):
     def cancel(self, call: LoopCall[T]) -> None:
         with suppress(Closed):
             self._schedule(call.scope.cancel)
+
+    def _check_process(self) -> None:
+        if self._owner is not None and simulated_process.get() is not self._owner:
+            raise NotSimulated(
+                f"{self._caller.name} uses a node that another simulated process opened ({self._main_thread.name}): "
+                "do not keep a node in an object or module that processes share"
+            )
 
     def _schedule(self, function: Callable[[], None]) -> None:
         if self._caller.terminating or self.thread.done or self.thread.terminating:

@@ -8,22 +8,32 @@ from __future__ import annotations
 
 import random
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from pathlib import Path
 from random import Random
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, TypeVar
 
 import attrs
 
 from huton.api.simulation_hook import simulated_process
-from huton.config import Config
-from huton.errors import ConfigError, NoLeader, OutcomeUnknown, Overloaded, StorageFull
+from huton.config import Config, DirectoryConfig
+from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.raft.types import RecoveredState
 from huton.sim.checks import Check
 from huton.sim.faults.kinds import Fault
 from huton.sim.model.member import SimMember
 from huton.sim.options import SECOND
 from huton.sim.world import World
-from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated
+from huton.testing.cooperative_thread import (
+    NEVER,
+    SHUTDOWN_WAITS_MAX,
+    CooperativeThread,
+    NotSimulated,
+    activity,
+    current,
+)
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import FaultPlan, make_schedule
 from huton.testing.loops import LOOP_ADAPTERS, LoopKind, trio_scheduler_rng
@@ -81,6 +91,7 @@ class UserProgram:
     """A user function that runs on a member and restarts with it.
 
     Attributes:
+        is_server: whether it serves requests until the run ends, so that the test does not wait for it.
         process: its current process, or None while it is down.
         ended: whether the function has returned.
     """
@@ -89,6 +100,7 @@ class UserProgram:
     member: SimMember | None
     loop_kind: LoopKind
     main: Callable[[UserProcess], Awaitable[None]]
+    is_server: bool = False
     process: UserProcess | None = None
     ended: bool = False
 
@@ -105,6 +117,9 @@ class UserProcess:
     Attributes:
         main: the thread that runs the program.
         member: the member it runs on, or None for the test itself.
+        modules: a context manager that is active while one of the process's threads runs. It can give the process its
+            own entries in ``sys.modules``.
+        on_exit: functions to call when the process ends or crashes.
     """
 
     def __init__(
@@ -118,12 +133,37 @@ class UserProcess:
         # The driver thread runs the scheduler, so it is not scheduled itself.
         self.threads: Final = [] if main else [self.main]
         self._loop: SimulatedLoop | None = None
-        self._has_node = False
+        self.modules: AbstractContextManager[object] = nullcontext()
+        self.on_exit: Final[list[Callable[[], object]]] = []
+        self._data_dir: Path | None = None
+        self._thread_count = 0
         self._locals: dict[object, Any] = {}
 
     def _run(self, thread: CooperativeThread) -> None:
         simulated_process.set(self)
-        LOOP_ADAPTERS[self.program.loop_kind].run(thread, lambda: self.program.main(self))
+        if not thread.terminating:
+            LOOP_ADAPTERS[self.program.loop_kind].run(thread, lambda: self.program.main(self))
+
+    def start_thread(
+        self, function: Callable[[], object], os_thread: threading.Thread | None = None
+    ) -> CooperativeThread:
+        """Run *function* in a new thread of this process, which uses *os_thread* if one is given."""
+        label = activity.get()
+
+        def run(thread: CooperativeThread) -> None:
+            simulated_process.set(self)
+            activity.set(label)
+            thread.is_sync = thread.in_user_code = True
+            function()
+
+        self._thread_count += 1
+        name = f"{self.program.name}, thread {self._thread_count}"
+        thread = CooperativeThread(name, run, lambda: self.simulation.world.now)
+        thread.terminating = self.main.terminating
+        if os_thread is not None:
+            thread.start_in(os_thread)
+        self.threads.append(thread)
+        return thread
 
     @property
     def is_running(self) -> bool:
@@ -135,17 +175,17 @@ class UserProcess:
     def join(self, config: Config) -> SimulatedBackend:
         if self.member is None:
             raise NotSimulated("the test itself cannot open a node: open it in a program started with cluster.start")
-        if self._has_node:
-            raise ConfigError(f"{self.program.name} already has a node: a simulated process can open only one")
-        self._has_node = True
-        thread = self.main if self._loop is None else self._loop.thread
+        if isinstance(config, DirectoryConfig):
+            if self._data_dir not in (None, config.data_dir):
+                raise NotSimulated(
+                    f"{self.program.name} opens both {self._data_dir} and {config.data_dir}, but a simulation has "
+                    "only one cluster"
+                )
+            self._data_dir = config.data_dir
+        thread = current.thread
+        assert thread is not None
         core = SimulatedNodeCore(config, self.member, thread, self.simulation.requests, self.random)
         return SimulatedBackend(core)
-
-    def refuse(self, what: str) -> NoReturn:
-        raise NotSimulated(
-            f"{self.program.name} uses {what}, which the simulation does not support: open a node instead"
-        )
 
     def local(self, factory: Callable[[], T]) -> T:
         if factory not in self._locals:
@@ -158,14 +198,15 @@ class UserProcess:
             thread = CooperativeThread(
                 f"{self.program.name}, huton's loop", self._serve, lambda: self.simulation.world.now
             )
-            self._loop = SimulatedLoop(thread, self.main)
+            self._loop = SimulatedLoop(thread, self.main, None if self.member is None else self)
             self.threads.append(thread)
         return self._loop
 
     def _serve(self, thread: CooperativeThread) -> None:
         simulated_process.set(self)
         assert self._loop is not None
-        LOOP_ADAPTERS["trio"].run(thread, self._loop.serve)
+        if not thread.terminating:
+            LOOP_ADAPTERS["trio"].run(thread, self._loop.serve)
 
 
 class Simulation:
@@ -180,6 +221,7 @@ class Simulation:
 
     Attributes:
         checks: called after each step of a program.
+        cleanup: what to undo when the run ends.
     """
 
     def __init__(
@@ -199,6 +241,7 @@ class Simulation:
         self.fault_plan: Final = FaultPlan(self.world, faults, fault_window_s)
         self.programs: Final[list[UserProgram]] = []
         self.checks: Final[list[Callable[[], None]]] = []
+        self.cleanup: Final = ExitStack()
         self._time_limit_s = limit
         self._processes: list[UserProcess] = []
         self._dead: list[UserProcess] = []
@@ -267,6 +310,12 @@ class Simulation:
         self._processes.remove(process)
         self._dead.append(process)
         process.program.process = None
+        for callback in process.on_exit:
+            callback()
+
+    def fail(self, error: BaseException) -> None:
+        """Fail the run with *error* as soon as the calling thread yields."""
+        self._failure = self._failure or error
 
     # ------------------------------------------------------------------ scheduling
 
@@ -304,7 +353,10 @@ class Simulation:
     def _resume(self, process: UserProcess, thread: CooperativeThread) -> None:
         world = self.world
         self._last_activity_at = world.now
-        thread.resume()
+        _run_thread(process, thread)
+        if self._failure is not None:
+            failure, self._failure = self._failure, None
+            raise failure
         self.requests.flush()
         if not thread.done:
             self._wake_at(thread.wake_at)
@@ -312,7 +364,7 @@ class Simulation:
             if process in self._processes:
                 self._mark_dead(process)
             process.program.ended = not self._restart_if_transient(process.program, thread.error)
-        elif thread.error is not None:
+        elif thread.error is not None and not _is_transient(thread.error):
             raise thread.error
         for check in self.checks:
             check()
@@ -374,5 +426,34 @@ class Simulation:
         processes = [*self._dead, *self._processes]
         self._processes = []
         for process in processes:
+            process.main.terminate()
             for thread in process.threads:
                 thread.terminate()
+        with self.cleanup:
+            _unwind(processes)
+
+
+def _run_thread(process: UserProcess, thread: CooperativeThread) -> None:
+    """Run *thread* until it waits or finishes."""
+    with process.modules:
+        thread.resume()
+    if thread.trio_parent is not None:
+        # A worker wakes trio through a socket, which trio polls only while its thread runs.
+        thread.trio_parent.send()
+    if thread.done:
+        process.threads.remove(thread)
+
+
+def _unwind(processes: Sequence[UserProcess]) -> None:
+    """Run the terminating threads of *processes* until all have finished, or the remaining ones can never finish."""
+    for _ in range(SHUTDOWN_WAITS_MAX):
+        threads = [(process, thread) for process in processes for thread in process.threads if not thread.done]
+        runnable = [(process, thread) for process, thread in threads if thread.is_runnable]
+        blocked = [thread for _, thread in threads if thread.is_blocked]
+        if not runnable and not blocked:
+            return
+        for process, thread in runnable:
+            _run_thread(process, thread)
+        if not runnable:
+            for thread in blocked:
+                thread.kill()

@@ -1,30 +1,36 @@
-"""Standard library patches that give simulated programs virtual time and seeded randomness, and block real I/O.
+"""Standard library patches that give simulated programs virtual time, seeded randomness and simulated threads.
 
 During a simulation, the patched functions are replaced in every module that has imported them, under any name. In
-threads that do not belong to a simulated program, the replacements call the originals.
+threads that do not belong to a simulated program, the replacements call the originals. Real I/O raises an error.
 """
 
 from __future__ import annotations
 
-import datetime
+import _thread
+import asyncio
 import os
+import pkgutil
 import random
 import signal
 import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
-from typing import Any, Final
+from contextlib import ExitStack, contextmanager
+from functools import cache, wraps
+from types import FrameType
+from typing import Any, Final, NoReturn
 
 import trio
 
+from huton.bridge.trio_thread import TrioLoop
 from huton.testing.cooperative_thread import CooperativeThread, NotSimulated, current
+from huton.testing.loops import VirtualTimeLoop, trio_scheduler_rng
+from huton.testing.private_modules import PrivateLoader
+from huton.testing.threads import THREAD_METHODS, SimulatedLock, start_trio_worker
+from huton.testing.wall_clock import START_UNIX_TIME_S, patch_datetime, wall_ns
 
 __all__ = ["START_UNIX_TIME_S", "patch_stdlib", "rng"]
-
-START_UNIX_TIME_S: Final = 1_767_225_600
-"""The Unix time at which every simulation starts: 2026-01-01 00:00 UTC."""
 
 BLOCKED_AUDIT_EVENTS: Final = {
     "socket.__new__": "a socket",
@@ -36,107 +42,88 @@ BLOCKED_AUDIT_EVENTS: Final = {
     "os.fork": "a fork",
     "os.forkpty": "a fork",
     "os.exec": "exec",
-    "threading.Thread.start": "a thread",
+    "_thread.start_new_thread": "a low-level thread",
 }
-"""The operations that simulated programs may not use, keyed by the name of their Python audit event.
-
-Starting a thread raises an audit event only in Python 3.12 and later.
-"""
+"""The operations that simulated programs may not use, keyed by the name of their Python audit event."""
 
 rng: Final = random.Random(0)
 """Replaces the operating system's randomness for simulated programs. Each run reseeds it."""
 
-_audit_hook_installed = False
+
+def _is_importing_shared_module() -> bool:
+    """Return whether the calling thread is importing a module that will outlive the run.
+
+    Such a module gets real randomness, threads and sockets. It is imported only once, so the run would otherwise differ
+    from later runs with the same seed, and the module would keep the simulated objects.
+    """
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        if frame.f_code.co_name == "<module>" and (spec := frame.f_globals.get("__spec__")) is not None:
+            return not isinstance(spec.loader, PrivateLoader)
+        frame = frame.f_back
+    return False
 
 
 def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     """Raise ``NotSimulated`` if a simulated program triggers one of ``BLOCKED_AUDIT_EVENTS``."""
     if event in BLOCKED_AUDIT_EVENTS:
         thread = current.thread
-        if thread is not None and thread.in_user_code:
+        if thread is not None and thread.in_user_code and not _is_importing_shared_module():
             raise NotSimulated(
                 f"{thread.name} uses {BLOCKED_AUDIT_EVENTS[event]} ({event}), which the simulation does not "
                 "support: replace it with a stub, or test with real processes"
             )
 
 
-# ------------------------------------------------------------------ time
+@cache
+def _install_audit_hook() -> None:
+    """Install the hook once. Python cannot remove it, but it does nothing outside simulated threads."""
+    sys.addaudithook(_audit_hook)
 
 
-def _wall_ns(thread: CooperativeThread) -> int:
-    return START_UNIX_TIME_S * 10**9 + thread.now
+# ------------------------------------------------------------------ functions
 
 
-def _patch(real: Callable[..., Any], virtual: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function that calls ``virtual(thread, ...)`` in simulated programs and *real* elsewhere."""
+class _Replacement:
+    """Calls ``virtual(thread, ...)`` in simulated threads, and *real* elsewhere.
 
-    def function(*args: Any, **kwargs: Any) -> Any:
-        thread = current.thread
-        return real(*args, **kwargs) if thread is None else virtual(thread, *args, **kwargs)
-
-    function.__name__ = function.__qualname__ = getattr(real, "__name__", "function")
-    function.__doc__ = real.__doc__
-    return function
-
-
-def _patch_time_conversion(real: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a replacement for *real* whose optional timestamp defaults to the virtual time."""
-    return _patch(real, lambda thread, seconds=None: real(_wall_ns(thread) / 1e9 if seconds is None else seconds))
-
-
-class _DateMeta(type):
-    """A metaclass that makes ``isinstance`` and ``issubclass`` treat a replacement class like the original."""
-
-    real: type
-
-    def __instancecheck__(cls, instance: object) -> bool:
-        return isinstance(instance, cls.real) if "real" in vars(cls) else super().__instancecheck__(instance)
-
-    def __subclasscheck__(cls, other: type) -> bool:
-        return issubclass(other, cls.real) if "real" in vars(cls) else super().__subclasscheck__(other)
-
-
-def _patch_date_class(real: Any) -> Any:
-    """Return a replacement for the class ``date`` or ``datetime`` that reads the virtual clock.
-
-    The objects that the replacement creates are instances of the original class.
+    It is not a function, because a function would become a method if a class stored it, unlike the built-in original.
     """
 
-    def make(cls: Any, *args: Any, **kwargs: Any) -> Any:
-        return real.__new__(real if "real" in vars(cls) else cls, *args, **kwargs)
+    def __init__(self, real: Any, virtual: Callable[..., Any]) -> None:
+        self.real: Final = real
+        self._virtual = virtual
+        self.__doc__ = real.__doc__
 
-    def today(cls: Any) -> Any:
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
         thread = current.thread
-        return real.today() if thread is None else real.fromtimestamp(_wall_ns(thread) / 1e9)
+        return self.real(*args, **kwargs) if thread is None else self._virtual(thread, *args, **kwargs)
 
-    def now(cls: Any, tz: datetime.tzinfo | None = None) -> Any:
-        thread = current.thread
-        return real.now(tz) if thread is None else real.fromtimestamp(_wall_ns(thread) / 1e9, tz)
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.real, name)
 
-    def utcnow(cls: Any) -> Any:
-        thread = current.thread
-        utc = datetime.timezone.utc  # noqa: UP017  # `datetime.UTC` is the same object
-        return real.utcnow() if thread is None else now(cls, utc).replace(tzinfo=None)
+    def __reduce__(self) -> tuple[object, ...]:
+        return pkgutil.resolve_name, (f"{self.real.__module__}:{self.real.__name__}",)
 
-    names: dict[str, Any] = {"real": real, "__new__": make, "today": classmethod(today), "__module__": "datetime"}
-    if hasattr(real, "now"):
-        names |= {"now": classmethod(now), "utcnow": classmethod(utcnow)}
-    return _DateMeta(real.__name__, (real,), names)
+    # Since Python 3.13, ``threading.Lock`` is a class, which programs use in ``isinstance`` and in annotations.
+
+    def __instancecheck__(self, instance: object) -> bool:
+        return isinstance(instance, (self.real, SimulatedLock))
+
+    def __or__(self, other: Any) -> Any:
+        return self.real | other
+
+    def __ror__(self, other: Any) -> Any:
+        return other | self.real
 
 
-# ------------------------------------------------------------------ threads and signals
+def _with_virtual_default(real: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a version of *real* whose optional timestamp defaults to the virtual time."""
+    return lambda thread, seconds=None: real(wall_ns(thread) / 1e9 if seconds is None else seconds)
 
 
-def _run_inline(
-    thread: CooperativeThread, function: Callable[[], Any], deliver: Callable[[Any], object], name: Any = None
-) -> None:
-    """Call *function* immediately instead of in a worker thread, and pass its outcome to *deliver*.
-
-    A real worker thread is not under the simulation's control, so virtual time would advance while it ran.
-    """
-    import outcome
-
-    deliver(outcome.capture(function))
+def _urandom(thread: CooperativeThread, size: int) -> bytes:
+    return _real_urandom(size) if _is_importing_shared_module() else rng.randbytes(size)
 
 
 def _set_signal_handler(thread: CooperativeThread, number: int, handler: Any) -> Any:
@@ -156,69 +143,107 @@ def _open_empty_signal_receiver(thread: CooperativeThread, *signals: int) -> Ite
     yield receive()
 
 
+_real_urandom, _strftime, _localtime, _signal = os.urandom, time.strftime, time.localtime, signal.signal
+
+_VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
+    time.time: lambda thread: wall_ns(thread) / 1e9,
+    time.time_ns: wall_ns,
+    time.monotonic: lambda thread: thread.now / 1e9,
+    time.monotonic_ns: lambda thread: thread.now,
+    time.perf_counter: lambda thread: thread.now / 1e9,
+    time.perf_counter_ns: lambda thread: thread.now,
+    time.sleep: CooperativeThread.sleep,
+    time.strftime: lambda thread, text, when=None: _strftime(text, when or _localtime(wall_ns(thread) / 1e9)),
+    **{real: _with_virtual_default(real) for real in (time.localtime, time.gmtime, time.ctime)},
+    os.urandom: _urandom,
+    signal.signal: _set_signal_handler,
+    **dict.fromkeys((_thread.allocate_lock, threading.Lock), lambda thread: SimulatedLock()),
+    threading.RLock: lambda thread: threading._PyRLock(),  # type: ignore[attr-defined]  # the version that uses Lock
+    asyncio.new_event_loop: VirtualTimeLoop,
+    trio.lowlevel.start_thread_soon: start_trio_worker,
+    trio.open_signal_receiver: _open_empty_signal_receiver,
+}
+
+REPLACEMENTS: Final = tuple([_Replacement(real, virtual) for real, virtual in _VIRTUAL_FUNCTIONS.items()])
+
+LOCK_TYPE_NAMES: Final = ("lock", "LockType", "_LockType")
+"""Names under which modules keep the class of locks, which must stay a class."""
+
+
+# ------------------------------------------------------------------ methods
+
+
+def _seed(real: Callable[..., None], generator: random.Random, a: Any = None, version: int = 2) -> None:
+    real(generator, rng.getrandbits(256) if a is None else a, version)
+
+
+def _refuse_real_node(real: object, *args: object) -> NoReturn:
+    raise NotSimulated(
+        "a simulated program uses a real node, which was opened outside the simulation, for example when the test "
+        "imported the application: open the node in the program, or pass 'module:app' to cluster.serve"
+    )
+
+
+_VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
+    **THREAD_METHODS,
+    (random.Random, "seed"): _seed,
+    (TrioLoop, "new_waiter"): _refuse_real_node,
+    (TrioLoop, "_schedule"): _refuse_real_node,
+}
+
+
+@contextmanager
+def _patch_method(cls: type, name: str, virtual: Callable[..., Any]) -> Iterator[None]:
+    real = getattr(cls, name)
+
+    @wraps(real)
+    def method(*args: Any, **kwargs: Any) -> Any:
+        if current.thread is None or _is_importing_shared_module():
+            return real(*args, **kwargs)
+        return virtual(real, *args, **kwargs)
+
+    setattr(cls, name, method)
+    try:
+        yield
+    finally:
+        setattr(cls, name, real)
+
+
 # ------------------------------------------------------------------ applying the patches
 
+_users: Final[list[None]] = []
+"""One item for each active ``patch_stdlib`` block. The blocks of several open clusters may end in any order."""
 
-def _replacements() -> dict[Any, Any]:
-    """Return a mapping from each original object to its replacement."""
-    patches: dict[Any, Any] = {
-        time.time: _patch(time.time, lambda thread: _wall_ns(thread) / 1e9),
-        time.time_ns: _patch(time.time_ns, _wall_ns),
-        time.sleep: _patch(time.sleep, CooperativeThread.sleep),
-        time.strftime: _patch(
-            time.strftime,
-            lambda thread, format_string, when=None: _strftime(
-                format_string, when or _localtime(_wall_ns(thread) / 1e9)
-            ),
-        ),
-        os.urandom: _patch(os.urandom, lambda thread, size: rng.randbytes(size)),
-        datetime.datetime: _patch_date_class(datetime.datetime),
-        datetime.date: _patch_date_class(datetime.date),
-        signal.signal: _patch(signal.signal, _set_signal_handler),
-        trio.lowlevel.start_thread_soon: _patch(trio.lowlevel.start_thread_soon, _run_inline),
-        trio.open_signal_receiver: _patch(trio.open_signal_receiver, _open_empty_signal_receiver),
-    }
-    patches |= {
-        original: _patch(original, lambda thread: thread.now / 1e9) for original in (time.monotonic, time.perf_counter)
-    }
-    patches |= {
-        original: _patch(original, lambda thread: thread.now) for original in (time.monotonic_ns, time.perf_counter_ns)
-    }
-    patches |= {original: _patch_time_conversion(original) for original in (time.localtime, time.gmtime, time.ctime)}
-    return patches
-
-
-_strftime, _localtime, _signal = time.strftime, time.localtime, signal.signal
+_undo: Final = ExitStack()
 
 
 @contextmanager
 def patch_stdlib() -> Iterator[None]:
-    """Patch the standard library for simulated programs inside the block. Restore ``random``'s state on exit."""
-    global _audit_hook_installed  # noqa: PLW0603  # audit hooks cannot be removed, so install only one
-    if not _audit_hook_installed:
-        sys.addaudithook(_audit_hook)
-        _audit_hook_installed = True
-    patched = list(_apply_patches(_replacements()))
-    seed, state, start = random.Random.seed, random.getstate(), threading.Thread.start
-
-    def patched_seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-        seed(self, rng.getrandbits(256) if a is None and current.thread is not None else a, version)
-
-    def patched_start(self: threading.Thread) -> None:
-        _audit_hook("threading.Thread.start", ())
-        start(self)
-
-    random.Random.seed = patched_seed  # type: ignore[method-assign]
-    threading.Thread.start = patched_start  # type: ignore[method-assign]
+    """Patch the standard library for simulated programs inside the block. Restore everything on exit."""
+    _users.append(None)
     try:
+        if len(_users) == 1:
+            _apply_patches()
         yield
     finally:
-        random.Random.seed = seed  # type: ignore[method-assign]
-        threading.Thread.start = start  # type: ignore[method-assign]
-        random.setstate(state)
-        for names, name, real in patched:
-            names[name] = real
+        _users.pop()
+        if not _users:
+            _undo.close()
 
+
+def _apply_patches() -> None:
+    _install_audit_hook()
+    _undo.callback(random.setstate, random.getstate())
+    _undo.callback(trio_scheduler_rng().setstate, trio_scheduler_rng().getstate())
+    _undo.enter_context(patch_datetime())
+    for (cls, name), virtual in _VIRTUAL_METHODS.items():
+        _undo.enter_context(_patch_method(cls, name, virtual))
+    # Scan again on exit, because a module that was first imported in the meantime has copied the replacements.
+    _undo.callback(_replace_in_modules, {id(replacement): replacement.real for replacement in REPLACEMENTS})
+    _replace_in_modules({id(replacement.real): replacement for replacement in REPLACEMENTS})
+
+
+_PATCHED_IDS: Final = frozenset([id(each) for replacement in REPLACEMENTS for each in (replacement, replacement.real)])
 
 _module_scan_cache: Final[dict[str, tuple[int, int, tuple[str, ...]]]] = {}
 """Caches which names to patch in each module, because scanning all modules is slow.
@@ -227,22 +252,18 @@ Each entry also has the id and size of the module's ``__dict__``, to detect when
 """
 
 
-def _apply_patches(replacements: dict[Any, Any]) -> Iterator[tuple[dict[str, Any], str, Any]]:
-    """Replace the original standard library objects with their patched versions in every loaded module.
-
-    Yield (module dict, name, original) for each replacement.
-    """
-    by_id = {id(real): (real, replacement) for real, replacement in replacements.items()}
+def _replace_in_modules(replacements: dict[int, Any]) -> None:
+    """In every loaded module, replace each object whose id is a key of *replacements*."""
     for module_name, module in list(sys.modules.items()):
         names = getattr(module, "__dict__", None)
         if not isinstance(names, dict) or module_name == __name__:
             continue
         dict_id, count, chosen = _module_scan_cache.get(module_name, (0, 0, ()))
         if (dict_id, count) != (id(names), len(names)):
-            chosen = tuple([name for name, value in list(names.items()) if id(value) in by_id])
+            found = [name for name, value in list(names.items()) if id(value) in _PATCHED_IDS]
+            chosen = tuple([name for name in found if name not in LOCK_TYPE_NAMES])
             _module_scan_cache[module_name] = id(names), len(names), chosen
         for name in chosen:
-            patch = by_id.get(id(names.get(name)))
-            if patch is not None:
-                names[name] = patch[1]
-                yield names, name, patch[0]
+            replacement = replacements.get(id(names.get(name)))
+            if replacement is not None:
+                names[name] = replacement

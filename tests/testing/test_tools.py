@@ -13,7 +13,6 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule, run_state_machine_as_test
 
-import huton
 from huton.testing import Cluster, Inconsistent, Operation, SeenTransaction, check_linearizable, check_serializable
 from huton.testing.machine import ClusterMachine
 from huton.testing.strategies import Run, runs
@@ -155,14 +154,3 @@ def test_histories_of_any_store_are_checked() -> None:
     check_serializable([first, SeenTransaction("d", 2, 3, {(b"bucket", b"k"): b"a"}, {})])
     with pytest.raises(Inconsistent, match="no order"):
         check_serializable([first, SeenTransaction("d", 2, 3, {(b"bucket", b"k"): None}, {})])
-
-
-def test_connect_raises_not_simulated(tmp_path: Path) -> None:
-    with huton.testing.open_cluster() as cluster, pytest.raises(huton.testing.NotSimulated, match=r"huton\.connect"):
-        cluster.start_main(connects, on="n1")
-        cluster.finished()
-
-
-async def connects() -> None:
-    async with huton.connect("127.0.0.1:7420"):
-        raise AssertionError("connect should have raised")

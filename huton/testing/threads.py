@@ -1,0 +1,191 @@
+"""Replacements for ``threading`` and ``ThreadPoolExecutor`` that run a simulated program's threads cooperatively.
+
+Conditions, events, semaphores, queues and futures are built on locks, so they need no replacement of their own.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from math import ceil
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import outcome
+
+from huton.api.simulation_hook import simulated_process
+from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
+
+if TYPE_CHECKING:
+    from huton.testing.simulation import UserProcess
+
+__all__ = ["THREAD_METHODS", "SimulatedLock", "start_trio_worker"]
+
+
+class SimulatedLock:
+    """A ``threading.Lock`` on which a simulated thread waits in virtual time.
+
+    Other threads can use it like an ordinary lock, so it keeps working after the simulation has ended.
+    """
+
+    def __init__(self) -> None:
+        with unsimulated():
+            self._lock = threading.Lock()
+        self._waiters: list[CooperativeThread] = []
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        thread = current.thread
+        if thread is None or not blocking:
+            return self._lock.acquire(blocking, timeout)
+        deadline = NEVER if timeout < 0 else min(NEVER, thread.now + ceil(timeout * 1e9))
+        while not self._lock.acquire(blocking=False):
+            if thread.now >= deadline:
+                return False
+            self._waiters.append(thread)
+            try:
+                thread.block(deadline)
+            finally:
+                self._waiters.remove(thread)
+        return True
+
+    def release(self) -> None:
+        self._lock.release()
+        for thread in self._waiters:
+            thread.wake()
+
+    def locked(self) -> bool:
+        return self._lock.locked()
+
+    def _at_fork_reinit(self) -> None:
+        self._lock._at_fork_reinit()  # type: ignore[attr-defined]  # the standard library calls it after a fork
+
+    __enter__ = acquire
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.release()
+
+
+def _calling_process() -> UserProcess:
+    process = simulated_process.get()
+    if process is None:
+        raise NotSimulated("a simulated program cannot start a thread from an empty contextvars.Context")
+    return cast("UserProcess", process)
+
+
+def start_trio_worker(
+    thread: CooperativeThread, function: Callable[[], Any], deliver: Callable[[Any], object], name: Any = None
+) -> None:
+    """Replace ``trio.lowlevel.start_thread_soon``."""
+    _calling_process().start_thread(lambda: deliver(outcome.capture(function))).trio_parent = thread
+
+
+# ------------------------------------------------------------------ threading.Thread
+
+RUNNING_ATTRIBUTE: Final = "_huton_running"
+"""The attribute of a simulated ``Thread`` that holds a lock, which is locked until the thread ends."""
+
+
+def _start(real: Callable[..., None], worker: threading.Thread) -> None:
+    if worker.ident is not None:
+        return real(worker)  # Raises the usual error.
+    function, running = worker.run, SimulatedLock()
+    running.acquire()
+
+    def run() -> None:
+        try:
+            function()
+        except SystemExit:
+            pass
+        finally:
+            running.release()
+
+    _calling_process().start_thread(run, worker)
+    vars(worker)[RUNNING_ATTRIBUTE] = running
+    return None
+
+
+def _join(real: Callable[..., None], worker: threading.Thread, timeout: float | None = None) -> None:
+    running = vars(worker).get(RUNNING_ATTRIBUTE)
+    if running is None:
+        with unsimulated():
+            real(worker, timeout)
+    elif running.acquire(timeout=-1 if timeout is None else max(timeout, 0)):
+        running.release()
+
+
+def _is_alive(real: Callable[..., bool], worker: threading.Thread) -> bool:
+    running = vars(worker).get(RUNNING_ATTRIBUTE)
+    return real(worker) if running is None else bool(running.locked())
+
+
+# ------------------------------------------------------------------ ThreadPoolExecutor
+
+
+class _Pool:
+    """The jobs and threads that one simulated process has in one ``ThreadPoolExecutor``.
+
+    The executor's own threads are not used, because an executor in a library's module would share them between
+    processes and between runs.
+    """
+
+    def __init__(self) -> None:
+        self.jobs: Final[deque[tuple[Future[Any], Callable[[], Any]]]] = deque()
+        self.workers: Final[list[threading.Thread]] = []
+
+    def work(self, executor: ThreadPoolExecutor) -> None:
+        """Run jobs until none is left."""
+        if (initializer := getattr(executor, "_initializer", None)) is not None:
+            initializer(*executor._initargs)
+        while self.jobs:
+            future, function = self.jobs.popleft()
+            if future.set_running_or_notify_cancel():
+                try:
+                    result = function()
+                except BaseException as error:
+                    future.set_exception(error)
+                else:
+                    future.set_result(result)
+        self.workers.remove(threading.current_thread())
+
+
+def _new_pools() -> dict[ThreadPoolExecutor, _Pool]:
+    return {}
+
+
+def _submit(
+    real: Callable[..., Future[Any]], executor: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any
+) -> Future[Any]:
+    if executor._shutdown:
+        return real(executor, function)  # Raises the usual error.
+    pool = _calling_process().local(_new_pools).setdefault(executor, _Pool())
+    future: Future[Any] = Future()
+    pool.jobs.append((future, partial(function, *args, **kwargs)))
+    if len(pool.workers) < executor._max_workers:
+        pool.workers.append(threading.Thread(target=pool.work, args=(executor,)))
+        _start(threading.Thread.start, pool.workers[-1])
+    return future
+
+
+def _shutdown(
+    real: Callable[..., None], executor: ThreadPoolExecutor, wait: bool = True, *, cancel_futures: bool = False
+) -> None:
+    real(executor, wait, cancel_futures=cancel_futures)
+    pool = _calling_process().local(_new_pools).get(executor, _Pool())
+    if cancel_futures:
+        for future, _ in list(pool.jobs):
+            future.cancel()
+    if wait:
+        for worker in list(pool.workers):
+            worker.join()
+
+
+THREAD_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
+    (threading.Thread, "start"): _start,
+    (threading.Thread, "join"): _join,
+    (threading.Thread, "is_alive"): _is_alive,
+    (ThreadPoolExecutor, "submit"): _submit,
+    (ThreadPoolExecutor, "shutdown"): _shutdown,
+}
+"""The replacement of each method for simulated programs. A replacement takes the original as its first argument."""

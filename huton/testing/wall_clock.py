@@ -1,0 +1,88 @@
+"""Virtual time for ``datetime``, which reads the system clock in C. The classes themselves are never replaced."""
+
+from __future__ import annotations
+
+import ctypes
+import datetime
+import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from huton.testing.cooperative_thread import CooperativeThread, current
+
+try:
+    import time_machine
+except ImportError:
+    HAS_TIME_MACHINE = False
+else:
+    HAS_TIME_MACHINE = True
+
+__all__ = ["START_UNIX_TIME_S", "patch_datetime", "wall_ns"]
+
+START_UNIX_TIME_S: Final = 1_767_225_600
+"""The Unix time at which every simulation starts: 2026-01-01 00:00 UTC."""
+
+
+def wall_ns(thread: CooperativeThread) -> int:
+    """Return the virtual Unix time of *thread*, in nanoseconds."""
+    return START_UNIX_TIME_S * 10**9 + thread.now
+
+
+@contextmanager
+def patch_datetime() -> Iterator[None]:
+    """Make ``datetime.now`` and its relatives return virtual time in simulated threads, and real time elsewhere."""
+    with _patch_with_time_machine() if HAS_TIME_MACHINE else _patch_class_methods():
+        yield
+
+
+@contextmanager
+def _patch_with_time_machine() -> Iterator[None]:
+    """Patch the C functions. This also affects stored references, as in ``default_factory=datetime.now``."""
+
+    def time_ns() -> int:
+        thread = current.thread
+        return time_machine.escape_hatch.time.time_ns() if thread is None else wall_ns(thread)
+
+    with time_machine.travel(START_UNIX_TIME_S, tick=False) as traveller:
+        vars(traveller)["time_ns"] = time_ns
+        yield
+
+
+@contextmanager
+def _patch_class_methods() -> Iterator[None]:
+    """Replace the class methods that read the clock. This is the fallback if time-machine is not installed."""
+    real_now, real_utcnow, real_today = (
+        vars(datetime.datetime)["now"],
+        vars(datetime.datetime)["utcnow"],
+        vars(datetime.date)["today"],
+    )
+
+    def now(cls: Any, tz: datetime.tzinfo | None = None) -> Any:
+        thread = current.thread
+        return real_now(cls, tz) if thread is None else cls.fromtimestamp(wall_ns(thread) / 1e9, tz)
+
+    def utcnow(cls: Any) -> Any:
+        return real_utcnow(cls) if current.thread is None else now(cls, datetime.UTC).replace(tzinfo=None)
+
+    def today(cls: Any) -> Any:
+        thread = current.thread
+        return real_today(cls) if thread is None else cls.fromtimestamp(wall_ns(thread) / 1e9)
+
+    _set_builtin_attributes(datetime.datetime, now=classmethod(now), utcnow=classmethod(utcnow))
+    _set_builtin_attributes(datetime.date, today=classmethod(today))
+    try:
+        yield
+    finally:
+        _set_builtin_attributes(datetime.datetime, now=real_now, utcnow=real_utcnow)
+        _set_builtin_attributes(datetime.date, today=real_today)
+
+
+def _set_builtin_attributes(cls: type, **attributes: object) -> None:
+    """Set attributes of a class that is implemented in C, for which ``setattr`` fails."""
+    (namespace,) = gc.get_referents(vars(cls))
+    # The interpreter's method cache borrows the old values, so keep them alive until it is invalidated.
+    previous = dict(namespace)
+    namespace.update(attributes)
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
+    del previous
