@@ -6,14 +6,18 @@ import inspect
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
+from math import inf
 from pathlib import Path
+from traceback import walk_tb
 from types import TracebackType
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, overload
 
 from huton.errors import InvalidRequest
 from huton.testing.failure_report import explain_failure
 from huton.testing.faults import parse_fault_kinds
+from huton.testing.rerun import write_outcome
 from huton.testing.seed_search import FailedRun, SeedSearch
+from huton.testing.under_hypothesis import disable_deadline, hypothesis_context, is_searching, use_context
 
 __all__ = ["simulate"]
 
@@ -30,6 +34,11 @@ INTERNAL_MODULES: Final = ("huton", "trio", "asyncio", "outcome", "contextlib", 
 """Modules whose frames are stripped from the start of a failure's traceback."""
 
 
+@overload
+def simulate(test: Callable[..., Any], /) -> Callable[..., None]: ...
+
+
+@overload
 def simulate(
     *,
     seeds: int | Iterable[int] = 100,
@@ -38,7 +47,20 @@ def simulate(
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
     limit: float = 600,
-) -> Callable[[Callable[..., Any]], Callable[..., None]]:
+) -> Callable[[Callable[..., Any]], Callable[..., None]]: ...
+
+
+def simulate(
+    test: Callable[..., Any] | None = None,
+    /,
+    *,
+    seeds: int | Iterable[int] = 100,
+    faults: str = "",
+    lasting: float = 10,
+    nodes: int = 3,
+    loop: Literal["trio", "asyncio"] = "trio",
+    limit: float = 600,
+) -> Callable[..., Any]:
     """Return a decorator that runs a test once per seed, on virtual time, and passes it a simulated ``cluster``.
 
     The cluster has a leader when the test begins. The test runs functions, called programs, on the members with
@@ -49,7 +71,11 @@ def simulate(
     repeats the run in a second process, to check that the failure is reproducible. The error then shows what happened
     and how to reproduce it.
 
+    The test may be a method, and may have other parameters: fixtures, and the arguments of ``parametrize`` or of
+    Hypothesis's ``@given``. Put ``@given`` above ``@simulate``.
+
     Args:
+        test: the test, if ``@simulate`` is used without parentheses.
         seeds: the number of seeds, or the seeds themselves.
         faults: the kinds of fault to inject, separated by spaces or commas. See ``huton.testing.FAULTS``; "all"
             selects every kind.
@@ -59,40 +85,121 @@ def simulate(
         limit: the time limit of each run, in virtual seconds.
 
     Raises:
-        InvalidRequest: an argument is invalid.
+        InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
     """
-    chosen = range(1, seeds + 1) if isinstance(seeds, int) else tuple(seeds)
-    if not chosen or nodes < 1 or lasting < 0 or loop not in ("trio", "asyncio"):
-        raise InvalidRequest("simulate needs at least one seed, nodes >= 1, lasting >= 0, and loop 'trio' or 'asyncio'")
+    chosen = _check_seeds(seeds)
+    _check("faults", faults, isinstance(faults, str), 'a string such as "crash partition"')
+    _check("lasting", lasting, _is_number(lasting) and 0 <= lasting < inf, "a number of seconds")
+    _check("nodes", nodes, type(nodes) is int and nodes >= 1, "a positive integer")
+    _check("loop", loop, loop in ("trio", "asyncio"), "'trio' or 'asyncio'")
+    _check("limit", limit, _is_number(limit) and limit > 0, "a positive number of seconds")
     try:
         kinds = parse_fault_kinds(faults)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
 
-    def decorate(test: Callable[..., Any]) -> Callable[..., None]:
-        signature = inspect.signature(test)
-        if "cluster" not in signature.parameters:
-            raise InvalidRequest(f"{test.__name__} must take a parameter named `cluster` to be used with simulate")
-        search = SeedSearch(test, kinds, lasting, nodes, loop, limit)
+    def decorate(test: Callable[..., Any]) -> Any:
+        if isinstance(test, staticmethod | classmethod):
+            return type(test)(decorate(test.__func__))
+        signature = _check_test(test)
+        # Hide the parameter from pytest, which would look for a fixture named "cluster".
+        visible = signature.replace(
+            parameters=[each for each in signature.parameters.values() if each.name != "cluster"]
+        )
 
         @wraps(test)
         def run(*args: Any, **kwargs: Any) -> None:
             __tracebackhide__ = True
-            given = signature.bind_partial(*args, **kwargs).arguments
-            failure = _find_failure(search, chosen, given)
+            # Wrong arguments raise TypeError here, before any run. ``mock.patch`` supplies some arguments itself.
+            (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
+            search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit)
+            failure = _find_failure(search, chosen)
             if failure is not None:
                 raise failure.error.with_traceback(_strip_internal_frames(failure.error.__traceback__))
 
-        # Hide the parameter from pytest, which would look for a fixture named "cluster".
-        others = [parameter for name, parameter in signature.parameters.items() if name != "cluster"]
-        run.__signature__ = signature.replace(parameters=others)  # type: ignore[attr-defined]  # valid on functions
+        run.__signature__ = visible  # type: ignore[attr-defined]  # valid on functions
         del run.__dict__["__wrapped__"]
+        disable_deadline(run)
         return run
 
-    return decorate
+    return decorate if test is None else decorate(test)
 
 
-def _find_failure(search: SeedSearch, seeds: Sequence[int], arguments: dict[str, Any]) -> FailedRun | None:
+def _check(argument: str, value: object, is_valid: bool, expected: str) -> None:
+    if not is_valid:
+        raise InvalidRequest(f"{argument}: expected {expected}, got {value!r}")
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float)
+
+
+def _check_seeds(seeds: object) -> Sequence[int]:
+    chosen: Sequence[int] = ()
+    if isinstance(seeds, int):
+        chosen = range(1, seeds + 1)
+    elif isinstance(seeds, range):
+        chosen = seeds
+    elif isinstance(seeds, Iterable):
+        listed = tuple(seeds)
+        chosen = listed if all(isinstance(seed, int) for seed in listed) else ()
+    _check("seeds", seeds, bool(chosen), "a positive number of seeds, or a list of integers")
+    return chosen
+
+
+def _check_test(test: object) -> inspect.Signature:
+    """Return the signature of *test*, or raise ``InvalidRequest`` if ``simulate`` cannot run it."""
+    if not inspect.isroutine(test):
+        raise InvalidRequest(f"expected a test function, or keyword arguments as in @simulate(seeds=10), got {test!r}")
+    if getattr(test, "is_hypothesis_test", False):
+        raise InvalidRequest(f"{test.__name__}: put @given above @simulate, so that each example gets its own runs")
+    if inspect.isgeneratorfunction(test) or inspect.isasyncgenfunction(test):
+        raise InvalidRequest(f"{test.__name__} contains `yield`, so calling it would not run the test")
+    signature = inspect.signature(test)
+    cluster = signature.parameters.get("cluster")
+    if cluster is None or cluster.kind in (cluster.VAR_POSITIONAL, cluster.VAR_KEYWORD):
+        raise InvalidRequest(f"{test.__name__} must take a parameter named `cluster` to be used with simulate")
+    return signature
+
+
+def _bind(
+    test: Callable[..., Any], signature: inspect.Signature, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Callable[..., Any]:
+    """Return a function of ``cluster`` alone, which calls *test* with the cluster, *args* and *kwargs*."""
+    parameter, position = signature.parameters["cluster"], list(signature.parameters).index("cluster")
+    is_positional = parameter.kind == parameter.POSITIONAL_ONLY or (
+        parameter.kind != parameter.KEYWORD_ONLY and position < len(args)
+    )
+    context = hypothesis_context()
+
+    def call(cluster: object) -> Any:
+        if is_positional:
+            return test(*args[:position], cluster, *args[position:], **kwargs)
+        return test(*args, cluster=cluster, **kwargs)
+
+    @wraps(test)
+    def sync_test(cluster: object) -> None:
+        with use_context(context):
+            result = call(cluster)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise InvalidRequest(f"{test.__name__} returned a coroutine: define it with `async def`")
+
+    @wraps(test)
+    async def async_test(cluster: object) -> None:
+        with use_context(context):
+            await call(cluster)
+
+    return async_test if inspect.iscoroutinefunction(test) else sync_test
+
+
+def _is_misuse(error: BaseException) -> bool:
+    """Return whether *error* says that the test called ``huton.testing`` incorrectly, which no fault can cause."""
+    modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__)]
+    return isinstance(error, InvalidRequest) and modules[-1].startswith("huton.testing.")
+
+
+def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
     """Run the test with each seed. Return the first failure, minimized and explained, or None."""
     setting = os.environ.get(SEED_VARIABLE, "")
     only: list[str] | None = None
@@ -103,18 +210,14 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int], arguments: dict[str,
                 f"{SEED_VARIABLE}: expected a seed such as 7, or a seed with fault ids such as 7:f1,f3, got {setting!r}"
             )
         seeds, only = (int(seed),), ids.split(",") if colon else None
-    failure = search.find_first_failure(seeds, only=only, **arguments)
+    failure = search.find_first_failure(seeds, only=only)
     if EVENT_LOG_VARIABLE in os.environ:
-        if failure is not None:
-            Path(os.environ[EVENT_LOG_VARIABLE]).write_text("\n".join(failure.event_log.lines()), encoding="utf-8")
-        return failure
-    if failure is not None:
+        write_outcome(Path(os.environ[EVENT_LOG_VARIABLE]), failure)
+    elif failure is not None and not _is_misuse(failure.error) and not is_searching():
         if only is None:
-            failure = search.shrink(failure, **arguments)
+            failure = search.shrink(failure)
         failure.error.add_note(
-            explain_failure(
-                failure, search, arguments, seed_variable=SEED_VARIABLE, event_log_variable=EVENT_LOG_VARIABLE
-            )
+            explain_failure(failure, search, {}, seed_variable=SEED_VARIABLE, event_log_variable=EVENT_LOG_VARIABLE)
         )
     return failure
 

@@ -1,0 +1,38 @@
+"""Support for ``simulate`` under Hypothesis's ``@given``. This module does not import Hypothesis.
+
+Hypothesis has no public interface for these facts, so each function falls back to doing nothing.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+__all__ = ["disable_deadline", "hypothesis_context", "is_searching", "use_context"]
+
+
+def _context_variable() -> Any:
+    return getattr(sys.modules.get("hypothesis.control"), "_current_build_context", None)
+
+
+def hypothesis_context() -> Any:
+    """Return Hypothesis's state for the example that the calling thread is running, or None."""
+    return getattr(_context_variable(), "value", None)
+
+
+def use_context(context: Any) -> AbstractContextManager[object]:
+    """Make *context* current in the calling thread, so that ``assume`` and ``note`` work in it."""
+    return nullcontext() if context is None else _context_variable().with_value(context)
+
+
+def is_searching() -> bool:
+    """Return whether Hypothesis is generating or shrinking examples. It repeats the final example to report it."""
+    return not getattr(hypothesis_context(), "is_final", True)
+
+
+def disable_deadline(test: Callable[..., object]) -> None:
+    """Turn off Hypothesis's default deadline of 200 ms for *test*. The test's own ``@settings`` take precedence."""
+    if (settings := getattr(sys.modules.get("hypothesis"), "settings", None)) is not None:
+        vars(test).setdefault("_hypothesis_internal_use_settings", settings(deadline=None))
