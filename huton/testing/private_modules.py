@@ -84,7 +84,7 @@ class PrivateLoader(SourceFileLoader):
 
 
 class PrivateModules:
-    """A reusable context manager that swaps one process's modules into ``sys.modules``. It is also an import finder.
+    """One process's copies of modules. While they are active, this object is also the first import finder.
 
     Args:
         packages: the top-level names of the modules to copy.
@@ -121,13 +121,15 @@ class PrivateModules:
                 spec.loader = PrivateLoader(name, spec.origin)
         return spec
 
-    def __enter__(self) -> None:
+    def activate(self) -> None:
+        """Put the process's copies into ``sys.modules``, in place of the test's."""
         self._swap()
         self._was_django_ready = _is_django_ready()
         _clear_django_urls()
         sys.meta_path.insert(0, self)
 
-    def __exit__(self, *exc_info: object) -> None:
+    def deactivate(self) -> None:
+        """Undo ``activate``."""
         sys.meta_path.remove(self)
         _clear_django_urls()
         if _is_django_ready() and not self._was_django_ready:

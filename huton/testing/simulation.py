@@ -10,7 +10,7 @@ import random
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 from typing import Any, Final, TypeVar
@@ -37,6 +37,7 @@ from huton.testing.cooperative_thread import (
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import FaultPlan, make_schedule
 from huton.testing.loops import LOOP_ADAPTERS, LoopKind, trio_scheduler_rng
+from huton.testing.private_modules import PrivateModules
 from huton.testing.requests import SimulatedRequests
 from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulated_node import SimulatedBackend, SimulatedNodeCore
@@ -117,8 +118,6 @@ class UserProcess:
     Attributes:
         main: the thread that runs the program.
         member: the member it runs on, or None for the test itself.
-        modules: a context manager that is active while one of the process's threads runs. It can give the process its
-            own entries in ``sys.modules``.
         on_exit: functions to call when the process ends or crashes.
     """
 
@@ -133,7 +132,7 @@ class UserProcess:
         # The driver thread runs the scheduler, so it is not scheduled itself.
         self.threads: Final = [] if main else [self.main]
         self._loop: SimulatedLoop | None = None
-        self.modules: AbstractContextManager[object] = nullcontext()
+        self._modules: PrivateModules | None = None
         self.on_exit: Final[list[Callable[[], object]]] = []
         self._data_dir: Path | None = None
         self._thread_count = 0
@@ -164,6 +163,26 @@ class UserProcess:
             thread.start_in(os_thread)
         self.threads.append(thread)
         return thread
+
+    def use_modules(self, modules: PrivateModules) -> None:
+        """Give this process its own copies of *modules* from now on. Call this method in one of its threads."""
+        self._modules = modules
+        modules.activate()
+
+    def resume(self, thread: CooperativeThread) -> None:
+        """Run *thread*, which belongs to this process, until it waits or finishes."""
+        if self._modules is not None:
+            self._modules.activate()
+        try:
+            thread.resume()
+        finally:
+            if self._modules is not None:
+                self._modules.deactivate()
+        if thread.trio_parent is not None:
+            # A worker wakes trio through a socket, which trio polls only while its thread runs.
+            thread.trio_parent.send()
+        if thread.done:
+            self.threads.remove(thread)
 
     @property
     def is_running(self) -> bool:
@@ -353,7 +372,7 @@ class Simulation:
     def _resume(self, process: UserProcess, thread: CooperativeThread) -> None:
         world = self.world
         self._last_activity_at = world.now
-        _run_thread(process, thread)
+        process.resume(thread)
         if self._failure is not None:
             failure, self._failure = self._failure, None
             raise failure
@@ -433,17 +452,6 @@ class Simulation:
             _unwind(processes)
 
 
-def _run_thread(process: UserProcess, thread: CooperativeThread) -> None:
-    """Run *thread* until it waits or finishes."""
-    with process.modules:
-        thread.resume()
-    if thread.trio_parent is not None:
-        # A worker wakes trio through a socket, which trio polls only while its thread runs.
-        thread.trio_parent.send()
-    if thread.done:
-        process.threads.remove(thread)
-
-
 def _unwind(processes: Sequence[UserProcess]) -> None:
     """Run the terminating threads of *processes* until all have finished, or the remaining ones can never finish."""
     for _ in range(SHUTDOWN_WAITS_MAX):
@@ -453,7 +461,7 @@ def _unwind(processes: Sequence[UserProcess]) -> None:
         if not runnable and not blocked:
             return
         for process, thread in runnable:
-            _run_thread(process, thread)
+            process.resume(thread)
         if not runnable:
             for thread in blocked:
                 thread.kill()

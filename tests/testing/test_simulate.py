@@ -8,6 +8,7 @@ import random
 import socket
 import subprocess
 import tempfile
+import threading
 import time
 import uuid
 from datetime import datetime as moment
@@ -134,6 +135,7 @@ def test_time_is_virtual_and_randomness_is_seeded() -> None:
 UNSIMULATED_CALLS = {
     "a socket": socket.socket,
     "a subprocess": lambda: subprocess.run(["true"]),
+    "a thread": lambda: threading.Thread(target=print).start(),
 }
 
 

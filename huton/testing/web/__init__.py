@@ -1,0 +1,1 @@
+"""Serve WSGI and ASGI applications on simulated members."""
