@@ -269,13 +269,14 @@ class HttpClient:
                 return
             query = f"?{urlencode({'after': decode_bytes_field(page['locks'][-1], 'name')}, quote_via=quote)}"
 
-    def free_lock(self, name: str) -> bool:
-        """Force-release the lock *name* and return whether it was held."""
+    def free_lock(self, name: str, fence: int | None = None) -> bool:
+        """Force-release the lock *name*, or its lock or permit with the token *fence*. Return whether it was held."""
         target = f"/v1/locks/{quote(name, safe='')}"
-        response = self._request("GET", target)
-        if response.status == http.HTTPStatus.NOT_FOUND:
-            return False
-        fence = self._parse_json(response, "fence")["fence"]
+        if fence is None:
+            response = self._request("GET", target)
+            if response.status == http.HTTPStatus.NOT_FOUND:
+                return False
+            fence = self._parse_json(response, "fence")["fence"]
         return fence is not None and self._request_no_content("DELETE", f"{target}?fence={fence}")
 
     def members(self) -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""``huton locks``: list locks, or force-release one."""
+"""``huton locks``: list locks and the permits of semaphores, or force-release one."""
 
 from __future__ import annotations
 
@@ -17,26 +17,34 @@ __all__ = ["locks"]
 
 @click.group(
     cls=DefaultListGroup,
-    short_help="List locks, or force-release one.",
+    short_help="List locks and permits, or force-release one.",
     epilog="""\b
 Examples:
   huton locks
   huton locks free nightly                    force-release the lock 'nightly'""",
 )
 def locks() -> None:
-    """List locks with their holders, hold times and number of waiters, or force-release a lock."""
+    """List locks and held permits with their holders, hold times and number of waiters, or force-release one."""
 
 
 @locks.command(name=LIST_COMMAND, epilog="'huton locks' without a subcommand does the same.")
 @client_options
 def list_(client: HttpClient) -> None:
-    """List the locks that have a holder or waiters."""
+    """List the locks that have a holder or waiters, and the held permits of semaphores."""
     for lock in client.locks():
-        click.echo(escape_controls(f"{_format_name(lock)}  {_format_state(lock)}{_format_waiters(lock['waiting'])}"))
+        state = f"{_format_permit(lock)}{_format_state(lock)}{_format_waiters(lock['waiting'])}"
+        click.echo(escape_controls(f"{_format_name(lock)}  {state}"))
 
 
 def _format_name(lock: dict[str, Any]) -> str:
     return str(lock["name"]) if "name" in lock else f"(base64) {lock['name_base64']}"
+
+
+def _format_permit(lock: dict[str, Any]) -> str:
+    if "permits" not in lock:
+        return ""
+    fence = "" if lock["fence"] is None else f", fence {lock['fence']}"
+    return f"permit (n={lock['permits']}{fence}) "
 
 
 def _format_state(lock: dict[str, Any]) -> str:
@@ -55,6 +63,7 @@ def _format_waiters(count: int) -> str:
     epilog="""\b
 Examples:
   huton locks free nightly
+  huton locks free exports --fence 42         release one permit of a semaphore
 
 \b
 The next waiter acquires the lock. The previous holder finds out at its next renewal,
@@ -62,9 +71,18 @@ but its writes that use 'holding' are rejected immediately. You do not need to f
 lock of a crashed holder: it is released when its TTL expires."""
 )
 @click.argument("name")
+@click.option(
+    "--fence",
+    type=click.IntRange(1, 10**18 - 1),
+    metavar="TOKEN",
+    help="Release only the lock or permit with this fencing token. Required for a permit.",
+)
 @client_options
-def free(client: HttpClient, name: str) -> None:
-    """Force-release the lock NAME."""
-    if not client.free_lock(name):
-        exit_with_error(1, f"the lock {name!r} is not held")
-    click.echo(escape_controls(f"{name} is free"))
+def free(client: HttpClient, name: str, fence: int | None) -> None:
+    """Force-release the lock NAME, or one permit of the semaphore NAME."""
+    if client.free_lock(name, fence):
+        click.echo(escape_controls(f"{name} is free" if fence is None else f"released {name} with the fence {fence}"))
+    elif fence is None:
+        exit_with_error(1, f"the lock {name!r} is not held; to release a permit of a semaphore, pass --fence")
+    else:
+        exit_with_error(1, f"no lock or permit named {name!r} is held with the fence {fence}")

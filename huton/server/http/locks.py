@@ -1,9 +1,12 @@
-"""HTTP endpoints that acquire, renew, release and list locks."""
+"""HTTP endpoints that acquire, renew, release and list locks. They also list and force-release permits."""
 
 from __future__ import annotations
 
 import re
-from itertools import islice
+from collections.abc import Iterator
+from heapq import merge
+from itertools import chain, groupby, islice
+from operator import itemgetter
 from typing import Final
 
 from huton.api.arguments import ttl_ns
@@ -15,6 +18,7 @@ from huton.kv.commands import COMMAND_SINCE, Acquire, ForceRelease, Release, Ren
 from huton.kv.limits import check_label, check_lock_name, check_revision
 from huton.kv.locks import LockRecord, LockRequester, get_lock, is_abandoned, scan_locks
 from huton.kv.results import ChangeResult, LockResult
+from huton.kv.semaphores import ForceReleasePermit, SemaphoreRecord, is_permit_held, scan_semaphores
 from huton.kv.turns import TURN_PREFIX
 from huton.server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 from huton.statemachine import StateReader
@@ -27,7 +31,7 @@ WAIT_MAX_S: Final = 60
 """Maximum time that a request may wait for a lock. Proxies time out on longer requests."""
 
 LIMIT_MAX: Final = 1_000
-"""Maximum number of locks per page."""
+"""Maximum number of entries per page, except that a page includes all entries with its last name."""
 
 
 class QueryFencingToken:
@@ -111,7 +115,7 @@ async def delete_lock(context: ServerContext, request: Request) -> Response:
     """Release a lock. The request identifies the holder by the query parameter ``token``, ``fence`` or both.
 
     ``token`` is the holder's private token. ``fence`` is the fencing token, which is public, so any client can force a
-    release by passing only ``fence``.
+    release by passing only ``fence``. That also works for a permit of the semaphore with the same name.
     """
     (name,) = request.path_parameters
     token, fence = _pop_token(request.query), _pop_fence(request.query)
@@ -119,10 +123,13 @@ async def delete_lock(context: ServerContext, request: Request) -> Response:
     check_lock_name(name)
     command: Release | ForceRelease | None = None
     if fence is not None:
-        lock = get_lock(await linearizable_state(context.backend), name)
+        state = await linearizable_state(context.backend)
+        lock = get_lock(state, name)
         if lock is not None and lock.fence == fence and token in (None, lock.holder.token):
             named = context.backend.data_version >= COMMAND_SINCE[ForceRelease]
             command = ForceRelease(name, fence) if named else Release(name, lock.holder.token)
+        elif token is None and is_permit_held(state, name, fence):
+            command = ForceReleasePermit(name, fence)
     elif token is not None:
         command = Release(name, token)
     else:
@@ -136,29 +143,41 @@ async def list_locks(context: ServerContext, request: Request) -> Response:
     after = request.query.pop_bytes("after")
     limit = request.query.pop_int("limit", default=LIMIT_MAX, maximum=LIMIT_MAX)
     request.query.reject_unknown()
-    found = locks_json(
-        await linearizable_state(context.backend),
-        context.backend.cluster_time,
-        b"" if after is None else after + b"\0",
-        limit + 1,
-    )
-    return json_response(200, {"locks": found[:limit], "more": len(found) > limit})
+    state = await linearizable_state(context.backend)
+    found: list[dict[str, object]] = []
+    # The next page starts after a name, so the entries with one name must stay on one page.
+    for entries in _entries_by_name(state, context.backend.cluster_time, b"" if after is None else after + b"\0"):
+        if len(found) >= limit:
+            return json_response(200, {"locks": found, "more": True})
+        found += entries
+    return json_response(200, {"locks": found, "more": False})
 
 
 def locks_json(state: StateReader, cluster_time: int, start: bytes, maximum: int) -> list[dict[str, object]]:
-    """Return the JSON form of up to *maximum* locks, starting at the lock name *start*.
+    """Return the JSON form of up to *maximum* locks and permits, starting at the name *start*."""
+    return list(islice(chain.from_iterable(_entries_by_name(state, cluster_time, start)), maximum))
 
-    Only locks that have a holder or waiters are included. Internal locks, which huton uses to run conflicting
-    transactions one at a time, are left out.
+
+def _entries_by_name(state: StateReader, cluster_time: int, start: bytes) -> Iterator[list[dict[str, object]]]:
+    """For each name from *start* onward, yield the JSON form of the lock and of the permits with that name.
+
+    Only locks and semaphores that have a holder or waiters are included. Internal locks, which huton uses to run
+    conflicting transactions one at a time, are left out.
     """
     now = max(cluster_time, state.cluster_time)
     # Expired locks are removed quickly, so the scan skips only a few.
-    active = (
-        _lock_json(name, lock, now)
+    locks = (
+        (name, _lock_json(name, lock, now))
         for name, lock in scan_locks(state, start)
         if not name.startswith(TURN_PREFIX) and not is_abandoned(lock, now)
     )
-    return list(islice(active, maximum))
+    permits = (
+        (name, entry)
+        for name, semaphore in scan_semaphores(state, start)
+        for entry in _permits_json(name, semaphore.as_of(now), now)
+    )
+    for _, entries in groupby(merge(locks, permits, key=itemgetter(0)), key=itemgetter(0)):
+        yield [entry for _, entry in entries]
 
 
 async def describe_lock(context: ServerContext, request: Request) -> Response:
@@ -183,6 +202,28 @@ def _lock_json(name: bytes, lock: LockRecord, now: int) -> dict[str, object]:
         "holder": _requester_json(lock.holder, now) if held else None,
         "waiting": len(lock.queue),
     }
+
+
+def _permits_json(name: bytes, semaphore: SemaphoreRecord, now: int) -> list[dict[str, object]]:
+    """Return the JSON form of each held permit: the fields of a lock, and the number of permits that applies.
+
+    A semaphore that has only waiters gets one entry, like a free lock.
+    """
+    requests = (*semaphore.holders, *semaphore.queue)
+    if not requests:
+        return []
+    free: dict[str, object] = {
+        **bytes_to_json_field("name", name),
+        "fence": None,
+        "ttl": None,
+        "holder": None,
+        "waiting": len(semaphore.queue),
+        "permits": min(request.permits for request in requests),
+    }
+    return [
+        {**free, "fence": holder.fence, "ttl": (holder.until - now) / 1e9, "holder": _requester_json(holder, now)}
+        for holder in semaphore.holders
+    ] or [free]
 
 
 def _requester_json(requester: LockRequester, now: int) -> dict[str, object]:

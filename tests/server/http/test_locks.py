@@ -229,3 +229,22 @@ async def test_invalid_lock_request_is_rejected(tmp_path: Path, method: str, tar
 
     async with open_servers(tmp_path) as servers:
         await run_with_client(servers, ask)
+
+
+async def test_permits_are_listed_and_released_by_fence(tmp_path: Path) -> None:
+    """A page ends only between names, because the next page starts after a name."""
+    async with open_servers(tmp_path) as servers:
+        node, agent = servers.node, Agent(servers.http["n1"])
+        first, second = (node.semaphore("b", 2, label=label) for label in ("first", "second"))
+        for lock in (node.lock("c"), first, node.lock("b"), second, node.lock("a")):
+            await lock.acquire()
+
+        page = await in_thread(lambda: agent._get_json("/v1/locks?limit=2"))
+        found = [(entry["name"], entry.get("permits"), entry["holder"]["label"]) for entry in page["locks"]]
+        assert found == [("a", None, ""), ("b", None, ""), ("b", 2, "first"), ("b", 2, "second")]
+        assert page["more"]
+
+        assert [await in_thread(lambda: agent.free_lock("b", first.fence)) for _ in range(2)] == [True, False]
+        await node.bucket("b").set("k", b"", holding=second)
+        with pytest.raises(LockLost):
+            await node.bucket("b").set("k", b"", holding=first)
