@@ -10,8 +10,9 @@ import attrs
 
 from huton.kv.keyspace import KeyValue, scan
 from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Index, NodeId, Role, Term
+from huton.raft.types import Configuration, Entry, Index, NodeId, Role, Term
 from huton.replica import Effect, Event, Send
+from huton.sim.app.history import AppHistory
 from huton.storage.memory import MemoryState
 from huton.wire import PeerMessage
 
@@ -42,6 +43,7 @@ class RunState:
         committing_terms: for each committed entry, the term of the leader that committed it.
         cluster_times: the cluster time (the replicated clock) of each entry that any member has applied, from entry 1
             on.
+        applied_entries: the entries that any member has applied, without an initial state.
         initial_configuration: the first configuration.
         configurations: every later configuration that a leader has appended, by the entry's index and term.
         votes: the vote of each member in each term.
@@ -50,6 +52,7 @@ class RunState:
         index_of: the index of the entry in which each command was applied.
         revision_of: the revision of each command.
         acknowledged_index: the highest index of a write that was acknowledged to its client.
+        app_history: the reference model of the app workload.
         previous: the previously observed state of the member whose step is being checked.
         event, effects: the input and the output of that step.
     """
@@ -58,6 +61,7 @@ class RunState:
     committed_terms: list[Term] = attrs.Factory(list)
     committing_terms: list[Term] = attrs.Factory(list)
     cluster_times: list[int] = attrs.Factory(list)
+    applied_entries: list[Entry] = attrs.Factory(list)
     initial_configuration: Configuration = Configuration(())
     configurations: dict[tuple[Index, Term], Configuration] = attrs.Factory(dict)
     votes: dict[tuple[str, Term], NodeId] = attrs.Factory(dict)
@@ -66,6 +70,7 @@ class RunState:
     index_of: dict[bytes, int] = attrs.Factory(dict)
     revision_of: dict[bytes, int] = attrs.Factory(dict)
     acknowledged_index: int = 0
+    app_history: AppHistory = attrs.Factory(AppHistory)
     previous: ObservedRaftState | None = None
     event: Event | None = None
     effects: Sequence[Effect] = ()

@@ -11,6 +11,7 @@ import attrs
 
 from huton.api.interface import TransactionBackend
 from huton.replica import Receive
+from huton.sim.app.client import AppClient
 from huton.sim.base_world import TIEBREAK_MASK, BaseWorld
 from huton.sim.checks import CHECKS, Check, CheckEngine, RunState, Violation
 from huton.sim.checks.liveness import (
@@ -118,13 +119,23 @@ class World(BaseWorld):
             BankClient(self, number + 1, connect) for number in range(self.options.workload.traders)
         ]
         self.lock_clients: Final = [LockClient(self, number + 1) for number in range(self.options.workload.lockers)]
+        self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
         self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]
         self.workloads.extend(
-            [*self.clients, *self.bank_clients, *self.lock_clients, *self.watch_clients, *self.operators]
+            [
+                *self.clients,
+                *self.bank_clients,
+                *self.lock_clients,
+                *self.app_clients,
+                *self.watch_clients,
+                *self.operators,
+            ]
         )
         self._schedule_run()
-        self.script.schedule_calls([*self.bank_clients, *self.lock_clients, *self.operators, *self.clients])
+        self.script.schedule_calls(
+            [*self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators, *self.clients]
+        )
 
     def _deliver(self, source: str, target: str, message: PeerMessage) -> None:
         member = self.members[target]
@@ -245,7 +256,8 @@ class World(BaseWorld):
         return World(schedule, initial_state=initial_state)
 
     def open_operations(self) -> int:
-        return sum(client.open for client in (*self.clients, *self.bank_clients, *self.lock_clients, *self.operators))
+        clients = (*self.clients, *self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators)
+        return sum(client.open for client in clients)
 
 
 def collect_history(world: World) -> list[Operation]:

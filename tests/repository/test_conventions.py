@@ -39,6 +39,11 @@ IO_MODULES: Final = (
         "server/common/reply_budget.py",
     ),
     *("server/redis/client_io.py", "server/redis/server.py"),
+    # ``Bucket`` imports these for ``watch`` and ``mirror``, which the simulator does not call.
+    *("api/watch.py", "api/mirror.py", "api/codecs.py", "api/interrupt_cleanup.py", "api/simulation_hook.py"),
+    *("base/fork_safety.py", "eventloop/thread_guard.py"),
+    # This module uses ``datetime.timedelta``, which is not a clock.
+    "api/arguments.py",
 )
 
 SIMULATED: Final = sorted(
@@ -58,6 +63,11 @@ SIMULATED: Final = sorted(
             "api/changes.py",
             "api/watch_cursor.py",
             "api/backend.py",
+            "api/bucket.py",
+            "api/bucket_view.py",
+            "api/iteration.py",
+            "api/key_conditions.py",
+            "api/transaction_bucket.py",
             "api/replica_backend.py",
             "api/status.py",
             "api/connection_stats.py",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from huton.sim.checks.acked_entries import AckedEntriesRetained
+from huton.sim.checks.app import AppModelCheck
 from huton.sim.checks.base import Check
 from huton.sim.checks.clients import (
     Linearizability,
@@ -80,6 +81,7 @@ from huton.sim.checks.transactions import Serializability, TransactionConditionC
 from huton.sim.checks.versions import DataVersionReadable, RevisionAgreement
 from huton.sim.checks.votes import ElectedByQuorum, VoteDecision, VoteDurable, VoteOnce
 from huton.sim.checks.watching import WatchCompleteness
+from huton.sim.checks.whole_state import IndexesMatchData, WholeStateEqualsReplay
 
 __all__ = ["CHECKS"]
 
@@ -146,6 +148,9 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     SnapshotEqualsReplay,
     DisasterRecovery,
     EqualStates,
+    WholeStateEqualsReplay,
+    IndexesMatchData,
+    AppModelCheck,
     ReadFreshness,
     ReadAloneFreshness,
     StaleEpochIgnored,

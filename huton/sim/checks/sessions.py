@@ -187,6 +187,7 @@ class SessionConsistency(Check):
         for entry in entries:
             model.add(entry)
             self.run_state.cluster_times.append(entry.stamp)
+            self.run_state.applied_entries.append(entry)
 
     def _compare_all(self, member: SimMember, index: Index) -> None:
         assert member.replica is not None

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from huton.kv.commands import ENCODED_SWEEP
+from huton.kv.commands import ENCODED_SWEEP, LockCommand
+from huton.kv.declarations import declared
+from huton.kv.rate_limits import Hit
 from huton.raft.types import Index, RecoveredState, Snapshot
 from huton.replica.sessions.table import Session
 from huton.sim.checks.base import Check
@@ -19,10 +21,12 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-LOCK_COMMAND_TAGS: Final = (b"\x10", b"\x11", b"\x12", b"\x13", b"\x14")
-"""The type tags of the lock commands.
+LOCK_COMMAND_TAGS: Final = tuple(
+    bytes((cast("int", kind.__struct_config__.tag),)) for kind in (*declared(LockCommand), Hit)
+)
+"""The type tags of the commands for locks, semaphores and rate limits.
 
-``ExactlyOnce`` skips these commands, because a client may submit identical lock commands repeatedly.
+``ExactlyOnce`` skips these commands, because a client may submit identical ones repeatedly.
 """
 
 __all__ = ["DeterministicResults", "EqualStates", "ExactlyOnce", "SnapshotCommitted", "SnapshotEqualsReplay"]
@@ -56,6 +60,8 @@ class ExactlyOnce(Check):
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         if command in (ENCODED_SWEEP, CLEAR_COMMAND) or command[1:2] in LOCK_COMMAND_TAGS:
             return
+        if command in self.run_state.app_history.submitted:
+            return  # These commands are not unique either, and ``AppModelCheck`` counts them.
         at = self.run_state.revision_of.setdefault(command, context.revision)
         self.run_state.index_of.setdefault(command, context.index)
         if at != context.revision:
@@ -91,12 +97,13 @@ class SnapshotEqualsReplay(Check):
             self.replay.add(context, command)
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
-        self._compare(member, recovered.applied, member.storage.state(), "loaded")
+        self.compare(member, recovered.applied, member.storage.state(), "loaded")
 
     def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
-        self._compare(member, snapshot.index, state, "restored")
+        self.compare(member, snapshot.index, state, "restored")
 
-    def _compare(self, member: SimMember, index: Index, state: StateReader, how: str) -> None:
+    def compare(self, member: SimMember, index: Index, state: StateReader, how: str) -> None:
+        """Check the data in *state*, which *member* has saved as of entry *index*. *how* is a verb for the message."""
         found, expected = list(state.scan(FIRST_KEY, None)), self.replay.state_at(index)
         if found != expected:
             what = _format_difference(dict(found), dict(expected))

@@ -79,7 +79,7 @@ class TransactionConditionCheck(Check):
         if context.revision <= self._last_revision:
             return
         self._last_revision = context.revision
-        if command[1:2] != TRANSACTION_TAG:
+        if command[1:2] != TRANSACTION_TAG or command in self.run_state.app_history.submitted:
             return
         decoded = decode_command(command)
         assert isinstance(decoded, TransactionCommand)

@@ -169,7 +169,7 @@ def minimize_change_history(oracle: Oracle) -> None:
 
 
 OPTIONAL_CLIENTS: Final = (
-    *(("workload", "watchers"), ("workload", "traders"), ("workload", "lockers")),
+    *(("workload", "watchers"), ("workload", "traders"), ("workload", "lockers"), ("workload", "apps")),
     *(("redis",), ("programs",), ("operators",), ("failover",)),
 )
 

@@ -1,0 +1,215 @@
+"""Check the parts of a member's state that clients cannot read: sessions, counters, configuration and indexes.
+
+A bug in these parts harms a client only after further faults, such as a retry that follows a restart. The checks here
+fail in the step that produces the wrong state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from huton.bootstrap.force_new_cluster import apply_all_entries
+from huton.kv.keyspace import (
+    HAS_CLEARED_KEY,
+    NEXT_EXPIRY_KEY,
+    bucket_key,
+    bucket_prefix,
+    count_keys,
+    list_buckets,
+    record_expiry,
+    scan_cleared_prefixes,
+    scan_expiries,
+)
+from huton.raft.state import RaftState
+from huton.raft.types import Index, NodeId, RaftConfig, RecoveredState, Snapshot, Term
+from huton.replica import CheckpointPersisted, ReplicaConfig, SnapshotPersisted
+from huton.replica.applier import AppliedState
+from huton.replica.revisions import Revisions
+from huton.replica.sessions.table import SessionTable
+from huton.sim.checks.base import Check
+from huton.sim.checks.state_machine import SnapshotEqualsReplay
+from huton.sim.run_state import RunState
+from huton.statemachine import StateReader
+from huton.storage.interface import LiveState
+from huton.storage.memory import MemoryState
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["IndexesMatchData", "WholeStateEqualsReplay"]
+
+CHECKPOINT_SAMPLE: Final = 8
+"""One in this many checkpoints is read back. Some runs write a checkpoint for almost every entry."""
+
+SWEPT_KINDS: Final = (b"l", b"r", b"s", b"v", b"w")
+"""The first bytes of the records outside buckets that a sweep must delete: locks, limiters and absence marks."""
+
+Summary = dict[str, object]
+"""The parts of a state, by a name that a failure message can use."""
+
+
+class WholeStateEqualsReplay(Check):
+    """A member's sessions, revision, data version, cluster time and configuration equal those of a reference replay.
+
+    The replay applies each committed entry once, and never restarts or writes a checkpoint. The check compares it with
+    the state after each start and each snapshot, with some of the checkpoints, and periodically with all members.
+    """
+
+    name = "snapshot-equals-replay"
+    source = "Raft paper §7; Raft thesis §6.3"
+    event_types = (SnapshotPersisted, CheckpointPersisted)
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        options = world.options
+        self._config = ReplicaConfig(
+            raft=RaftConfig(id=NodeId("replay")),
+            session_idle_ns=options.session_idle_ns,
+            sessions_max=options.sessions_max,
+            clients_idle_ns=options.session_idle_ns,
+            clients_max=options.sessions_max,
+            history_bytes_max=0,
+        )
+        self._first_index = len(run_state.cluster_times)
+        self._replay: AppliedState | None = None
+        # The replay's state at each index from ``_first_index`` on.
+        self._summaries: list[Summary] = []
+        self._checkpoints = 0
+
+    def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
+        self._compare_process(member, "starts with")
+
+    def on_event(self, member: SimMember, state: RaftState, event: Any) -> None:
+        if type(event) is SnapshotPersisted:
+            self._compare_process(member, "continues after a snapshot with")
+            return
+        self._checkpoints += 1
+        if self._checkpoints % CHECKPOINT_SAMPLE == 0 and not member.storage.is_damaged:
+            self._compare_checkpoint(member)
+
+    def on_full_check(self, members: Sequence[SimMember]) -> None:
+        for member in members:
+            self._compare_process(member, "has")
+
+    def _compare_process(self, member: SimMember, verb: str) -> None:
+        replica = member.replica
+        if replica is not None:
+            index = replica.raft.state.applied
+            found = _summarize(replica.sessions, replica.revisions, replica.state.cluster_time)
+            found["configuration"] = replica.raft.state.log.configurations.at(index)
+            self._compare(f"{member.name} {verb}", index, found)
+
+    def _compare_checkpoint(self, member: SimMember) -> None:
+        """Compare what a restart would load from the checkpoint that *member* has just written."""
+        checkpoint, state = member.storage.durable_contents().checkpoint, member.storage.state()
+        loaded = self._load(checkpoint, state)
+        found = _summarize(loaded.sessions, loaded.revisions, checkpoint.stamp)
+        found["configuration"] = checkpoint.configuration
+        self._compare(f"{member.name} writes a checkpoint with", checkpoint.index, found)
+        data = self.world.checks.find(SnapshotEqualsReplay)
+        if data is not None:
+            data.compare(member, checkpoint.index, state, "wrote")
+
+    def _load(self, checkpoint: Snapshot, state: LiveState) -> AppliedState:
+        return apply_all_entries(self._config, checkpoint, state, ())
+
+    def _compare(self, subject: str, index: int, found: Summary) -> None:
+        # A member that applies new entries in this step is compared at the next opportunity.
+        if not self._first_index <= index <= self._first_index + len(self.run_state.applied_entries):
+            return
+        expected = self._summary_at(index)
+        for part in (*expected, *found):
+            if found.get(part) != expected.get(part):
+                raise self.violation(
+                    f"{subject} the {part} {found.get(part)} at entry {index}, but a replay of the log gives "
+                    f"{expected.get(part)}"
+                )
+
+    def _summary_at(self, index: int) -> Summary:
+        run_state, summaries = self.run_state, self._summaries
+        replay = self._replay
+        if replay is None:
+            first = Snapshot(Index(self._first_index), Term(1), 0, run_state.initial_configuration)
+            replay = self._replay = self._load(first, MemoryState(dict(run_state.initial_state)))
+        while self._first_index + len(summaries) <= index:
+            position = Index(self._first_index + len(summaries))
+            configuration = run_state.committed_configuration_at(position)
+            if summaries:
+                replay.apply(position, run_state.applied_entries[len(summaries) - 1])
+                replay.revisions.change_version(position, configuration.version)
+            summaries.append(_summarize(replay.sessions, replay.revisions, replay.overlay.cluster_time))
+            summaries[-1]["configuration"] = configuration
+        return summaries[index - self._first_index]
+
+
+def _summarize(sessions: SessionTable, revisions: Revisions, cluster_time: int) -> Summary:
+    summary: Summary = {
+        "data version": revisions.version,
+        "revision counter": revisions.last if revisions.is_counted else None,
+        "cluster time": cluster_time,
+        "order of client sessions by last use": [session.used_at for session in sessions.client_sessions.values()],
+    }
+    for id, session in (*sessions.member_sessions.items(), *sessions.client_sessions.items()):
+        numbers = (session.used_at, session.last_sequence, session.acked_below, session.long_bytes)
+        summary[f"session {id}"] = (*numbers, list(session.results.items()))
+    return summary
+
+
+class IndexesMatchData(Check):
+    """The key counts and the expiry index describe exactly the stored records, and no record is unreachable."""
+
+    name = "indexes-match"
+    source = "huton/kv/keyspace.py"
+
+    def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
+        self._audit(member, state)
+
+    def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
+        self._audit(member, member.storage.state())
+
+    def on_full_check(self, members: Sequence[SimMember]) -> None:
+        for member in members:
+            if member.replica is not None:
+                self._audit(member, member.replica.state)
+
+    def _audit(self, member: SimMember, state: StateReader) -> None:
+        records = dict(state.scan(b"b", None))
+        for problem in (*_bucket_problems(state, records), *_expiry_problems(state, records)):
+            raise self.violation(f"{member.name} {problem}")
+
+
+def _bucket_problems(state: StateReader, records: Mapping[bytes, bytes]) -> Iterator[str]:
+    keys = [key for key in records if key[:1] == b"k"]
+    indexed = {entry: None for entry, _ in scan_expiries(state, b"")}
+    cleared = [prefix for prefix, _ in scan_cleared_prefixes(state)]
+    if bool(cleared) != (HAS_CLEARED_KEY in records):
+        yield f"has the cleared prefixes {cleared}, but its flag for them says otherwise"
+    reachable = len([key for key in keys if key.startswith(tuple(cleared))])
+    for bucket in list_buckets(state):
+        prefix = bucket_prefix(records[bucket_key(bucket)], bucket)
+        own = [key for key in keys if key.startswith(prefix)]
+        reachable += len(own)
+        if not 0 < len(own) == count_keys(state, bucket):
+            yield f"counts {count_keys(state, bucket)} keys in {bucket!r}, but stores {len(own)}"
+        for key in own:
+            expiry = record_expiry(records[key])
+            if expiry and expiry.to_bytes(8, "big") + key not in indexed:
+                yield f"has no entry in the expiry index for {key[len(prefix) :]!r} in {bucket!r}"
+    if reachable != len(keys):
+        yield f"stores {len(keys)} keys, but its buckets and its cleared buckets account for {reachable}"
+
+
+def _expiry_problems(state: StateReader, records: Mapping[bytes, bytes]) -> Iterator[str]:
+    entries = [entry for entry, _ in scan_expiries(state, b"")]
+    if entries and not records.get(NEXT_EXPIRY_KEY, b"\xff" * 9) <= entries[0]:
+        yield "would start its next sweep after the first entry of the expiry index"
+    for entry in entries:
+        expiry, key = int.from_bytes(entry[:8], "big"), entry[8:]
+        if key not in records or (key[:1] == b"k" and record_expiry(records[key]) != expiry):
+            yield f"has an outdated entry for {key!r} at time {expiry} in the expiry index"
+    indexed = [entry[8:] for entry in entries]
+    for key in records:
+        if key[:1] in SWEPT_KINDS and indexed.count(key) != 1:
+            yield f"has {indexed.count(key)} entries for the record {key!r} in the expiry index"
