@@ -25,6 +25,7 @@ from huton.api.backend import put, submit
 from huton.api.fencing import FencingToken
 from huton.api.interface import Backend, NodeBackend
 from huton.api.iteration import AsyncPageIterator, item_of, key_of, page_query, read_page, value_of
+from huton.api.key_conditions import submit_if
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.watch import Watch, check_cluster_id
 from huton.base.declined import DECLINED, Declined
@@ -201,7 +202,13 @@ class Bucket:
         return (await submit(self._backend, Clear(self._name), DeleteResult, holding)).count
 
     async def increment(
-        self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, holding: FencingToken | None = None
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
     ) -> int:
         """Add *amount* to the decimal integer stored at *key*, and return the result. A missing key counts as 0.
 
@@ -210,10 +217,12 @@ class Bucket:
             amount: the number to add; may be negative.
             ttl: the time to live if this call creates the key. An existing key keeps its expiry, so a fixed-window
                 counter can pass *ttl* with every call.
+            only_if: "present" refuses a missing key instead of creating it; "absent" refuses an existing key.
 
         Raises:
+            CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
-            NotUpgraded: *ttl* is given, and a member runs an older version.
+            NotUpgraded: *ttl* or *only_if* is given, and a member runs an older version.
         """
         checked, number = check_key(key_bytes(key)), check_amount(amount)
         command = (
@@ -221,6 +230,8 @@ class Bucket:
             if ttl is None
             else IncrementWithTtl(self._name, checked, number, ttl_ns(ttl))
         )
+        if (only_if := check_only_if(only_if)) is not None:
+            return (await submit_if(self._backend, command, IncrementResult, only_if, holding)).value
         return (await submit(self._backend, command, IncrementResult, holding)).value
 
     async def expire(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from math import inf
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -12,7 +13,7 @@ import trio
 from huton.api.bucket import Bucket
 from huton.api.open import open_node
 from huton.api.replica_backend import ReplicaBackend
-from huton.errors import CompareFailed, InvalidRequest, NotUpgraded
+from huton.errors import CompareFailed, InvalidRequest, LockLost, NotUpgraded
 from tests.api.fake_backend import FakeBackend
 from tests.node.cluster import local_cluster, single_node_config, until, wait_caught_up
 
@@ -121,3 +122,28 @@ async def test_ttl_commands_are_refused_while_an_older_member_remains() -> None:
         with pytest.raises(NotUpgraded, match="upgrade it first"):
             await write
     assert backend.submitted == []
+
+
+async def test_increment_can_require_that_the_key_exists(tmp_path: Path) -> None:
+    """A counter that has expired is then not created again without its TTL."""
+    async with open_node(single_node_config(tmp_path)) as node:
+        await node.wait_ready()
+        bucket = node.bucket("b")
+        with pytest.raises(CompareFailed, match="does not exist"):
+            await bucket.increment("n", only_if="present")
+        assert await bucket.increment("n", ttl=100, only_if="absent") == 1
+        with pytest.raises(CompareFailed, match="exists already"):
+            await bucket.increment("n", only_if="absent")
+
+        async with node.lock("job") as lock:
+            assert await bucket.increment("n", only_if="present", holding=lock) == 2
+            with pytest.raises(CompareFailed):
+                await bucket.increment("missing", only_if="present", holding=lock)
+            token = SimpleNamespace(name=lock.name, fence=lock.fence)
+        with pytest.raises(LockLost):
+            await bucket.increment("n", only_if="present", holding=token)
+
+        assert await node.transact(lambda t: t.bucket("b").increment("n", only_if="present")) == 3
+        with pytest.raises(CompareFailed, match="does not exist"):
+            await node.transact(lambda t: t.bucket("b").increment("missing", only_if="present"))
+        assert [(entry.key, entry.ttl <= 100) for entry in await bucket.scan()] == [(b"n", True)]
