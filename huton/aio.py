@@ -724,7 +724,13 @@ class Bucket:
             raise
 
     async def increment(
-        self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, holding: FencingToken | None = None
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
     ) -> int:
         """Add *amount* to the decimal integer stored at *key*, and return the result. A missing key counts as 0.
 
@@ -733,13 +739,15 @@ class Bucket:
             amount: the number to add; may be negative.
             ttl: the time to live if this call creates the key. An existing key keeps its expiry, so a fixed-window
                 counter can pass *ttl* with every call.
+            only_if: "present" refuses a missing key instead of creating it; "absent" refuses an existing key.
 
         Raises:
+            CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
-            NotUpgraded: *ttl* is given, and a member runs an older version.
+            NotUpgraded: *ttl* or *only_if* is given, and a member runs an older version.
         """
         try:
-            return await call(self._loop, self._inner.increment, key, amount, ttl=ttl, holding=holding)
+            return await call(self._loop, self._inner.increment, key, amount, ttl=ttl, only_if=only_if, holding=holding)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -1907,11 +1915,19 @@ class CodedBucket(Generic[V, K]):
             raise
 
     async def increment(
-        self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, holding: FencingToken | None = None
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.increment``."""
         try:
-            return await self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, holding=holding)
+            return await self._raw.increment(
+                self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if, holding=holding
+            )
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -734,6 +734,7 @@ class Bucket:
         amount: int = 1,
         *,
         ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -744,13 +745,17 @@ class Bucket:
             amount: the number to add; may be negative.
             ttl: the time to live if this call creates the key. An existing key keeps its expiry, so a fixed-window
                 counter can pass *ttl* with every call.
+            only_if: "present" refuses a missing key instead of creating it; "absent" refuses an existing key.
 
         Raises:
+            CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
-            NotUpgraded: *ttl* is given, and a member runs an older version.
+            NotUpgraded: *ttl* or *only_if* is given, and a member runs an older version.
         """
         try:
-            return call(self._loop, timeout, self._inner.increment, key, amount, ttl=ttl, holding=holding)
+            return call(
+                self._loop, timeout, self._inner.increment, key, amount, ttl=ttl, only_if=only_if, holding=holding
+            )
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -2025,12 +2030,15 @@ class CodedBucket(Generic[V, K]):
         amount: int = 1,
         *,
         ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
         timeout: float | None = None,
     ) -> int:
         """See ``Bucket.increment``."""
         try:
-            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, holding=holding, timeout=timeout)
+            return self._raw.increment(
+                self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if, holding=holding, timeout=timeout
+            )
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -129,11 +129,19 @@ class CodedBucket(Generic[V, K]):
             raise
 
     async def increment(
-        self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, holding: FencingToken | None = None
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.increment``."""
         try:
-            return await self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, holding=holding)
+            return await self._raw.increment(
+                self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if, holding=holding
+            )
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

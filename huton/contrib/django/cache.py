@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -18,6 +19,7 @@ import huton.aio
 import huton.sync
 from huton.contrib.django.encoding import batches, decode_value, encode_key, encode_value, is_counter, to_ttl
 from huton.contrib.django.options import CacheOptions, parse_options
+from huton.errors import ValueTooLarge
 
 __all__ = ["SESSION_PREFIX", "HutonCache", "aget_node", "get_node"]
 
@@ -43,8 +45,8 @@ class HutonCache(BaseCache):
     Sessions have a bucket of their own, which has no size limit and which ``clear`` does not touch. ``close`` does
     nothing, because all requests of a process share one node.
 
-    Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum, or ``InvalidRequest`` for a value that
-    is too large.
+    Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum, and ``InvalidRequest`` or
+    ``ValueTooLarge`` for a value that is too large.
     """
 
     def __init__(self, location: object, params: Mapping[str, Any]) -> None:
@@ -151,7 +153,7 @@ class HutonCache(BaseCache):
             bucket = self._buckets().for_storing(is_session)
             try:
                 _ = bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl)
-            except huton.InvalidRequest as error:
+            except (huton.InvalidRequest, ValueTooLarge) as error:
                 if not work.split():
                     work.reject(error)
                     bucket.delete(*batch)
@@ -165,7 +167,7 @@ class HutonCache(BaseCache):
             bucket = await (await self._abuckets()).afor_storing(is_session)
             try:
                 await (bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl))
-            except huton.InvalidRequest as error:
+            except (huton.InvalidRequest, ValueTooLarge) as error:
                 if not work.split():
                     work.reject(error)
                     await bucket.delete(*batch)
@@ -304,6 +306,7 @@ class _Buckets:
 
     Attributes:
         sync, aio: the bucket of cached values and the bucket of sessions, in this order, with each API.
+        limit_checked: whether this process has made sure that the bucket of cached values has its size limit.
     """
 
     _by_node: Final[WeakKeyDictionary[huton.sync.Node, dict[tuple[str, int | None], _Buckets]]] = WeakKeyDictionary()
@@ -312,6 +315,9 @@ class _Buckets:
         aio_node = huton.aio.Node.from_sync(node)
         self.sync: Final = (node.bucket(options.bucket), node.bucket(options.sessions_bucket))
         self.aio: Final = (aio_node.bucket(options.bucket), aio_node.bucket(options.sessions_bucket))
+        self.limit_checked = False
+        self._size_limit: Final = options.size_limit
+        self._has_warned = False
 
     @classmethod
     def of(cls, node: huton.sync.Node, options: CacheOptions) -> _Buckets:
@@ -319,12 +325,32 @@ class _Buckets:
         return known.get(key) or known.setdefault(key, cls(node, options))
 
     def for_storing(self, is_session: bool) -> huton.sync.Bucket:
-        """Return the bucket for a write that stores a value."""
+        """Return the bucket for a write that stores a value. Before the first such write, set the size limit."""
+        if not (self.limit_checked or is_session):
+            with self._checking_limit():
+                self.sync[False].set_size_limit(self._size_limit)
         return self.sync[is_session]
 
     async def afor_storing(self, is_session: bool) -> huton.aio.Bucket:
         """See ``for_storing``."""
+        if not (self.limit_checked or is_session):
+            with self._checking_limit():
+                await self.aio[False].set_size_limit(self._size_limit)
         return self.aio[is_session]
+
+    @contextmanager
+    def _checking_limit(self) -> Iterator[None]:
+        try:
+            yield
+        except huton.NotUpgraded:
+            # The cache must keep working during a rolling upgrade. The next write tries again.
+            if self._size_limit is None:
+                self.limit_checked = True
+            elif not self._has_warned:
+                self._has_warned = True
+                log.warning("the bucket %r has no size limit until all members are upgraded", self.sync[False].name)
+        else:
+            self.limit_checked = True
 
 
 class _Batches:
@@ -360,7 +386,7 @@ class _Batches:
             self._stack.extend([(is_session, dict(items[middle:])), (is_session, dict(items[:middle]))])
         return middle > 0
 
-    def reject(self, error: huton.InvalidRequest) -> None:
+    def reject(self, error: huton.RequestError) -> None:
         """Record that the only key of the current batch cannot be stored."""
         [name] = self._current[1]
         self.rejected.extend(self._keys[name])

@@ -15,7 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 import huton
 import huton.sync
-from huton.config import Settings
+from huton.config import Settings, parse_address
 
 __all__ = ["Location", "parse_location"]
 
@@ -126,20 +126,21 @@ def _check_settings(location: Location) -> None:
     settings = location.settings
     if location.directory is not None:
         if "bind" in settings and not ("name" in settings and settings.keys() & {"expect", "join", "restore"}):
-            raise ImproperlyConfigured(
-                "OPTIONS: a node with 'bind' also needs 'name', and 'expect' or 'join'"
-            )
+            raise ImproperlyConfigured("OPTIONS: a node with 'bind' also needs 'name', and 'expect' or 'join'")
         if "bind" not in settings and settings.keys() & {"advertise", "peers", "join"}:
-            raise ImproperlyConfigured(
-                "OPTIONS: a node with 'advertise', 'peers' or 'join' also needs 'bind'"
-            )
+            raise ImproperlyConfigured("OPTIONS: a node with 'advertise', 'peers' or 'join' also needs 'bind'")
+    for address in location.addresses:
+        try:
+            parse_address(address)
+        except huton.ConfigError as error:
+            raise ImproperlyConfigured(f"LOCATION: {error}") from None
     try:
         if location.directory is not None:
             location.config()
         else:
-            # ``Config`` has the same checks as ``connect``, which only validates its arguments when it connects.
-            names = {"token": "client_token"}
-            renamed: dict[str, Any] = {names.get(name, name): value for name, value in settings.items()}
-            huton.Config(name="main", data_dir="unused", peers=location.addresses, expect=1, **renamed)
+            # ``connect`` validates its arguments only when it connects, but ``Config`` has the same checks.
+            renamed: dict[str, Any] = {name.replace("token", "client_token"): settings[name] for name in settings}
+            huton.Config(name="main", data_dir="unused", **renamed)
     except huton.ConfigError as error:
-        raise ImproperlyConfigured(f"LOCATION or OPTIONS: {error}") from None
+        problem = str(error) if location.directory is not None else str(error).replace("client_token", "token")
+        raise ImproperlyConfigured(f"OPTIONS: {problem}") from None

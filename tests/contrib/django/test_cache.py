@@ -1,0 +1,291 @@
+"""The cache backend's behavior beyond Django's own test suite, which ``nox -s django-backend`` runs."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from decimal import Decimal
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.core.cache import caches
+from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
+
+import huton
+from huton.cli.agent_process import free_addresses
+from huton.contrib.django import HutonCache, aget_node, encoding, get_node
+from huton.errors import ValueTooLarge
+from huton.kv import limits
+
+pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")]
+
+BACKEND = "huton.contrib.django.HutonCache"
+EMBEDDED = {"shared": False}
+SESSION_ENGINES = ("django.contrib.sessions.backends.cache", "huton.contrib.django.sessions")
+
+
+class ThroughAsync:
+    """Offers a cache's async methods under the names of its blocking ones."""
+
+    def __init__(self, cache: HutonCache) -> None:
+        self._cache = cache
+
+    def __getattr__(self, name: str) -> Any:
+        return lambda *args, **kwargs: asyncio.run(getattr(self._cache, f"a{name}")(*args, **kwargs))
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("cache")
+
+
+@pytest.fixture
+def site(directory: Path) -> Iterator[None]:
+    """Configure the cache "default", and "small" with a low size limit, on one embedded node."""
+    base = {"BACKEND": BACKEND, "LOCATION": directory}
+    small = {**EMBEDDED, "bucket": "small", "size_limit": 20_000}
+    with override_settings(CACHES={"default": {**base, "OPTIONS": EMBEDDED}, "small": {**base, "OPTIONS": small}}):
+        yield
+        for name in get_node().buckets():
+            get_node().bucket(name).clear()
+
+
+@pytest.fixture(params=["sync", "async"])
+def api(request: pytest.FixtureRequest) -> Any:
+    return (lambda cache: cache) if request.param == "sync" else ThroughAsync
+
+
+@pytest.fixture
+def cache(site: None, api: Any) -> Any:
+    return api(caches["default"])
+
+
+def ttl_of(key: str) -> float | None:
+    return get_node().bucket("django").ttl(f":1:{key}")
+
+
+def test_the_package_can_be_imported_without_django() -> None:
+    program = "import sys, huton.contrib.django; assert not {'django', 'asgiref'} & set(sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_the_backend_knows_the_real_limits() -> None:
+    """It cannot import them, because they are not in the public API."""
+    assert (encoding.KEY_BYTES_MAX, encoding.BATCH_KEYS_MAX) == (limits.KEY_BYTES_MAX, limits.KEYS_MAX)
+    assert 0.99 * limits.TTL_NS_MAX < encoding.TTL_S_MAX * 10**9 <= limits.TTL_NS_MAX
+
+
+def test_any_key_is_stored_and_distinct(cache: Any) -> None:
+    keys = ["k" * 397, "k" * 398, "k" * 5000 + "a", "k" * 5000 + "b", "清" * 200, "\ud800", "a b\0", "", 7, (1, 2)]
+    for number, key in enumerate(keys):
+        cache.set(key, number)
+
+    assert [cache.get(key) for key in keys] == list(range(len(keys)))
+    assert cache.get_many([*keys, "7"]) == {key: number for number, key in enumerate(keys)} | {"7": 8}
+
+
+def test_values_keep_their_type(cache: Any) -> None:
+    values = [0, -1, True, 2**63 - 1, 2**63, -(2**63) - 1, 10**5000, 1.0, "1", b"1", b"", None]
+    cache.set_many(dict(enumerate(values)))
+
+    found = [cache.get(number, "missing") for number in range(len(values))]
+
+    assert [(type(value), value) for value in found] == [(type(value), value) for value in values]
+
+
+@pytest.mark.parametrize(
+    ("timeout", "expected"), [(None, math.inf), (math.inf, math.inf), (10**400, math.inf), (timedelta(hours=1), 3600)]
+)
+def test_timeouts_become_ttls(cache: Any, timeout: Any, expected: float) -> None:
+    cache.set("set", 1, timeout)
+    cache.add("add", 1, timeout)
+    cache.set_many({"many": 1}, timeout)
+    cache.set("touch", 1)
+
+    assert (cache.touch("touch", timeout), cache.touch("touch", timeout)) == (True, True)
+    assert not cache.touch("missing", timeout)
+    assert [ttl_of(key) for key in ("set", "add", "many", "touch")] == [pytest.approx(expected, abs=60)] * 4
+
+
+@pytest.mark.parametrize("timeout", [0, -1])
+def test_a_timeout_in_the_past_removes_the_old_value(cache: Any, timeout: int) -> None:
+    cache.set_many(dict.fromkeys(("set", "many", "touch", "add"), "old"))
+
+    cache.set("set", "new", timeout)
+    cache.set_many({"many": "new"}, timeout)
+
+    assert cache.touch("touch", timeout)
+    assert (cache.add("add", "new", timeout), cache.add("absent", "new", timeout)) == (False, True)
+    assert cache.get_many(["set", "many", "touch", "add", "absent"]) == {"add": "old"}
+
+
+@pytest.mark.parametrize("timeout", ["soon", math.nan, []])
+def test_an_invalid_timeout_is_named(cache: Any, timeout: Any) -> None:
+    with pytest.raises(TypeError, match="timeout: expected seconds"):
+        cache.set_many({"key": 1}, timeout)
+
+
+@pytest.mark.parametrize(
+    ("value", "delta"), [(1, 2), (2**63 - 1, 1), (2**63, -1), (1, 10**30), (0.5, 1), (1, 0.5), (Decimal("0.1"), 1)]
+)
+def test_incr_adds_any_numbers_and_keeps_the_timeout(cache: Any, value: Any, delta: Any) -> None:
+    cache.set("n", value, 1000)
+
+    assert (cache.incr("n", delta), cache.get("n")) == (value + delta, value + delta)
+    assert ttl_of("n") == pytest.approx(1000, abs=60)
+
+
+@pytest.mark.parametrize("delta", [1, 0.5])
+def test_incr_refuses_missing_keys_and_text(cache: Any, delta: float) -> None:
+    cache.set("text", "1")
+
+    with pytest.raises(ValueError, match="Key 'missing' not found"):
+        cache.incr("missing", delta)
+    with pytest.raises(TypeError):
+        cache.incr("text", delta)
+
+    assert cache.get_many(["missing", "text"]) == {"text": "1"}
+
+
+def test_add_and_incr_are_atomic(site: None, api: Any) -> None:
+    def work(_: int) -> tuple[bool, int, float]:
+        cache = api(caches["default"])
+        cache.add("float", 0.0)
+        return cache.add("int", 0), cache.incr("int"), cache.incr("float")
+
+    with ThreadPoolExecutor(4) as pool:
+        added, integers, floats = zip(*pool.map(work, range(20)), strict=True)
+
+    assert (sum(added), sorted(integers), sorted(floats)) == (1, list(range(1, 21)), list(range(1, 21)))
+
+
+@pytest.mark.slow
+def test_batches_may_exceed_the_limits_of_one_request(cache: Any) -> None:
+    """More than 10,000 keys, more than 16 MiB in a write, and more than 64 MiB in a read."""
+    for data in (dict.fromkeys(range(10_001), 1), dict.fromkeys(range(68), b"x" * 1_000_000)):
+        assert cache.set_many(data) == []
+        assert cache.get_many(iter(data)) == data
+        cache.delete_many(iter(data))
+        assert get_node().bucket("django").count() == 0
+
+
+@pytest.mark.parametrize(("alias", "size"), [("default", 1 << 20), ("small", 20_000)])
+def test_a_value_that_is_too_large_is_reported(site: None, api: Any, alias: str, size: int) -> None:
+    """``set`` raises. ``set_many`` returns the key, and removes its old value because callers rarely check."""
+    cache, large = api(caches[alias]), b"x" * size
+    cache.set("b", "old")
+
+    with pytest.raises((huton.InvalidRequest, ValueTooLarge)):
+        cache.set("b", large)
+    assert cache.get("b") == "old"
+
+    assert cache.set_many({"a": 1, "b": large, "c": 3}) == ["b"]
+    assert cache.get_many("abc") == {"a": 1, "c": 3}
+
+
+def test_the_cache_has_a_size_limit_by_default(cache: Any) -> None:
+    get_node().bucket("django").set_size_limit(None)
+    caches["default"]._buckets().limit_checked = False
+
+    cache.set("key", 1)
+
+    assert get_node().bucket("django").usage().size_limit == 256 << 20
+
+
+@pytest.mark.parametrize("engine", SESSION_ENGINES)
+def test_sessions_survive_eviction_and_clear(site: None, api: Any, engine: str) -> None:
+    cache, store = api(caches["small"]), import_module(engine).SessionStore
+    with override_settings(SESSION_CACHE_ALIAS="small"):
+        session = store()
+        session["user"] = "ada"
+        api(session).create()
+        cache.set("django.contrib.sessions.cached_db123", "a copy of a row")
+
+        for number in range(30):
+            cache.set(number, b"x" * 1000)
+        assert (cache.has_key(0), cache.has_key(29)) == (False, True)
+        assert not cache.has_key("django.contrib.sessions.cached_db123")
+        cache.clear()
+
+        assert not cache.has_key(29)
+        assert api(store(session.session_key)).load() == {"user": "ada"}
+        assert api(store("unknown key")).load() == {}
+
+
+def test_requests_share_one_node(site: None) -> None:
+    """Django creates a backend for each thread, and closes it after each request."""
+    caches["default"].set("key", 1)
+    caches.close_all()
+
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(lambda: (get_node(), caches["default"].get("key"))).result() == (get_node("small"), 1)
+
+
+def test_async_calls_use_no_worker_thread(site: None) -> None:
+    async def work() -> set[str]:
+        cache, before = caches["default"], set(threading.enumerate())
+        await cache.aget_or_set("n", 1)
+        await cache.aincr_version("n")
+        await cache.aset_many(await cache.aget_many(["n"], version=2))
+        await cache.adecr("n")
+        await cache.atouch("n")
+        await cache.adelete("n")
+        await cache.aclear()
+        async with (await aget_node()).lock("job"):
+            return {thread.name for thread in set(threading.enumerate()) - before if "Executor" in thread.name}
+
+    get_node()
+    assert asyncio.run(work()) == set()
+
+
+def test_get_node_refuses_another_backend() -> None:
+    with (
+        override_settings(CACHES={"default": {"BACKEND": "django.core.cache.backends.dummy.DummyCache"}}),
+        pytest.raises(ImproperlyConfigured, match="got DummyCache"),
+    ):
+        get_node()
+
+
+@pytest.mark.slow
+def test_a_cluster_is_reached_by_its_addresses_and_an_outage_raises(tmp_path: Path, api: Any) -> None:
+    """Only huton's session engine reports the outage. Django's treats it as a missing session."""
+    [address] = free_addresses(1)
+    options = {"token": "secret", "request_timeout": 0.2}
+    with override_settings(CACHES={"default": {"BACKEND": BACKEND, "LOCATION": str(address), "OPTIONS": options}}):
+        cache = api(caches["default"])
+        with pytest.raises(huton.NoLeader):
+            cache.get("key")
+
+        with huton.sync.open(tmp_path, shared=False, bind=address, client_token="secret") as node:
+            cache.set("key", 41)
+            assert (cache.incr("key"), node.bucket("django").get(":1:key")) == (42, b"42")
+
+        djangos, ours = (api(import_module(engine).SessionStore("some session")) for engine in SESSION_ENGINES)
+        assert djangos.load() == {}
+        with pytest.raises(huton.NoLeader):
+            ours.load()
+
+
+@pytest.mark.slow
+def test_a_member_keeps_running_without_a_quorum(tmp_path: Path) -> None:
+    """Otherwise the members of a new cluster might never run at the same time."""
+    ours, theirs = free_addresses(2)
+    member = {"shared": False, "expect": 2, "peers": [str(ours), str(theirs)]}
+    options = {**member, "name": "a", "bind": str(ours), "request_timeout": 0.3}
+    cache = HutonCache(tmp_path / "a", {"OPTIONS": options})
+
+    with pytest.raises(huton.NoLeader):
+        cache.set("key", 1)
+
+    with huton.sync.open(tmp_path / "b", name="b", bind=theirs, timeout=60, **member):
+        cache.options.nodes.get().wait_ready(timeout=60)
+        assert cache.get("key") is None
