@@ -19,17 +19,22 @@ from huton.testing.consistency import (
 from huton.testing.cooperative_thread import NotSimulated, StuckProgram
 from huton.testing.decorator import simulate
 from huton.testing.faults import FAULT_KINDS as FAULTS
+from huton.testing.handles import Programs, SyncPrograms
+from huton.testing.progress import IneffectiveFaultsWarning
 from huton.testing.simulation import TestFailed
 
 __all__ = [
     "FAULTS",
     "Cluster",
     "Inconsistent",
+    "IneffectiveFaultsWarning",
     "NotSimulated",
     "Operation",
+    "Programs",
     "SeenTransaction",
     "StuckProgram",
     "SyncCluster",
+    "SyncPrograms",
     "TestFailed",
     "Undecided",
     "check_linearizable",

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from inspect import iscoroutine, iscoroutinefunction
-from typing import Any, Final, Literal
+from inspect import iscoroutine, iscoroutinefunction, signature
+from itertools import count
+from typing import Any, Final, Generic, Literal, TypeVar, TypeVarTuple
 
 from huton import aio, sync
 from huton.api.bucket import Bucket
@@ -16,8 +18,10 @@ from huton.config import Config
 from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
 from huton.sim.model.member import SimMember
+from huton.testing.call_recorder import record_calls
 from huton.testing.cooperative_thread import DriverThread
 from huton.testing.faults import generate_faults, parse_fault_kinds
+from huton.testing.handles import Programs, SyncPrograms, poll_until_ended
 from huton.testing.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.simulated_node import LeaderReplica
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
@@ -28,13 +32,13 @@ __all__ = ["BaseCluster", "Cluster", "MemberSelector", "SyncCluster", "open_clus
 MemberSelector = str | Sequence[str]
 """A member's name, a sequence of names, or "*" for all members."""
 
-POLL_INTERVAL_S: Final = 0.1
-"""Virtual seconds between checks for whether all programs have finished."""
+H = TypeVar("H")
+Ts = TypeVarTuple("Ts")
 
 FAULT_DURATION_DEFAULT_S: Final = 3600.0
 
 
-class BaseCluster:
+class BaseCluster(ABC, Generic[H]):
     """The methods shared by ``Cluster`` and ``SyncCluster``. Members are named n1, n2 and so on."""
 
     def __init__(self, simulation: Simulation, process: UserProcess, loop: Literal["trio", "asyncio"]) -> None:
@@ -62,11 +66,11 @@ class BaseCluster:
 
     def start(
         self,
-        function: Callable[..., object],
-        *args: object,
+        function: Callable[[Any, *Ts], object],
+        *args: *Ts,
         on: MemberSelector = "*",
         loop: Literal["trio", "asyncio"] | None = None,
-    ) -> None:
+    ) -> H:
         """Run ``function(node, *args)`` as a simulated process on each of the members *on*.
 
         The program crashes and pauses together with its member. When the member restarts, the program restarts too,
@@ -82,37 +86,67 @@ class BaseCluster:
             args: further arguments. All processes share these objects, and changes to them survive crashes.
             on: member names, or "*" for all.
             loop: the event loop to run on; by default the same kind that the test uses.
+
+        Returns:
+            A handle, ``Programs`` or ``SyncPrograms``, that waits for these programs and gives their return values.
+
+        Raises:
+            InvalidRequest: *function* cannot be called with a node and *args*, or *on* or *loop* is invalid.
         """
+        _check_call(function, ("node", *args), f"a node and {len(args)} more")
         loop_kind = self._loop_kind_for(function, loop)
-        for member in self._members(on):
-            self._start_program(function, member, loop_kind, _with_node(function, args, loop_kind))
+        return self._start_programs(function, on, loop_kind, partial(_with_node, function, args, loop_kind))
 
     def start_main(
         self,
-        main: Callable[..., object],
-        *args: object,
+        main: Callable[[*Ts], object],
+        *args: *Ts,
         on: MemberSelector = "*",
         loop: Literal["trio", "asyncio"] | None = None,
-    ) -> None:
+    ) -> H:
         """Like ``start``, but run ``main(*args)``, a complete program that opens its own node.
 
         ``open_node`` then returns the simulated member on which the program runs, whatever ``huton.Config`` it is
         given.
         """
-        loop_kind = self._loop_kind_for(main, loop)
-        for member in self._members(on):
-            self._start_program(main, member, loop_kind, lambda process: _call(main, args))
+        _check_call(main, args, str(len(args)))
+        return self._start_programs(main, on, self._loop_kind_for(main, loop), partial(_call, main, args))
 
-    def _start_program(
+    def _start_programs(
         self,
         function: Callable[..., object],
-        member: SimMember,
+        on: MemberSelector,
         loop_kind: LoopKind,
-        main: Callable[[UserProcess], Awaitable[None]],
-    ) -> None:
-        name = f"{getattr(function, '__name__', 'program')} on {member.name}"
-        self._simulation.fault_plan.start()
-        self._simulation.start(UserProgram(name, member, loop_kind, main))
+        run: Callable[[], Awaitable[object]],
+    ) -> H:
+        simulation = self._simulation
+        results: dict[str, Any] = {}
+        programs: list[UserProgram] = []
+        started: set[str] = set()
+
+        async def main(process: UserProcess) -> None:
+            assert process.member is not None
+            name, member = process.program.name, process.member.name
+            if member in started:
+                simulation.event_log.record(simulation.world.now, "note", name, "starts again from the beginning")
+            started.add(member)
+            results[member] = await run()
+
+        for member in self._members(on):
+            simulation.fault_plan.start()
+            programs.append(UserProgram(self._program_name(function, member), member, loop_kind, main))
+            simulation.start(programs[-1])
+        return self._new_handle(programs, results)
+
+    @abstractmethod
+    def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> H: ...
+
+    def _program_name(self, function: Callable[..., object], member: SimMember) -> str:
+        """Return a name that no other program has, such as "pay on n1" or "pay #2 on n1"."""
+        name = _name_of(function)
+        taken = {program.name for program in self._simulation.programs}
+        names = (f"{name}{f' #{number}' if number > 1 else ''} on {member.name}" for number in count(1))
+        return next(name for name in names if name not in taken)
 
     def _loop_kind_for(self, function: Callable[..., object], loop: Literal["trio", "asyncio"] | None) -> LoopKind:
         if loop not in (None, "trio", "asyncio"):
@@ -121,17 +155,16 @@ class BaseCluster:
 
     def _members(self, where: MemberSelector) -> list[SimMember]:
         members = self._simulation.world.members
+        if not isinstance(where, Iterable):
+            raise InvalidRequest(f'expected a member name, a sequence of names or "*", got {where!r}')
         names = tuple(members) if where == "*" else (where,) if isinstance(where, str) else tuple(where)
-        unknown = [name for name in names if name not in members]
+        unknown = [name for name in names if not isinstance(name, str) or name not in members]
         if unknown:
             raise InvalidRequest(f"unknown member {unknown[0]!r}: expected one of {', '.join(members)}")
         return [members[name] for name in names]
 
     def _unfinished_programs(self) -> list[UserProgram]:
         return [program for program in self._simulation.programs if program.member is not None and not program.ended]
-
-    def _timeout_error(self, within: float) -> TestFailed:
-        return TestFailed(f"not finished within {within:g} virtual seconds: {self._simulation.describe_programs()}")
 
     def always(self, check: Callable[[], object]) -> None:
         """Register an invariant: call *check* after every step of every simulated program.
@@ -194,7 +227,7 @@ class BaseCluster:
         self._simulation.fault_plan.heal()
 
 
-class Cluster(BaseCluster):
+class Cluster(BaseCluster[Programs]):
     """A simulated cluster for async tests, provided by ``simulate``."""
 
     def bucket(self, name: str | bytes) -> Bucket | aio.Bucket:
@@ -219,14 +252,14 @@ class Cluster(BaseCluster):
         Raises:
             TestFailed: a program has not returned after *within* virtual seconds.
         """
-        deadline = self.now + within
-        while self._unfinished_programs():
-            if self.now >= deadline:
-                raise self._timeout_error(within)
-            await self.sleep(POLL_INTERVAL_S)
+        for seconds in poll_until_ended(self._simulation, self._unfinished_programs, within):
+            await self.sleep(seconds)
+
+    def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> Programs:
+        return Programs(self._simulation, programs, results, self.sleep)
 
 
-class SyncCluster(BaseCluster):
+class SyncCluster(BaseCluster[SyncPrograms]):
     """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``."""
 
     def bucket(self, name: str | bytes) -> sync.Bucket:
@@ -240,11 +273,11 @@ class SyncCluster(BaseCluster):
 
     def finished(self, within: float = 60) -> None:
         """Wait until all programs have returned, or raise ``TestFailed`` after *within* virtual seconds."""
-        deadline = self.now + within
-        while self._unfinished_programs():
-            if self.now >= deadline:
-                raise self._timeout_error(within)
-            self.sleep(POLL_INTERVAL_S)
+        for seconds in poll_until_ended(self._simulation, self._unfinished_programs, within):
+            self.sleep(seconds)
+
+    def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> SyncPrograms:
+        return SyncPrograms(self._simulation, programs, results, self.sleep)
 
 
 def _make_test_bucket(process: UserProcess, thread: Any, name: bytes) -> Bucket:
@@ -253,34 +286,40 @@ def _make_test_bucket(process: UserProcess, thread: Any, name: bytes) -> Bucket:
     return Bucket(ReplicaBackend(LeaderReplica(members, thread, simulation.requests)), name)
 
 
-def _with_node(
-    function: Callable[..., object], args: tuple[object, ...], loop_kind: LoopKind
-) -> Callable[[UserProcess], Awaitable[None]]:
-    """Return a program that opens a node, waits until the node is ready, and calls *function* with the node."""
+def _name_of(function: object) -> str:
+    return _name_of(function.func) if isinstance(function, partial) else getattr(function, "__name__", "program")
+
+
+def _check_call(function: object, args: tuple[object, ...], description: str) -> None:
+    """Raise ``InvalidRequest`` unless *function* can be called with *args*, which *description* summarizes."""
+    if iscoroutine(function):
+        function.close()  # Avoids the "never awaited" warning.
+        raise InvalidRequest(f"expected a function, got a coroutine: pass {_name_of(function)} without calling it")
+    if not callable(function):
+        raise InvalidRequest(f"expected a function, got {type(function).__name__}")
+    try:
+        signature(function, follow_wrapped=False).bind(*args)
+    except ValueError:
+        pass  # Some built-in functions have no signature.
+    except TypeError as error:
+        raise InvalidRequest(f"{_name_of(function)} cannot take its arguments ({description}): {error}") from None
+
+
+async def _with_node(function: Callable[..., object], args: tuple[object, ...], loop_kind: LoopKind) -> object:
+    """Open a node, wait until it is ready, and return the result of calling *function* with the node and *args*."""
     config = Config(name="simulated", data_dir="simulated", expect=1)
-
-    async def on_trio(process: UserProcess) -> None:
-        async with open_node(config) as node:
-            await node.wait_ready()
-            await _call(function, (node, *args))
-
-    async def on_asyncio(process: UserProcess) -> None:
-        async with aio.open_node(config) as node:
-            await node.wait_ready()
-            await _call(function, (node, *args))
-
-    async def plain(process: UserProcess) -> None:
-        with sync.open_node(config) as node:
-            node.wait_ready()
-            await _call(function, (node, *args))
-
-    return {"trio": on_trio, "asyncio": on_asyncio, "plain": plain}[loop_kind]
+    if loop_kind == "plain":
+        with sync.open_node(config) as sync_node:
+            sync_node.wait_ready()
+            return await _call(function, (sync_node, *args))
+    async with open_node(config) if loop_kind == "trio" else aio.open_node(config) as node:
+        await node.wait_ready()
+        return await _call(function, (node, *args))
 
 
-async def _call(function: Callable[..., object], args: tuple[object, ...]) -> None:
+async def _call(function: Callable[..., object], args: tuple[object, ...]) -> object:
     result = function(*args)
-    if iscoroutine(result):
-        await result
+    return await result if iscoroutine(result) else result
 
 
 @contextmanager
@@ -291,7 +330,7 @@ def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: fl
     code in the block sees real time. The arguments are the same as for ``simulate``.
     """
     drawn = generate_faults(seed, nodes, parse_fault_kinds(faults), lasting)
-    with patch_stdlib():
+    with patch_stdlib(), record_calls():
         simulation = Simulation(seed, nodes=nodes, faults=drawn, fault_window_s=lasting)
         driver = DriverThread("the test", lambda: simulation.world.now, simulation.drive)
         try:

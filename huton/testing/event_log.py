@@ -1,40 +1,46 @@
-"""The event log of a simulated run: the programs' requests and replies, and the injected faults."""
+"""The event log of a simulated run: the programs' calls, requests and replies, and the injected faults."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.errors import RequestError
+from huton.errors import NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageFull
+from huton.raft.effects import Persist
 from huton.raft.state import RaftState
 from huton.raft.types import RequestId
-from huton.replica import Answer, Effect, Event
+from huton.replica import Effect, Event, Submit
 from huton.sim.explain import Recording
-from huton.sim.explain.format_commands import format_entry_data, format_outcome
-from huton.sim.explain.format_steps import format_fault
 from huton.sim.faults.kinds import Fault
 from huton.sim.trace import Trace
+from huton.testing.calls import Call
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["EventRecord", "ProgramEventLog"]
+__all__ = ["DISTURBANCES", "FAULT_ERRORS", "EventRecord", "ProgramEventLog"]
 
-EventDetail = bytes | str | RequestError | Fault | None
+EventDetail = bytes | str | RequestError | Fault | Call | None
 
 EventRecord = tuple[int, str, str, EventDetail]
 """One event of a simulated run, as the tuple (time, kind, actor, detail).
 
-*actor* names the source of the event. *kind* is "writes" or "reads" when a program sends a request, and "wrote" or
-"read" when it gets the reply. The other kinds are "fault", "crashed", "restarted" and "ended".
+*actor* names the source of the event. The kinds are:
+
+    call, return        a program calls a public method, and the call ends
+    writes, reads       a node sends a request to its member
+    wrote, read         the node gets the reply
+    note                any other event of a program, as text
+    ended               a program raised a transient error, and will restart
+    fault               a fault starts
+    crashed, restarted  a member crashes or restarts
 """
 
-RECORDED_MEMBER_EVENTS: Final = ("crashed", "restarted")
+FAULT_ERRORS: Final = (NoLeader, OutcomeUnknown, Overloaded, StorageFull)
+"""The errors that a call raises because of a fault."""
 
-EVENT_DESCRIPTIONS: Final = {
-    "crashed": "crashes, with its programs",
-    "restarted": "restarts",
-}
+DISTURBANCES: Final = ("failed", "timed out", "retried", "interrupted")
+"""The ways in which a fault can affect a call. "interrupted" means that the caller crashed or was paused."""
 
 
 class ProgramEventLog(Trace):
@@ -45,29 +51,65 @@ class ProgramEventLog(Trace):
 
     Attributes:
         entries: the events, in chronological order.
+        disturbances: those of ``DISTURBANCES`` that have occurred.
+        fault_targets: the moment and the call at which each aimed fault started, by the fault's id.
     """
 
     def __init__(self, recording: Recording | None = None) -> None:
         super().__init__(None)
         self.recording: Final = recording
         self.entries: Final[list[EventRecord]] = []
+        self.disturbances: Final[set[str]] = set()
+        self.fault_targets: Final[dict[str, tuple[str, Call]]] = {}
+        self._open_calls: dict[Call, None] = {}
+        self._calls_by_request: dict[tuple[str, RequestId], Call] = {}
+        self._log_waiters: list[tuple[bytes, Sequence[str], Callable[[], object]]] = []
 
     def record(self, at: int, kind: str, actor: str, detail: EventDetail = None) -> None:
         self.entries.append((at, kind, actor, detail))
 
-    def with_attempt(self, member: str, id: RequestId, client: str) -> None:
-        """Record that the request *id* on *member* belongs to the program *client*."""
+    def begin_call(self, now: int, call: Call) -> None:
+        """Record the start of *call*."""
+        call.started_at = now
+        self._open_calls[call] = None
+        self.record(now, "call", call.actor, call)
+
+    def end_call(self, now: int, call: Call, outcome: str, disturbance: str) -> None:
+        """Record the end of *call*. *disturbance* is one of ``DISTURBANCES``, or ""."""
+        if call in self._open_calls:
+            del self._open_calls[call]
+            call.ended_at, call.outcome, call.is_disturbed = now, outcome, bool(disturbance)
+            self.record(now, "return", call.actor, call)
+            if disturbance:
+                self.disturbances.add(disturbance)
+
+    def record_request(self, member: str, id: RequestId, client: str, call: Call | None) -> None:
+        """Record that the request *id* on *member* belongs to the program *client*, and to *call* if that is given."""
         if self.recording is not None:
             self.recording.with_attempt(member, id, client)
+            self._calls_by_request.pop((member, id), None)  # A restarted member reuses ids.
+            if call is not None:
+                self._calls_by_request[member, id] = call
+
+    def when_logged(self, command: bytes, members: Sequence[str], action: Callable[[], object]) -> None:
+        """Call *action* once, when one of *members* begins to write *command* to its log."""
+        self._log_waiters.append((command, members, action))
+
+    # ------------------------------------------------------------------ called by the simulator
 
     def on_fault(self, now: int, fault: Fault) -> None:
         self.record(now, "fault", "", fault)
+        if fault.do in ("crash", "pause") and fault.id in self.fault_targets:
+            self.disturbances.add("interrupted")
         if self.recording is not None:
             self.recording.on_fault(now, fault)
 
     def on_event(self, now: int, event: str, name: str) -> None:
-        if event in RECORDED_MEMBER_EVENTS:
+        if event in ("crashed", "restarted"):
             self.record(now, event, name)
+        if event == "crashed":
+            for call in [call for call in self._open_calls if call.member == name]:
+                self.end_call(now, call, "never returns, because the process crashed", "interrupted")
         if self.recording is not None:
             self.recording.on_event(now, event, name)
 
@@ -76,34 +118,28 @@ class ProgramEventLog(Trace):
             self.recording.on_start(member)
 
     def on_step(self, now: int, name: str, event: Event, effects: Sequence[Effect], state: RaftState) -> None:
-        if self.recording is not None:
-            self.recording.on_step(now, name, event, effects, state)
+        if self._log_waiters:
+            self._notify_log_waiters(name, effects)
+        if self.recording is None:
+            return
+        self.recording.on_step(now, name, event, effects, state)
+        if isinstance(event, Submit):
+            for (id, _), request in zip(event.requests, self.recording.steps[-1].started_requests, strict=True):
+                if (call := self._calls_by_request.pop((name, id), None)) is not None:
+                    call.writes.append(request)
+
+    def _notify_log_waiters(self, name: str, effects: Sequence[Effect]) -> None:
+        logged = [entry.data for effect in effects if isinstance(effect, Persist) for entry in effect.entries]
+        for waiter in list(self._log_waiters):
+            command, members, action = waiter
+            if name in members and any(command in data for data in logged):
+                self._log_waiters.remove(waiter)
+                action()
 
     def lines(self) -> list[str]:
         """Return one line of text per event. If two runs produce the same lines, they behaved identically."""
-        return [f"{at} {kind} {actor} {detail!r}" for at, kind, actor, detail in self.entries]
-
-    def describe(self) -> Iterator[tuple[int, str]]:
-        """Yield (time, description) for each event. Omit successful reads, because their keys are not recorded."""
-        for entry in self.entries:
-            if entry[1] not in ("reads", "read") or entry[3]:
-                yield entry[0], _format_entry(entry)
-
-
-def _format_entry(entry: EventRecord) -> str:
-    _, kind, actor, detail = entry
-    if isinstance(detail, Fault):
-        return format_fault(detail)
-    if isinstance(detail, RequestError):
-        return f"{actor} gets: {type(detail).__name__}"
-    if isinstance(detail, str):
-        return f"{actor} exits and will restart: {detail}"
-    if isinstance(detail, bytes):
-        return (
-            f"{actor}: {format_entry_data(detail)}" if kind == "writes" else f"{actor} gets: {_format_result(detail)}"
-        )
-    return f"{actor} {EVENT_DESCRIPTIONS[kind]}"
-
-
-def _format_result(data: bytes) -> str:
-    return format_outcome(Answer(RequestId(0), data))
+        # The text of a call is left out, because an argument's ``repr`` may differ between processes.
+        return [
+            f"{at} {kind} {actor} {' '.join(map(str, detail.stack)) if isinstance(detail, Call) else repr(detail)}"
+            for at, kind, actor, detail in self.entries
+        ]

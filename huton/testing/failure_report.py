@@ -8,56 +8,32 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Final
 
-from huton.sim.explain import Explanation, Recording, StoryLine
+import attrs
+
+from huton.sim.explain import Explanation, Recording
 from huton.sim.options import SECOND
 from huton.sim.viewer import page_data, render_page
 from huton.testing.seed_search import FailedRun, SeedSearch
+from huton.testing.timeline import TimelineRow, build_timeline, select_rows
 
-__all__ = ["explain_failure", "write_failure_page"]
-
-# The maximum length of the title of a failed run's HTML page. That page shows the same as ``python -m huton.sim show``,
-# and also the user's programs.
+__all__ = ["explain_failure", "format_timeline", "write_failure_page"]
 
 TITLE_MAX: Final = 300
+"""The maximum length of the title of a failed run's HTML page."""
 
+ROWS_MAX: Final = 70
+"""The maximum number of events in the text of a failure report."""
 
-def write_failure_page(
-    search: SeedSearch, failure: FailedRun, test_id: str, arguments: Mapping[str, object]
-) -> Path | None:
-    """Repeat the failed run and write an HTML page that shows it.
+PLACE_WIDTH_MAX: Final = 30
+"""The maximum width to which the column of source locations is padded."""
 
-    Args:
-        test_id: the test's pytest id.
-
-    Returns:
-        The page's path, or None if the rerun passed or the page could not be written.
-    """
-    recording = Recording()
-    rerun = search.rerun(failure, recording, **arguments)
-    if rerun is None:
-        return None
-    explanation = Explanation(
-        title=": ".join(filter(None, (type(rerun.error).__name__, str(rerun.error))))[:TITLE_MAX],
-        guarantee="",
-        lines=tuple([StoryLine(at, text) for at, text in rerun.event_log.describe()]),
-        in_user_code=True,
-    )
-    name = re.sub(r"\W+", "_", test_id.rpartition("::")[2]).strip("_")
-    try:
-        page = Path(tempfile.mkdtemp(prefix="huton-")) / f"{name}.html"
-        page.write_text(render_page(page_data(recording, rerun.world, explanation)), encoding="utf-8")
-    except OSError:
-        return None
-    return page
-
-
-LINES_MAX: Final = 40
-"""The maximum number of events in a failure report. The report shows the last events of the run."""
+PAGE_ROWS_MAX: Final = 5_000
+"""The maximum number of events in the page's table."""
 
 RERUN_TIMEOUT_S: Final = 120
 """Timeout for repeating the run in a second process."""
@@ -80,9 +56,11 @@ def explain_failure(
     ids = ",".join(fault.id for fault in failure.faults)
     seed_setting = f"{failure.seed}:{ids}" if len(failure.faults) < failure.total_faults else str(failure.seed)
     test_id = _current_test_id(search.test)
-    lines = [f"{at / SECOND:9.3f}s  {text}" for at, text in failure.event_log.describe()]
-    page = write_failure_page(search, failure, test_id, arguments)
-    omitted = len(lines) - LINES_MAX
+    # Only a recorded run can tell what became of an unanswered write.
+    recorded = search.rerun(failure, Recording(), **arguments)
+    shown = recorded or failure
+    rows = build_timeline(shown.event_log, shown.world.now)
+    page = None if recorded is None else write_failure_page(recorded, rows, test_id)
     return "\n".join(
         (
             "",
@@ -90,13 +68,58 @@ def explain_failure(
                 f"simulated with seed {failure.seed}; {len(failure.faults)} of its {failure.total_faults} "
                 "faults are enough to fail"
             ),
-            *([f"  ... {omitted} earlier lines omitted"] if omitted > 0 else []),
-            *(f"  {line}" for line in lines[-LINES_MAX:]),
+            *format_timeline(select_rows(rows, ROWS_MAX)),
             _check_reproducible(failure, test_id, {seed_variable: seed_setting}, event_log_variable),
             *([f"timeline: {page}"] if page is not None else []),
             f"to reproduce: {seed_variable}={seed_setting} python -m pytest '{test_id}'",
         )
     )
+
+
+def format_timeline(rows: Sequence[TimelineRow]) -> Iterator[str]:
+    """Yield the lines of text for *rows*, followed by the source lines that they mention."""
+    actor_width = max((len(row.actor) for row in rows), default=0)
+    places = [" > ".join(map(str, row.stack)) for row in rows]
+    place_width = min(PLACE_WIDTH_MAX, max(map(len, places), default=0))
+    for row, place in zip(rows, places, strict=True):
+        start = f"{row.at / SECOND:9.3f}s  "
+        if row.actor:
+            start += f"{row.actor:{actor_width}}  {place:{place_width}}  "
+        elif row.kind != "gap":
+            start += "!!! " if row.kind == "fault" else "--- "
+        yield start + row.text + (f" -> {row.outcome}" if row.outcome else "")
+        yield from (f"{'':16}({remark})" for remark in row.remarks)
+    source_lines = sorted({line for row in rows for line in row.stack})
+    if source_lines:
+        yield "source lines:"
+        yield from (f"    {line.path}:{line.number} in {line.function}: {line.code}" for line in source_lines)
+
+
+def write_failure_page(failure: FailedRun, rows: Sequence[TimelineRow], test_id: str) -> Path | None:
+    """Write an HTML page that shows *failure*, which must have a ``Recording``, and its timeline *rows*.
+
+    Returns:
+        The page's path, or None if the page could not be written.
+    """
+    recording = failure.event_log.recording
+    assert recording is not None
+    explanation = Explanation(
+        title=": ".join(filter(None, (type(failure.error).__name__, str(failure.error))))[:TITLE_MAX],
+        guarantee="",
+        lines=(),
+        in_user_code=True,
+    )
+    calls = [
+        {**attrs.asdict(row, recurse=False), "stack": [(str(line), line.code) for line in row.stack]}
+        for row in select_rows(rows, PAGE_ROWS_MAX)
+    ]
+    name = re.sub(r"\W+", "_", test_id.rpartition("::")[2]).strip("_")
+    try:
+        page = Path(tempfile.mkdtemp(prefix="huton-")) / f"{name}.html"
+        page.write_text(render_page(page_data(recording, failure.world, explanation, calls=calls)), encoding="utf-8")
+    except OSError:
+        return None
+    return page
 
 
 def _current_test_id(test: Callable[..., Any]) -> str:

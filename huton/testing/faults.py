@@ -12,13 +12,15 @@ import attrs
 from huton.raft.types import DATA_VERSION
 from huton.sim.faults import inject
 from huton.sim.faults.generator import draw_faults
-from huton.sim.faults.kinds import GROUPS_REQUIRED, NODE, REST, Fault, Trigger
+from huton.sim.faults.kinds import Fault
 from huton.sim.faults.scheduler import FaultScheduler
 from huton.sim.options import MS, SECOND, DiskOptions, NetworkOptions, Options, WorkloadOptions
 from huton.sim.profile import Profile, load_profile
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
 from huton.sim.world import World
+from huton.testing.aimed_faults import AimedFault, AimedFaults, CallSite, generate_aimed_faults
+from huton.testing.event_log import ProgramEventLog
 
 __all__ = ["FAULT_KINDS", "FaultPlan", "generate_faults", "make_schedule", "parse_fault_kinds"]
 
@@ -43,27 +45,10 @@ No fault removes a member permanently, because the programs on that member must 
 
 FOREVER_NS: Final = 10**9 * SECOND
 
-LONG_FAULT_KINDS: Final = ("pause", "crash", "partition", "one_way", "isolate", "stall_disk", "fill_disk")
-"""The kinds of fault from which a run picks its one long-lasting fault.
+KEEP_PROBABILITIES: Final = (0.0, 0.0, 0.0, 0.2, 1.0)
+"""The probabilities of keeping a fault that is not aimed at a call. Each run picks one, and applies it to all of them.
 
-That fault lasts longer than a lock's ``ttl`` and the request timeout.
-"""
-
-LONG_FAULT_RANGE_S: Final = (11, 20)
-"""The minimum and maximum duration, in seconds, of the one long fault in each run."""
-
-KEEP_PROBABILITIES: Final = (0.0, 0.2, 1.0)
-"""The probabilities of keeping a randomly generated fault. Each run picks one, and applies it to all of its faults.
-
-The low values give runs with few faults, which are useful because one fault can mask the effect of another. Each run
-also has one long-lasting fault, which is always kept.
-"""
-
-TRIGGER_WRITE_BOUNDS: Final = (4, 12, 40)
-"""The values that decide when a run's one long-lasting fault begins.
-
-Each run picks a value N from this list, and starts the fault when one of its first N writes, chosen at random, is
-answered. The fault hits the member that answered that write, so it interrupts a running program.
+The low values give runs with few faults, which are useful because one fault can mask the effect of another.
 """
 
 
@@ -113,36 +98,21 @@ def _profile_for(kinds: tuple[str, ...]) -> Profile:
     return attrs.evolve(full_profile, templates=tuple([template for template in templates if template.do]))
 
 
-def generate_faults(seed: int, nodes: int, kinds: tuple[str, ...], seconds: float) -> tuple[Fault, ...]:
-    """Return the faults that *seed* generates for a window of *seconds*."""
+def generate_faults(
+    seed: int, nodes: int, kinds: tuple[str, ...], seconds: float, sites: Sequence[CallSite] = ()
+) -> tuple[Fault, ...]:
+    """Return the faults that *seed* generates for a window of *seconds*, in a test with the given call *sites*."""
     window_ns = round(seconds * SECOND)
     options = attrs.evolve(make_schedule(seed, nodes).options, heal_at_ns=window_ns, duration_ns=2 * window_ns)
     rng = KeyedRandom(seed)
-    drawn = draw_faults(rng, _profile_for(kinds), options) if kinds and window_ns else []
-    long_kinds = [kind for kind in kinds if kind in LONG_FAULT_KINDS]
-    if long_kinds and window_ns:
-        keep_probability = rng.choice(KEEP_PROBABILITIES, "share")
-        drawn = [fault for fault in drawn if rng.chance(keep_probability, "kept", fault.id)]
-        drawn.append(_generate_long_fault(rng, long_kinds))
+    if not kinds or not window_ns:
+        return ()
+    keep_probability = rng.choice(KEEP_PROBABILITIES, "share")
+    timed = draw_faults(rng, _profile_for(kinds), options) if keep_probability else []
+    kept = [fault for fault in timed if rng.chance(keep_probability, "kept", fault.id)]
+    drawn = generate_aimed_faults(seed, kinds, sites, kept)
     # Keep the ids short, because they appear in the command that reproduces a run.
     return tuple([attrs.evolve(fault, id=f"f{number}") for number, fault in enumerate(drawn, start=1)])
-
-
-def _generate_long_fault(rng: KeyedRandom, kinds: Sequence[str]) -> Fault:
-    kind = rng.choice(kinds, "long", "do")
-    needs_groups = kind in GROUPS_REQUIRED
-    return Fault(
-        id="long",
-        do=kind,
-        when=Trigger(
-            event="write_answered", nth=rng.between(1, rng.choice(TRIGGER_WRITE_BOUNDS, "long", "soon"), "long", "nth")
-        ),
-        # With no delay, the fault hits before the program sends its next request.
-        after_ns=rng.choice((0, rng.between(1, 100, "long", "later") * MS), "long", "after"),
-        node=None if needs_groups else NODE,
-        groups=((NODE,), (REST,)) if needs_groups else (),
-        for_ns=rng.between(*LONG_FAULT_RANGE_S, "long", "for") * SECOND,
-    )
 
 
 class FaultPlan:
@@ -152,9 +122,14 @@ class FaultPlan:
         world: the simulated cluster.
         faults: the random faults that were generated from the run's seed.
         seconds: the length of the period, from the call to ``start``, in which those faults may begin.
+
+    Attributes:
+        aimed_faults: injects those of *faults* that start at a program's call.
     """
 
     def __init__(self, world: World, faults: Sequence[Fault], seconds: float) -> None:
+        assert isinstance(world.trace, ProgramEventLog)
+        self.aimed_faults: Final = AimedFaults(world, world.trace)
         self._world = world
         self._faults = faults
         self._window_ns = round(seconds * SECOND)
@@ -167,10 +142,18 @@ class FaultPlan:
             world = self._world
             self._scheduler = FaultScheduler(world, world.triggers)
             self._scheduler.schedule(
-                fault if fault.at is None else attrs.evolve(fault, at=fault.at + world.now) for fault in self._faults
+                fault if fault.at is None else attrs.evolve(fault, at=fault.at + world.now)
+                for fault in self._faults
+                if not isinstance(fault, AimedFault)
             )
+            self.aimed_faults.arm([fault for fault in self._faults if isinstance(fault, AimedFault)])
             # Faults that are still active when the injection window ends last their full duration.
-            world.call_later(self._window_ns, self._scheduler.stop)
+            world.call_later(self._window_ns, self._stop)
+
+    def _stop(self) -> None:
+        if self._scheduler is not None:
+            self._scheduler.stop()
+            self.aimed_faults.stop()
 
     def inject_fault(
         self, kind: str, seconds: float, *, node: str | None = None, groups: Iterable[Sequence[str]] = ()
@@ -189,8 +172,7 @@ class FaultPlan:
 
     def heal(self) -> None:
         """End all active faults, cancel the remaining ones, and restart members that are down."""
-        if self._scheduler is not None:
-            self._scheduler.stop()
+        self._stop()
         world = self._world
         world.network.heal_all()
         for member in world.members.values():

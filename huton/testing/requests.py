@@ -14,8 +14,9 @@ from huton.replica import Answer, ClientWrite, Submit, SubmitReads, WriteSource
 from huton.replica.sessions.client import ClientSession
 from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION
 from huton.sim.model.member import RequestOutcome, SimMember
+from huton.testing.calls import current_call
 from huton.testing.cooperative_thread import CooperativeThread
-from huton.testing.event_log import ProgramEventLog
+from huton.testing.event_log import FAULT_ERRORS, ProgramEventLog
 
 __all__ = ["SimulatedRequests"]
 
@@ -42,7 +43,7 @@ class SimulatedRequests:
         self.pending_count = 0
         self.idle_sessions: Final[list[ClientSession]] = []
         self._now = now
-        self._event_log = event_log
+        self.event_log: Final = event_log
         self._writes: dict[SimMember, list[tuple[RequestId, WriteSource]]] = {}
         self._reads: dict[SimMember, list[RequestId]] = {}
 
@@ -65,19 +66,32 @@ class SimulatedRequests:
         self.pending_count += 1
         # Opening a session is internal, so leave it out of the event log.
         recorded = data != OPEN_CLIENT_SESSION
+        call = current_call.get() if recorded else None
+        if call is not None and call.outcome is not None:
+            call = None  # The request comes from a background task that the call started.
+        if call is not None:
+            call.open_requests += 1
+            call.has_requests = True
+            call.has_writes |= data is not None
+            if data is not None and call.on_write is not None:
+                call.on_write(data)
         if recorded:
-            self._event_log.record(self._now(), "reads" if data is None else "writes", thread.name, data)
+            self.event_log.record(self._now(), "reads" if data is None else "writes", thread.name, data)
 
         def on_done(outcome: RequestOutcome) -> None:
             self.pending_count -= 1
             result = _to_result(outcome, is_write=data is not None)
+            if call is not None:
+                call.open_requests -= 1
+                if call.outcome is None and isinstance(result, FAULT_ERRORS):
+                    call.request_errors.append(type(result).__name__)
             # A crashed member sends no reply.
             if outcome is not None and recorded:
-                self._event_log.record(self._now(), "read" if data is None else "wrote", thread.name, result)
+                self.event_log.record(self._now(), "read" if data is None else "wrote", thread.name, result)
             thread.send(partial(callback, result))
 
         id = member.new_request(on_done)
-        self._event_log.with_attempt(member.name, id, thread.name)
+        self.event_log.record_request(member.name, id, thread.name.partition(", ")[0], call)
         return id
 
     def flush(self) -> None:

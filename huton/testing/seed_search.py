@@ -13,10 +13,13 @@ from huton.sim.faults.kinds import Fault
 from huton.sim.mutation import cpu_seconds
 from huton.sim.shrink.oracle import ddmin
 from huton.sim.world import World
+from huton.testing.aimed_faults import CallSite, find_call_sites
+from huton.testing.call_recorder import record_calls
 from huton.testing.cluster import Cluster, SyncCluster
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import generate_faults
 from huton.testing.loops import LoopKind
+from huton.testing.progress import SearchProgress
 from huton.testing.simulation import Simulation, UserProcess, UserProgram
 from huton.testing.stdlib_patches import patch_stdlib
 
@@ -60,22 +63,41 @@ class SeedSearch:
     limit: float
 
     def find_first_failure(
-        self, seeds: Iterable[int], *, only: Sequence[str] | None = None, **arguments: object
+        self,
+        seeds: Iterable[int],
+        *,
+        only: Sequence[str] | None = None,
+        progress: SearchProgress | None = None,
+        **arguments: object,
     ) -> FailedRun | None:
         """Return the first failing run, without minimizing it, or None.
 
         Args:
             only: if given, inject only the faults with these ids.
+            progress: if given, counts the runs that pass.
             arguments: further arguments for the test.
         """
         with patch_stdlib():
+            sites = self._find_call_sites(arguments)
             for seed in seeds:
-                faults = generate_faults(seed, self.nodes, self.fault_kinds, self.fault_window_s)
+                faults = generate_faults(seed, self.nodes, self.fault_kinds, self.fault_window_s, sites)
                 chosen = faults if only is None else tuple([fault for fault in faults if fault.id in only])
-                failure = self.run(seed, chosen, len(faults), arguments)
+                event_log = ProgramEventLog()
+                failure = self.run(seed, chosen, len(faults), arguments, event_log)
                 if failure is not None:
                     return failure
+                if progress is not None:
+                    progress.add_run(event_log.disturbances)
         return None
+
+    def _find_call_sites(self, arguments: dict[str, Any]) -> tuple[CallSite, ...]:
+        """Run the test once without faults, to learn where its programs call huton. That run may fail."""
+        if not self.fault_kinds or not self.fault_window_s:
+            return ()
+        event_log = ProgramEventLog()
+        # The seed is fixed, so that a run's faults do not depend on the other seeds of the search.
+        self.run(0, (), 0, arguments, event_log)
+        return find_call_sites(event_log, self.fault_window_s)
 
     def shrink(self, failure: FailedRun, **arguments: object) -> FailedRun:
         """Remove as many faults from *failure* as possible within ``SHRINK_BUDGET_S``, and return the resulting run.
@@ -101,7 +123,7 @@ class SeedSearch:
     def rerun(self, failure: FailedRun, recording: Recording, **arguments: object) -> FailedRun | None:
         """Repeat a failed run and record all its events in *recording*."""
         with patch_stdlib():
-            return self.run(failure.seed, failure.faults, failure.total_faults, arguments, recording)
+            return self.run(failure.seed, failure.faults, failure.total_faults, arguments, ProgramEventLog(recording))
 
     def run(
         self,
@@ -109,11 +131,11 @@ class SeedSearch:
         faults: tuple[Fault, ...],
         total_faults: int,
         arguments: dict[str, Any],
-        recording: Recording | None = None,
+        event_log: ProgramEventLog | None = None,
     ) -> FailedRun | None:
         """Run the test once and return its failure, if any. The caller must be inside ``patch_stdlib``."""
         loop_kind: LoopKind = self.loop if iscoroutinefunction(self.test) else "plain"
-        event_log = ProgramEventLog(recording)
+        event_log = event_log or ProgramEventLog()
         simulation = Simulation(
             seed,
             nodes=self.nodes,
@@ -133,7 +155,8 @@ class SeedSearch:
         simulation.start(program)
         error: BaseException | None = None
         try:
-            simulation.run_until(lambda: program.ended)
+            with record_calls():
+                simulation.run_until(lambda: program.ended)
         except KeyboardInterrupt:
             # A program's thread may still be running, so the simulation cannot be closed.
             raise

@@ -10,10 +10,13 @@ import attrs
 import trio
 
 from huton.api.local import InProcessBackend
+from huton.api.lock_lease import LockLease
+from huton.base.text import quote_bytes
 from huton.config import Config
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, SessionExpired, StorageFull
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.eventloop.wakeup import TaskWaiter
+from huton.kv.commands import Acquire
 from huton.node.read_snapshots import ReadSnapshot, ReadSnapshots
 from huton.raft.types import Member, NodeId
 from huton.replica import ClientWrite, CommandSource, Overtaken, Replica, WriteSource
@@ -24,6 +27,7 @@ from huton.replica.watchers import Watcher, Watchers
 from huton.sim.model.member import SimMember
 from huton.statemachine import StateReader
 from huton.storage.interface import LiveState
+from huton.testing.calls import current_call
 from huton.testing.cooperative_thread import CooperativeThread, NotSimulated
 from huton.testing.requests import SimulatedRequests
 from huton.testing.stdlib_patches import START_UNIX_TIME_S
@@ -173,6 +177,19 @@ class SimulatedBackend(InProcessBackend):
 
     def __init__(self, core: SimulatedNodeCore) -> None:
         super().__init__(core, _MemberReplica(core))
+        self._simulated_core = core
+
+    def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
+        core, call = self._simulated_core, current_call.get()
+
+        def record_loss() -> None:
+            if call is not None and lease.fence and not core.thread.terminating:
+                text = f"loses lock({quote_bytes(command.name)}): {lease.loss_reason}"
+                core.requests.event_log.record(core.thread.now, "note", call.actor, text)
+            on_lost()
+
+        lease = super().new_lease(command, record_loss)
+        return lease
 
     async def metrics(self) -> NoReturn:
         raise NotSimulated(UNSUPPORTED_MESSAGE)

@@ -290,7 +290,7 @@ def test_failure_report_shows_events_and_how_to_reproduce(tmp_path, monkeypatch)
     report = fail_after_writing(b"hello")
 
     assert "simulated with seed 1; 0 of its" in report
-    assert "notes on n1: set notes/one = hello" in report
+    assert "bucket('notes').set('one', b'hello') -> ok" in report
     assert "reproduced step by step" in report
     assert "HUTON_SEED=1: python -m pytest" in report
     (page,) = tmp_path.glob("huton-*/*.html")

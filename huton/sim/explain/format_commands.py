@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
@@ -31,6 +32,7 @@ from huton.sim.workloads.kv import BUCKET
 from huton.statemachine import ChangeRecord
 
 __all__ = [
+    "format_binary",
     "format_change",
     "format_cluster_time",
     "format_entry_data",
@@ -57,9 +59,16 @@ def format_name(id: NodeId | None) -> str:
 
 def format_value(data: bytes) -> str:
     """Format a client's bytes as readable text, truncated to ``VALUE_CHARS_MAX`` characters."""
-    text = data.decode(errors="backslashreplace")
-    text = text if text.isprintable() and text else ascii(data)[1:]
+    text = data.decode(errors="replace")
+    if "\ufffd" in text or not "".join(text.split()).isprintable():
+        return format_binary(data)
+    text = text if text.isprintable() and text else repr(text)
     return text if len(text) <= VALUE_CHARS_MAX else f"{text[:VALUE_CHARS_MAX]}... ({len(data)} bytes)"
+
+
+def format_binary(data: bytes) -> str:
+    """Format bytes that are not text as their size and a checksum, so that equal values can be recognized."""
+    return f"<{len(data)} {'byte' if len(data) == 1 else 'bytes'} #{zlib.crc32(data) & 0xFFFF:04x}>"
 
 
 def format_evidence(evidence: str) -> str:

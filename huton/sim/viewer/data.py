@@ -5,11 +5,11 @@ Times are in nanoseconds, and members are identified by their index.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import takewhile
 from typing import Any, Final
 
-from huton.errors import RequestError
+from huton.errors import CommandFailed, OutcomeUnknown, RequestError
 from huton.raft.effects import Persist
 from huton.raft.messages import AppendEntries, AppendEntriesReply
 from huton.raft.types import Role
@@ -20,13 +20,13 @@ from huton.sim.explain.format_clients import format_client_io, format_payload
 from huton.sim.explain.format_commands import format_name, format_request, format_request_result
 from huton.sim.explain.format_messages import format_members, format_message, format_message_label
 from huton.sim.explain.format_steps import format_changes, format_fault
-from huton.sim.explain.recording import MemberState, RecordedMessage, RecordedStep, Recording
+from huton.sim.explain.recording import MemberState, RecordedMessage, RecordedRequest, RecordedStep, Recording
 from huton.sim.options import MS, SECOND, format_duration
 from huton.sim.viewer.marks import mark_rows, transfer_rows
 from huton.sim.world import World
 from huton.wire import ForwardWrites
 
-__all__ = ["page_data"]
+__all__ = ["commit_times", "page_data"]
 
 STEPS_MAX: Final = 40_000
 """Maximum number of recorded steps that the HTML page includes, since the browser holds them all in memory.
@@ -51,11 +51,12 @@ def page_data(
     world: World,
     explanation: Explanation,
     failure_probabilities: Sequence[tuple[int, int, int]] = (),
+    calls: Sequence[Mapping[str, object]] = (),
 ) -> dict[str, Any]:
     """Return the JSON data for the HTML page that shows a finished run.
 
     *failure_probabilities* is the result of ``estimate_failure_probability``, which shows when the run's failure became
-    inevitable.
+    inevitable. *calls* are the rows of the table of the user's programs; see ``huton.testing.failure_report``.
     """
     steps = recording.steps[-STEPS_MAX:]
     start_ns = steps[0].at if len(recording.steps) > STEPS_MAX else 0
@@ -104,6 +105,7 @@ def page_data(
             for event in recording.events
             if event.fault is not None and event.at >= start_ns
         ],
+        "calls": list(calls),
         "story": [[line.at, line.text] for line in explanation.lines],
         "end": list(explanation.final_lines),
         "probabilities": list(failure_probabilities),
@@ -208,7 +210,7 @@ def _request_rows(recording: Recording, start_ns: int) -> Iterator[list[Any]]:
     The row holds the client, the member and the result. It also holds the times at which the request started, took
     effect and completed.
     """
-    effects = _commit_times(recording)
+    effects = commit_times(recording)
     for number, request in enumerate(recording.requests):
         if request.at < start_ns:
             continue
@@ -221,15 +223,17 @@ def _request_rows(recording: Recording, start_ns: int) -> Iterator[list[Any]]:
         yield [*link, result_text, effect, request.crashed_at, int(refused)]
 
 
-def _commit_times(recording: Recording) -> dict[int, int]:
+def commit_times(recording: Recording) -> dict[int, int]:
     """Return the time at which each write was first known to be committed.
 
     The keys of the result are the writes' positions in ``recording.requests``.
     """
-    waiting: dict[tuple[str, bytes], deque[int]] = {}
+    waiting: dict[tuple[str, bytes], list[int]] = {}
     for number, request in enumerate(recording.requests):
-        if request.command:
-            waiting.setdefault((request.node, request.command), deque()).append(number)
+        if request.command and not _was_refused(request):
+            waiting.setdefault((request.node, request.command), []).append(number)
+    # A write that was sent again appears twice in the log, with the same session and sequence number.
+    seen: set[tuple[int, int]] = set()
     logs: dict[str, dict[int, bytes]] = {}
     # Two members may submit the same command. The session identifies the submitter.
     owners: dict[int, str] = {}
@@ -248,9 +252,32 @@ def _commit_times(recording: Recording) -> dict[int, int]:
                 owners |= {session: step.name for session, _, _ in decode_commands(data) or () if session not in owners}
         for index in range(committed + 1, step.after.commit + 1):
             for session, _, commands in decode_commands(log.get(index, b"")) or ():
-                for _, command in commands:
-                    pending = waiting.get((owners.get(session, ""), command))
-                    if pending:
-                        found[pending.popleft()] = step.at
+                for sequence, command in commands:
+                    pending = waiting.get((owners.get(session, ""), command), [])
+                    if (session, sequence) not in seen:
+                        found |= dict.fromkeys(_take_committed(recording.requests, pending, step.at), step.at)
+                    seen.add((session, sequence))
         committed = max(committed, step.after.commit)
     return found
+
+
+def _was_executed(request: RecordedRequest) -> bool:
+    return isinstance(request.result, Answer) and isinstance(request.result.result, bytes | CommandFailed)
+
+
+def _was_refused(request: RecordedRequest) -> bool:
+    is_answered = isinstance(request.result, Answer) and not isinstance(request.result.result, OutcomeUnknown)
+    return is_answered and not _was_executed(request)
+
+
+def _take_committed(requests: Sequence[RecordedRequest], pending: list[int], now: int) -> list[int]:
+    """Remove the write that was committed at *now* from *pending*, and return a list that holds it, if there is one.
+
+    *pending* holds the positions in *requests* of a member's equal writes. A write that later got a result is
+    preferred. Otherwise, the most recent one is chosen, because it is probably the retry of a lost write.
+    """
+    started = list(takewhile(lambda number: requests[number].at <= now, pending))
+    chosen = [number for number in started if _was_executed(requests[number])][:1] or started[-1:]
+    for number in chosen:
+        pending.remove(number)
+    return chosen

@@ -3,7 +3,7 @@ const data = JSON.parse(document.getElementById("data").textContent);
 const byId = (id) => document.getElementById(id);
 const [first, last] = data.range;
 const clients = [...new Set([...data.requests.map((request) => request[1] || "others"), ...data.clientIo.map((io) => io[1])])].sort();
-const LEFT = Math.max(70, ...clients.map((client) => 16 + 6.5 * Math.min(36, client.length)));
+const LEFT = Math.max(70, ...clients.map((client) => 16 + 7.5 * Math.min(36, client.length)));
 const RIGHT = 110, LANE = 124, ROW = 18, MESSAGES_MAX = 1500, IN_VIEW = 20;
 const ROLES = ["follower", "pre-candidate", "candidate", "leader", "down"];
 const LINES = ["follower", "candidate", "candidate", "leader", "down"];
@@ -57,11 +57,17 @@ function draw(parent, name, attributes, text) {
 // Draw a label inside the picture, at the first of the given heights that is free. Skip it if none is free.
 let labelBoxes = [];
 function label(text, x, heights, kind = "small") {
-  const length = 6.1 * text.length, left = Math.max(LEFT - 30, Math.min(x, LEFT + width() + RIGHT - length - 4));
-  const y = heights.find((one) => !labelBoxes.some((box) => Math.abs(box[2] - one) < 11 && box[0] < left + length && left < box[1]));
-  if (y === undefined) return null;
+  const node = draw(labelLayer, "text", {class: kind}, text);
+  const length = node.getComputedTextLength(), left = Math.max(LEFT, Math.min(x, LEFT + width() + RIGHT - length - 4));
+  const y = heights.find((one) => !labelBoxes.some((box) => Math.abs(box[2] - one) < 12 && box[0] < left + length && left < box[1]));
+  if (y === undefined) {
+    node.remove();
+    return null;
+  }
   labelBoxes.push([left - 3, left + length + 3, y]);
-  return draw(labelLayer, "text", {class: kind, x: left, y}, text);
+  node.setAttribute("x", left);
+  node.setAttribute("y", y);
+  return node;
 }
 
 function explain(node, time, text) {
@@ -148,10 +154,9 @@ function drawTimes() {
     let right = 0;
     for (const time of knots) {
       const x = xOf(time);
-      if (x < Math.max(LEFT, right) || x > LEFT + width() - (data.failed ? 100 : 0)) continue;
+      if (x < Math.max(LEFT, right) || x > LEFT + width() - (data.failed ? 110 : 0)) continue;
       draw(lanes, "line", {class: "grid", x1: x, x2: x, y1: 16, y2: height});
-      draw(lanes, "text", {class: "small", x: x + 2, y: 12}, `${(time / 1e9).toFixed(3)}s`);
-      right = x + 48;
+      right = x + 8 + draw(lanes, "text", {class: "small", x: x + 2, y: 12}, `${(time / 1e9).toFixed(3)}s`).getComputedTextLength();
     }
     return;
   }
@@ -170,9 +175,7 @@ function drawFaults() {
     const x = leftOf(begin), y = 20 + fault.row * ROW;
     const bar = draw(lanes, "rect", {class: matches(text) ? "fault match" : "fault", x, y, width: Math.max(4, rightOf(end) - x), height: ROW - 4});
     explain(bar, begin, text);
-    // Put the label to the left of the bar if it does not fit on the right.
-    const late = x + 4 + 6 * text.length > LEFT + width() + RIGHT;
-    draw(lanes, "text", {class: "small", x: late ? x - 4 : x + 4, y: y + 11, "text-anchor": late ? "end" : "start"}, text);
+    label(text, x + 4, [y + 11]);
   }
 }
 
@@ -249,7 +252,7 @@ function drawMessages() {
 }
 
 function drawRequests() {
-  for (const client of clients) draw(lanes, "text", {x: 8, y: firstRow[client] + 12}, client);
+  for (const client of clients) draw(lanes, "text", {x: 8, y: firstRow[client] + 12}, truncate(client, 36));
   const selected = data.requests.filter((request) => inView(request[0], endOf(request)));
   for (const request of selected.reverse()) {
     const [startedAt, client, node, summary, completedAt, answer, effect, , refused] = request;
@@ -286,6 +289,39 @@ function drawProbabilities() {
     draw(chart, "text", {class: "small", x, y: 116 - high}, `${Math.round(100 * share)}%`);
     draw(chart, "text", {class: "small", x, y: 138}, (time / 1e9).toFixed(3));
   });
+}
+
+// ------------------------------------------------------------------ the user's programs
+
+// Append an HTML element. As in `draw`, user data is inserted only as text.
+function add(parent, name, className, text = "") {
+  return parent.appendChild(Object.assign(document.createElement(name), {className, textContent: text}));
+}
+
+// Fill the table of calls. It has a column for each member that runs a program, and one for the test.
+function fillCalls() {
+  const columnOf = (call) => data.members.includes(call.member) ? call.member : "The test";
+  const used = new Set(data.calls.filter((call) => call.actor).map(columnOf));
+  const columns = ["The test", ...data.members].filter((name) => used.has(name));
+  const table = byId("calls");
+  for (const name of columns.length ? columns : ["Event"]) add(table.tHead.rows[0], "th", "", name);
+  for (const call of data.calls) {
+    const row = table.tBodies[0].insertRow();
+    add(row, "th", "", `${(call.at / 1e9).toFixed(3)}s`);
+    const cells = (call.actor ? columns : [""]).map(() => row.insertCell());
+    const cell = cells[call.actor ? columns.indexOf(columnOf(call)) : 0];
+    cell.className = `row-${call.kind}`;
+    if (!call.actor) cell.colSpan = Math.max(1, columns.length);
+    const line = add(cell, "div", "");
+    add(line, call.stack.length ? "code" : "span", "", call.text);
+    if (call.outcome) add(add(line, "strong", "", " → "), "code", "", call.outcome).style.fontWeight = "inherit";
+    for (const remark of call.remarks) add(cell, "div", "remark", remark);
+    if (call.actor && !call.stack.length) add(cell, "div", "actor", call.actor);
+    call.stack.forEach(([place, code], number) => {
+      const source = add(cell, "div", "source", `${number ? "↳" : `${call.actor},`} ${place} `);
+      if (number === call.stack.length - 1) add(source, "code", "", code); else source.title = code;
+    });
+  }
 }
 
 // ------------------------------------------------------------------ state at the cursor
@@ -398,7 +434,7 @@ byId("find").addEventListener("keydown", (event) => {
   next(event.shiftKey ? -1 : 1, selected);
 });
 document.addEventListener("keydown", (event) => {
-  if (event.target.matches("input[type=search]") || event.ctrlKey || event.metaKey || event.altKey) return;
+  if (!byId("cluster").open || event.target.matches("input[type=search]") || event.ctrlKey || event.metaKey || event.altKey) return;
   const action = {
     ArrowRight: () => next(1), ArrowLeft: () => next(-1), "+": () => zoom(0.5), "-": () => zoom(2),
     Home: () => seek(first), End: () => seek(last), "/": () => byId("find").focus(),
@@ -422,6 +458,13 @@ lanes.addEventListener("pointerdown", (event) => {
   document.addEventListener("pointermove", move);
   document.addEventListener("pointerup", () => document.removeEventListener("pointermove", move), {once: true});
 });
+// For a failure in the user's code, the programs come first, and the members and their messages are folded away.
+byId("programs").hidden = !data.programs;
+byId("cluster").open = !data.programs;
+byId("cluster").firstElementChild.hidden = !data.programs;
+byId("story-title").hidden = data.programs;
+if (data.programs) fillCalls();
+byId("cluster").addEventListener("toggle", drawAll);
 addEventListener("resize", () => { drawAll(); drawProbabilities(); });
 resetView();
 drawProbabilities();

@@ -1,0 +1,280 @@
+"""Faults that start at a program's call, so that they also hit programs that run for only a few milliseconds.
+
+A search first runs the test without faults to find its *call sites*, the places in the user's code that call huton.
+Consecutive seeds then go through all pairs of a call site and a scenario, in a shuffled order. Some runs get further
+faults at random calls, which also reach the code that runs only after an error.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, Literal
+
+import attrs
+
+from huton.sim.faults import inject
+from huton.sim.faults.kinds import ALL_NODES, NODE, OTHER, REST, Fault
+from huton.sim.options import MS, SECOND
+from huton.sim.rng import KeyedRandom
+from huton.sim.world import World
+from huton.testing.calls import Call
+from huton.testing.event_log import ProgramEventLog
+
+__all__ = ["AimedFault", "AimedFaults", "CallSite", "find_call_sites", "generate_aimed_faults"]
+
+Moment = Literal["before", "during", "after"]
+"""The point of a call at which a fault starts.
+
+"during" applies only to writes. The write is then on its way to being committed, and the caller has no reply yet.
+"""
+
+
+@attrs.frozen
+class CallSite:
+    """A place in the user's code that calls huton.
+
+    Attributes:
+        key: the ``Call.site`` of its calls.
+        visits: the number of its calls in a run without faults.
+        writes: whether any of those calls was a write.
+    """
+
+    key: object
+    visits: int
+    writes: bool
+
+
+@attrs.frozen(kw_only=True)
+class AimedFault(Fault):
+    """A fault that starts at a program's call. "$node" is the caller's member, and "$other" is another one.
+
+    Attributes:
+        moment: the point of the call at which the fault starts.
+        site, visit: the fault starts at call number *visit* from *site*. If *site* is None, it starts at a random call.
+        chance: for a random call, the probability that the fault starts at the first call from a site. Later calls
+            from that site are less likely, so that a polling loop does not attract most faults.
+        other: selects "$other" among the other members.
+    """
+
+    moment: Moment
+    site: object
+    visit: int
+    chance: float
+    other: int
+
+
+SHORT_MS: Final = (500, 1_000, 2_000, 3_000)
+"""Durations below the request timeout. A call is late, and fails only if the program has a timeout of its own."""
+
+MEDIUM_MS: Final = (6_000, 7_000)
+"""Durations just above the request timeout. A call fails, and an immediate retry succeeds."""
+
+LONG_MS: Final = (11_000, 14_000, 17_000, 20_000)
+"""Durations above a lock's default TTL. A call and its first retry both fail."""
+
+CUTS: Final = ("one_way", "isolate", "partition")
+
+
+@attrs.frozen
+class Scenario:
+    """A situation that programs must survive.
+
+    Attributes:
+        kinds: the kinds of fault that can cause it.
+        other: if not None, the fault hits this one of the other members, instead of the caller's member.
+    """
+
+    moment: Moment
+    kinds: tuple[str, ...]
+    durations_ms: tuple[int, ...]
+    needs_write: bool = False
+    other: int | None = None
+
+
+SCENARIOS: Final = (
+    # A write is committed, but its caller gets OutcomeUnknown or a timeout, or crashes before the reply.
+    Scenario("during", CUTS, MEDIUM_MS, needs_write=True),
+    Scenario("during", CUTS, (2_000, 3_000, *LONG_MS), needs_write=True),
+    Scenario("during", ("crash",), SHORT_MS + MEDIUM_MS, needs_write=True),
+    # A call fails or times out, and has no effect.
+    Scenario("before", ("isolate", "partition"), MEDIUM_MS + LONG_MS[:2]),
+    Scenario("before", ("isolate", "partition", "stall_disk", "fill_disk"), LONG_MS, needs_write=True),
+    # The process crashes between two calls: after or before the code between them.
+    Scenario("before", ("crash",), SHORT_MS + LONG_MS[:2]),
+    Scenario("after", ("crash",), SHORT_MS + LONG_MS[:2]),
+    # The process is paused between two calls, for longer than a lease.
+    Scenario("before", ("pause",), LONG_MS),
+    Scenario("after", ("pause",), LONG_MS),
+    # Another member misses a write, so its local reads are stale.
+    Scenario("before", CUTS, (3_000, *MEDIUM_MS, *LONG_MS), needs_write=True, other=0),
+    Scenario("before", CUTS, (3_000, *MEDIUM_MS, *LONG_MS), needs_write=True, other=1),
+)
+
+EXTRA_SCENARIOS: Final = (
+    Scenario("before", ("pause",), SHORT_MS + MEDIUM_MS),
+    Scenario("before", ("ring", "break_links", "flaky", "slow_disk", "sync_error"), SHORT_MS + LONG_MS),
+)
+"""Scenarios that only delay a program, which matters mostly together with another fault. They start at random calls."""
+
+SINGLE_FAULT_PROBABILITY: Final = 0.75
+"""The share of the runs in the first pass that get no second fault, which could mask the first one."""
+
+RANDOM_FAULT_COUNTS: Final = (0, 0, 1, 2)
+"""The numbers of faults at random calls from which each run picks one."""
+
+CHANCES: Final = (0.6, 0.3, 0.15)
+"""The values of ``AimedFault.chance`` from which each fault picks one."""
+
+OUTLASTED_TTL_MAX_S: Final = 120
+"""A long pause is extended to outlast the last TTL that its member's programs set, unless that TTL exceeds this."""
+
+AMOUNTS: Final = {"flaky": 0.3, "slow_disk": 200.0}
+
+
+def find_call_sites(event_log: ProgramEventLog, seconds: float) -> tuple[CallSite, ...]:
+    """Return the call sites that the programs of a run reached within *seconds* of their first call."""
+    calls = [call for _, kind, _, call in event_log.entries if kind == "call" and isinstance(call, Call) and call.visit]
+    calls = [call for call in calls if call.started_at <= calls[0].started_at + seconds * SECOND]
+    writing = {call.site for call in calls if call.has_writes}
+    return tuple(CallSite(key, visits, key in writing) for key, visits in Counter(call.site for call in calls).items())
+
+
+def generate_aimed_faults(
+    seed: int, kinds: Sequence[str], sites: Sequence[CallSite], others: Sequence[Fault]
+) -> list[Fault]:
+    """Return the faults of the run with *seed*: its aimed faults, which use only the given *kinds*, and *others*.
+
+    *sites* may be empty. Most runs of the first pass over the sites get only one fault, and none of *others*.
+    """
+    rng = KeyedRandom(seed)
+    faults: list[Fault] = []
+    pairs = [
+        (scenario, site)
+        for scenario in SCENARIOS
+        for site in sites
+        if {*scenario.kinds} & {*kinds} and (site.writes or not scenario.needs_write)
+    ]
+    if pairs:
+        pass_number, position = divmod(seed - 1, len(pairs))
+        scenario, site = KeyedRandom(pass_number).shuffled(pairs, "pairs")[position]
+        faults.append(_generate_fault(rng, 0, scenario, kinds, site))
+        if pass_number == 0 and rng.chance(SINGLE_FAULT_PROBABILITY, "single"):
+            return faults
+    scenarios = [scenario for scenario in SCENARIOS + EXTRA_SCENARIOS if {*scenario.kinds} & {*kinds}]
+    if scenarios:
+        for number in range(len(faults), 1 + rng.choice(RANDOM_FAULT_COUNTS, "aimed")):
+            faults.append(_generate_fault(rng, number, rng.choice(scenarios, "aimed", number), kinds, None))
+    return [*faults, *others]
+
+
+def _generate_fault(
+    rng: KeyedRandom, number: int, scenario: Scenario, kinds: Sequence[str], site: CallSite | None
+) -> AimedFault:
+    key = ("aimed", number)
+    kind = rng.choice([kind for kind in scenario.kinds if kind in kinds], *key, "kind")
+    target = NODE if scenario.other is None else OTHER
+    groups = {"partition": ((target,), (REST,)), "one_way": ((REST,), (target,)), "ring": ((REST,),)}.get(kind, ())
+    return AimedFault(
+        id="",
+        do=kind,
+        # The cluster accepts writes as long as a quorum has space.
+        node=ALL_NODES if kind == "fill_disk" else None if groups else target,
+        groups=groups,
+        for_ns=rng.choice(scenario.durations_ms, *key, "for") * MS,
+        amount=AMOUNTS.get(kind, 0.0),
+        moment=scenario.moment,
+        site=None if site is None else site.key,
+        # The first visit is preferred, because more of the program runs after it.
+        visit=1 if site is None or rng.chance(0.4, *key, "first") else rng.between(1, site.visits, *key, "visit"),
+        chance=rng.choice(CHANCES, *key, "chance"),
+        other=scenario.other or 0,
+    )
+
+
+class AimedFaults:
+    """Decides at which calls the aimed faults of one run start, and injects them.
+
+    Attributes:
+        extension_ns: the total time by which pauses were extended to outlast a TTL.
+    """
+
+    def __init__(self, world: World, event_log: ProgramEventLog) -> None:
+        self.extension_ns = 0
+        self._world = world
+        self._event_log = event_log
+        self._armed: list[AimedFault] = []
+        self._is_stopped = False
+        self._draw_count = 0
+        self._visits: Counter[object] = Counter()
+        self._ttl_by_member: dict[str, int] = {}
+
+    def arm(self, faults: Sequence[AimedFault]) -> None:
+        """Let *faults* start at the calls that follow."""
+        self._armed += faults
+
+    def stop(self) -> None:
+        """Start no further faults."""
+        self._armed.clear()
+        self._is_stopped = True
+
+    def note_ttl(self, member: str, seconds: float) -> None:
+        """Record that a program on *member* passed a TTL of *seconds* to a call."""
+        if 0 < seconds <= OUTLASTED_TTL_MAX_S:
+            self._ttl_by_member[member] = round(seconds * SECOND)
+
+    def before_call(self, call: Call) -> bool:
+        """Return whether a fault starts before *call*. If so, the caller must yield to the scheduler."""
+        self._visits[call.site] += 1
+        call.visit = self._visits[call.site]
+        return self._start(self._choose("before", call), call)
+
+    def after_call(self, call: Call) -> bool:
+        """Like ``before_call``, for a call that is about to return its result."""
+        return self._start(self._choose("after", call), call)
+
+    def on_write(self, call: Call, command: bytes) -> None:
+        """Possibly start a fault while *command*, which *call* has just submitted, is being replicated."""
+        fault = self._choose("during", call)
+        if fault is not None:
+            # Once another member has the write, the cluster can commit it without the caller's member.
+            writers = [name for name in self._world.members if name != call.member] or [call.member]
+            self._event_log.when_logged(command, writers, partial(self._start, fault, call))
+
+    def _choose(self, moment: Moment, call: Call) -> AimedFault | None:
+        """Return the fault that starts at this *moment* of *call*, if any, and disarm it."""
+        self._draw_count += 1
+        for fault in self._armed:
+            if fault.moment == moment and (
+                self._world.rng.chance(fault.chance / call.visit, "aim", fault.id, self._draw_count)
+                if fault.site is None
+                else (fault.site, fault.visit) == (call.site, call.visit)
+            ):
+                self._armed.remove(fault)
+                return fault
+        return None
+
+    def _start(self, fault: AimedFault | None, call: Call) -> bool:
+        if fault is not None:
+            self._world.call_later(0, partial(self._inject, fault, call))
+        return fault is not None
+
+    def _inject(self, fault: AimedFault, call: Call) -> None:
+        world = self._world
+        # A write that was delayed until after its call ended is no longer a target.
+        if self._is_stopped or (fault.moment == "during" and call.outcome is not None):
+            return
+        others = [name for name in world.members if name != call.member] or [call.member]
+        # In a larger cluster, the two choices of ``other`` reach different members with each seed.
+        others = world.rng.shuffled(others, "others") if len(others) > 2 else others
+        other = others[fault.other % len(others)]
+        resolved = inject.resolve_targets(world, fault, world.members[call.member], other)
+        assert resolved is not None, "an aimed fault needs no leader"
+        if fault.do == "pause" and fault.for_ns >= LONG_MS[0] * MS:
+            extension_ns = max(0, self._ttl_by_member.get(call.member, 0) + 5 * SECOND - fault.for_ns)
+            self.extension_ns += extension_ns
+            resolved = attrs.evolve(resolved, for_ns=fault.for_ns + extension_ns)
+        self._event_log.fault_targets[fault.id] = (fault.moment, call)
+        world.record_fault(resolved)
+        inject.inject_fault(world, resolved)

@@ -1,0 +1,269 @@
+"""Intercept the calls that simulated programs make to huton, to record them and to aim faults at them.
+
+During a run, each method of the public classes is replaced by a wrapper. A report therefore shows the arguments,
+results and errors that the program saw, after any codec, and a new method or class needs no code here. Outside
+simulated programs, the wrappers only call the original methods.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from datetime import timedelta
+from functools import cache, partial, update_wrapper
+from inspect import iscoroutinefunction, isfunction
+from types import FrameType, MethodType
+from typing import Any, Final
+
+import attrs
+import trio
+import trio.testing
+
+import huton
+from huton import aio, sync
+from huton.api import iteration
+from huton.api.interrupt_cleanup import _GuardedExit
+from huton.api.simulation_hook import simulated_process
+from huton.bridge.trio_thread import LoopCall
+from huton.errors import LockLost, LockTaken
+from huton.testing.call_format import format_call, format_error, format_result
+from huton.testing.calls import Call, SourceLine, current_call, is_library_file
+from huton.testing.cooperative_thread import CooperativeThread, current
+from huton.testing.event_log import FAULT_ERRORS
+from huton.testing.simulation import UserProcess
+
+__all__ = ["record_calls"]
+
+STACK_LINES_MAX: Final = 3
+"""The number of innermost lines of the user's code that are kept for each call."""
+
+SPECIAL_METHODS: Final = (
+    *("__enter__", "__exit__", "__aenter__", "__aexit__", "__next__", "__anext__", "__call__"),
+    *("__getitem__", "__setitem__", "__delitem__", "__contains__", "__len__"),
+)
+
+IGNORED_METHODS: Final = ("bucket", "lock", "transaction", "close", "aclose", "wait_ready", "status", "members")
+"""Public methods that neither read nor write data."""
+
+BUFFERED_CLASSES: Final = re.compile(r"Transaction.|View|Iterator|AsyncMap")
+"""Matches the classes whose methods mostly work on data that an earlier call fetched. No fault is aimed at them."""
+
+LOCAL_READS: Final = re.compile(r"_local$|Mirror\.|\.view$")
+"""Matches the qualified names of the methods that read a member's own copy of the data."""
+
+INTERNAL_PACKAGES: Final = frozenset(("huton", "trio", "outcome", *sys.stdlib_module_names))
+"""The packages that are on the stack of huton's own background tasks."""
+
+_depth = 0
+
+
+@contextmanager
+def record_calls() -> Iterator[None]:
+    """Record the calls of simulated programs during the block. Blocks may be nested."""
+    global _depth  # noqa: PLW0603  # the patched classes are global too
+    with ExitStack() as stack:
+        if not _depth:
+            for owner, name, replacement in _replacements():
+                stack.callback(setattr, owner, name, vars(owner)[name])
+                setattr(owner, name, replacement)
+        _depth += 1
+        try:
+            yield
+        finally:
+            _depth -= 1
+
+
+@cache
+def _api_classes() -> tuple[type, ...]:
+    """Return the public classes that access the cluster, and their base classes."""
+    exported = [getattr(module, name) for module in (huton, aio, sync, iteration) for name in module.__all__]
+    return tuple(
+        dict.fromkeys(
+            base
+            for cls in exported
+            if isinstance(cls, type) and not attrs.has(cls) and not getattr(cls, "_is_protocol", False)
+            for base in cls.__mro__
+            if base.__module__.startswith(("huton.api.", "huton.aio", "huton.sync"))
+        )
+    )
+
+
+def _replacements() -> Iterator[tuple[object, str, object]]:
+    """Yield (object, attribute, new value) for each attribute to patch."""
+    for cls in _api_classes():
+        for name, value in list(vars(cls).items()):
+            if isinstance(value, _GuardedExit):
+                yield value, "_method", _recorded_method(value._method, name)
+            elif isfunction(value) and (name in SPECIAL_METHODS or not (name[0] == "_" or name in IGNORED_METHODS)):
+                yield cls, name, _recorded_method(value, name)
+    initialize = LoopCall.__init__
+
+    def pass_on_current_call(self: LoopCall[Any], function: Callable[[], Awaitable[Any]], wake: Any) -> None:
+        initialize(self, partial(_run_on_behalf_of, current_call.get(), function), wake)
+
+    yield LoopCall, "__init__", pass_on_current_call
+
+
+async def _run_on_behalf_of(call: Call | None, function: Callable[[], Awaitable[object]]) -> object:
+    """Run *function* in the background loop of ``huton.aio`` or ``huton.sync``, as a part of *call*."""
+    current_call.set(call)
+    return await function()
+
+
+class _RecordedMethod:
+    """Wraps one method.
+
+    The wrapper of an async method is not an async function, because it must see the caller's stack even if the
+    coroutine runs in another task. It has the attributes of the method, so ``iscoroutinefunction`` still works.
+    """
+
+    def __init__(self, method: Any, name: str) -> None:
+        update_wrapper(self, method)
+        self.__code__, self.__defaults__ = method.__code__, method.__defaults__
+        self.__kwdefaults__ = method.__kwdefaults__
+        self._method = method
+        self._name = name
+        self._is_async = iscoroutinefunction(method)
+
+    def __get__(self, receiver: object, cls: type | None = None) -> Callable[..., Any]:
+        return self if receiver is None else MethodType(self, receiver)
+
+    def __call__(self, receiver: object, /, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        thread, process = current.thread, simulated_process.get()
+        if thread is None or thread.terminating or not isinstance(process, UserProcess):
+            return self._method(receiver, *args, **kwargs)
+        stack = _user_stack(sys._getframe(1))
+        if stack is None:
+            return self._method(receiver, *args, **kwargs)
+        recorder = _CallRecorder(process, thread, stack, receiver, self._name, args, kwargs)
+        if self._is_async:
+            return self._await(recorder, partial(self._method, receiver, *args, **kwargs))
+        with recorder:
+            recorder.result = self._method(receiver, *args, **kwargs)
+        return recorder.result
+
+    async def _await(self, recorder: _CallRecorder, function: Callable[[], Awaitable[object]]) -> object:
+        __tracebackhide__ = True
+        with recorder:
+            recorder.result = await function()
+        return recorder.result
+
+
+_recorded_method: Final = cache(_RecordedMethod)
+
+
+def _user_stack(frame: FrameType | None) -> tuple[SourceLine, ...] | None:
+    """Return the innermost lines of the user's code, starting at the caller's *frame*.
+
+    Return None if huton itself made the call, as a part of a recorded call or in a background task.
+    """
+    lines: list[SourceLine] = []
+    has_outside_caller = False
+    while frame is not None and len(lines) < STACK_LINES_MAX:
+        module, code = frame.f_globals.get("__name__", ""), frame.f_code
+        if module == __name__ and not (lines or has_outside_caller):
+            return None
+        if module.partition(".")[0] != "huton" and not is_library_file(code.co_filename):
+            lines.append(SourceLine(code.co_filename, frame.f_lineno, code.co_name))
+        elif module.partition(".")[0] not in INTERNAL_PACKAGES:
+            has_outside_caller = True
+        frame = frame.f_back
+    return tuple(reversed(lines)) if lines or has_outside_caller else None
+
+
+class _CallRecorder:
+    """A context manager around one call. It records the call, and injects the faults that are aimed at it."""
+
+    def __init__(  # noqa: PLR0917  # the parts of a call
+        self,
+        process: UserProcess,
+        thread: CooperativeThread,
+        stack: tuple[SourceLine, ...],
+        receiver: object,
+        method: str,
+        args: tuple[object, ...],
+        kwargs: Mapping[str, object],
+    ) -> None:
+        self.result: object = None
+        self._simulation = process.simulation
+        self._member = process.member
+        self._thread = thread
+        self._receiver = receiver
+        self._method = method
+        self._ttl = kwargs.get("ttl")
+        self._is_target = process.member is not None and not BUFFERED_CLASSES.search(type(receiver).__name__)
+        self._call = Call(
+            program=process.program.name,
+            activity="",
+            member="" if process.member is None else process.member.name,
+            stack=stack,
+            method=f"{type(receiver).__name__}.{method}",
+            text=format_call(receiver, method, args, kwargs),
+            started_at=thread.now,
+        )
+
+    def __enter__(self) -> None:
+        call, aimed_faults = self._call, self._simulation.fault_plan.aimed_faults
+        if self._is_target:
+            call.on_write = partial(aimed_faults.on_write, call)
+            if aimed_faults.before_call(call):
+                self._yield_to_fault()
+            ttl = self._ttl.total_seconds() if isinstance(self._ttl, timedelta) else self._ttl
+            if isinstance(ttl, int | float):
+                aimed_faults.note_ttl(call.member, ttl)
+        if not self._thread.terminating:
+            self._simulation.event_log.begin_call(self._thread.now, call)
+        self._token = current_call.set(call)
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        with suppress(ValueError):  # The garbage collector is closing an abandoned task in another context.
+            current_call.reset(self._token)
+        call, log, now = self._call, self._simulation.event_log, self._thread.now
+        if self._thread.terminating or isinstance(error, GeneratorExit):
+            return
+        if error is not None:
+            log.end_call(now, call, *self._describe_error(error))
+            return
+        self._note_staleness()
+        if self.result is not self._receiver and isinstance(self.result, _api_classes()) and not call.has_requests:
+            outcome = "ok"
+        else:
+            outcome = format_result(self._receiver, self._method, self.result)
+        log.end_call(now, call, outcome, "retried" if call.request_errors else "")
+        if self._is_target and self._simulation.fault_plan.aimed_faults.after_call(call):
+            self._yield_to_fault()
+
+    def _describe_error(self, error: BaseException) -> tuple[str, str]:
+        """Return the outcome of a call that raised *error*, and the kind of disturbance that this indicates, or ""."""
+        if isinstance(error, StopIteration | StopAsyncIteration):
+            return "no more items", ""
+        timeout = "timed out" if self._call.open_requests and self._simulation.world.injected_faults else ""
+        if not isinstance(error, Exception):
+            return "cancelled", timeout
+        outcome = f"raises {format_error(error)}"
+        if isinstance(error, TimeoutError) and not isinstance(error, LockTaken):
+            # The request may have been answered while the call was being cancelled.
+            return outcome, "timed out" if self._simulation.world.injected_faults else ""
+        return outcome, "failed" if isinstance(error, (*FAULT_ERRORS, LockLost)) else ""
+
+    def _note_staleness(self) -> None:
+        """Add a remark to a local read if its member has not applied all committed writes."""
+        member = self._member
+        if member and member.replica and LOCAL_READS.search(self._call.method):
+            own = member.replica.revision
+            newest = max(other.replica.revision for other in self._simulation.world.members.values() if other.replica)
+            if own < newest:
+                self._call.remarks.append(
+                    f"a local read that may be stale: {member.name} is at revision {own}, the cluster at {newest}"
+                )
+
+    def _yield_to_fault(self) -> None:
+        """Let the scheduler inject the fault. After a pause, this returns late; after a crash, only to terminate."""
+        self._thread.sleep(1e-9)
+        with suppress(RuntimeError):  # The program does not run on trio.
+            clock = trio.lowlevel.current_clock()
+            if isinstance(clock, trio.testing.MockClock):
+                clock.jump(max(0.0, self._thread.now / 1e9 - clock.current_time()))

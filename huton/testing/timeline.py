@@ -1,0 +1,218 @@
+"""The events of a run from the user's side: each program's calls and results, and the faults between them."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final, Literal
+
+import attrs
+
+from huton.errors import OutcomeUnknown
+from huton.kv.bucket_writer import EXPIRED
+from huton.replica import Answer
+from huton.sim.explain import Recording
+from huton.sim.explain.format_commands import format_value
+from huton.sim.explain.format_steps import format_fault
+from huton.sim.explain.recording import RecordedRequest
+from huton.sim.faults.kinds import Fault
+from huton.sim.options import MS, SECOND
+from huton.sim.viewer.data import commit_times
+from huton.testing.calls import Call, SourceLine
+from huton.testing.event_log import ProgramEventLog
+
+__all__ = ["TimelineRow", "build_timeline", "select_rows"]
+
+SLOW_CALL_NS: Final = 500 * MS
+"""A call that takes longer is shown in two rows: one for its start, and one for its result."""
+
+MOMENT_TEXTS: Final = {
+    "before": "just before {actor} calls {call}",
+    "during": "after {actor} has sent the write {call}, and before the reply",
+    "after": "just after {actor} has completed {call}, and before its next statement",
+}
+
+
+@attrs.define(eq=False)
+class TimelineRow:
+    """One row of a timeline.
+
+    Attributes:
+        kind: "problem" is a call that a fault affected, and "gap" stands for omitted rows.
+        actor: the program, or "" for an event of the cluster.
+        member: the program's member, or "" if it has none.
+        stack: the lines of the user's code that led to the event, outermost first.
+        outcome: the result of a call, or "".
+        remarks: facts that the program could not see, and the number of repetitions.
+    """
+
+    at: int
+    kind: Literal["call", "problem", "note", "fault", "cluster", "gap"]
+    text: str
+    actor: str = ""
+    member: str = ""
+    stack: tuple[SourceLine, ...] = ()
+    outcome: str = ""
+    remarks: list[str] = attrs.Factory(list)
+
+
+def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
+    """Return the rows for a run that ended at *end_ns*, in chronological order.
+
+    If *log* has a ``Recording``, the rows also show which unanswered writes were committed, and which keys expired.
+    """
+    recording, commits = log.recording, None
+    rows: list[TimelineRow] = []
+    if recording is not None:
+        commits = {recording.requests[number]: at for number, at in commit_times(recording).items()}
+        rows += _expiry_rows(recording)
+    split_calls = _split_calls(log)
+    for at, kind, actor, detail in log.entries:
+        if isinstance(detail, Call):
+            if kind == "call" or detail in split_calls:
+                rows.append(_call_row(at, detail, commits, is_start=kind == "call", is_split=detail in split_calls))
+        elif isinstance(detail, Fault):
+            rows += _fault_rows(at, detail, log, end_ns)
+        elif kind in ("crashed", "restarted"):
+            text = f"{actor} crashes, with its programs" if kind == "crashed" else f"{actor} restarts"
+            rows.append(TimelineRow(at, "cluster", text))
+        elif isinstance(detail, str):
+            text = f"exits and will restart: {detail}" if kind == "ended" else detail
+            _, on, member = actor.rpartition(" on ")
+            rows.append(TimelineRow(at, "problem" if kind == "ended" else "note", text, actor, member if on else ""))
+    return _collapse_repetitions(sorted(rows, key=lambda row: row.at))
+
+
+def _split_calls(log: ProgramEventLog) -> set[Call]:
+    """Return the calls that need a second row for their result: slow calls, and calls around other important rows."""
+    split: set[Call] = set()
+    open_calls: dict[Call, None] = {}
+    for at, kind, actor, detail in log.entries:
+        if kind in ("fault", "crashed"):
+            split.update(open_calls)
+        elif isinstance(detail, Call) and kind == "call":
+            split.update(call for call in open_calls if call.actor == actor)
+            open_calls[detail] = None
+        elif isinstance(detail, Call):
+            del open_calls[detail]
+            if at - detail.started_at > SLOW_CALL_NS:
+                split.add(detail)
+    return split
+
+
+def _call_row(
+    at: int, call: Call, commits: dict[RecordedRequest, int] | None, *, is_start: bool, is_split: bool
+) -> TimelineRow:
+    row = TimelineRow(at, "call", call.text, call.actor, call.member, call.stack)
+    if call.outcome is None:
+        row.outcome = "no result before the run ended"
+    elif is_start and is_split:
+        row.text += " ..."
+        return row
+    else:
+        row.outcome = call.outcome
+    if not is_start:
+        row.text = f"... {row.text}"
+    row.remarks += call.remarks
+    if call.request_errors and not any(name in row.outcome for name in call.request_errors):
+        row.remarks.append(f"huton retried after {', '.join(dict.fromkeys(call.request_errors))}")
+    if commits is not None and call.writes and (call.is_disturbed or call.outcome is None):
+        row.remarks += _describe_write(call, call.writes[-1], commits.get(call.writes[-1]))
+    if call.is_disturbed or call.remarks:
+        row.kind = "problem"
+    return row
+
+
+def _describe_write(call: Call, write: RecordedRequest, committed_at: int | None) -> list[str]:
+    """Say what became of *write*, if *call* did not learn it."""
+    reply = write.result.result if isinstance(write.result, Answer) else None
+    is_in_time = write.completed_at is not None and call.ended_at is not None and write.completed_at <= call.ended_at
+    if is_in_time and not isinstance(reply, OutcomeUnknown) and "crashed" not in (call.outcome or ""):
+        return []
+    if committed_at is None:
+        return ["the write was NOT committed"]
+    return [f"the write WAS committed, at {committed_at / SECOND:.3f}s"]
+
+
+def _fault_rows(at: int, fault: Fault, log: ProgramEventLog, end_ns: int) -> Iterator[TimelineRow]:
+    row = TimelineRow(at, "fault", format_fault(fault))
+    if fault.id in log.fault_targets:
+        moment, call = log.fault_targets[fault.id]
+        place = f" at {call.stack[-1]}" if call.stack else ""
+        row.remarks.append(MOMENT_TEXTS[moment].format(actor=call.actor, call=call.text + place))
+    yield row
+    if fault.do not in ("crash", "sync_error") and at < at + fault.for_ns <= end_ns:
+        yield TimelineRow(at + fault.for_ns, "cluster", f"fault {fault.id} ends")
+
+
+def _expiry_rows(recording: Recording) -> Iterator[TimelineRow]:
+    for step in recording.steps:
+        for change in step.key_changes:
+            if change.kind == EXPIRED:
+                key = f"{format_value(change.namespace)}/{format_value(change.key)}"
+                yield TimelineRow(step.at, "cluster", f"the key {key} has expired")
+
+
+def _collapse_repetitions(rows: Sequence[TimelineRow]) -> list[TimelineRow]:
+    """Replace the repetitions of a polling loop with a remark. A repetition has the same line, call and result."""
+    kept: list[TimelineRow] = []
+    seen: set[object] = set()
+    # For each program, the repeated rows since its last new row.
+    loops: defaultdict[str, dict[object, TimelineRow]] = defaultdict(dict)
+    repetitions: defaultdict[TimelineRow, list[int]] = defaultdict(list)
+    for row in rows:
+        # Failed attempts count as equal if they have the same first argument, which is usually the key.
+        text = row.text.partition(", ")[0] if row.outcome.startswith("raises") else row.text
+        key, loop = (row.actor, row.stack, text, row.outcome, *row.remarks), loops[row.actor]
+        if key in loop:
+            repetitions[loop[key]].append(row.at)
+            continue
+        kept.append(row)
+        if row.kind == "fault":
+            loops.clear()
+        elif key in seen and row.actor:
+            loop[key] = row
+        else:
+            loop.clear()
+            seen.add(key)
+    for row, times in repetitions.items():
+        row.remarks.append(f"{len(times) + 1} times, until {times[-1] / SECOND:.3f}s")
+    return kept
+
+
+def select_rows(rows: Sequence[TimelineRow], count: int) -> list[TimelineRow]:
+    """Return the *count* most relevant *rows*, with a "gap" row for each omitted stretch.
+
+    A row is relevant if it is close to a fault, to a call that a fault affected, or to the end of the run. The distance
+    is counted in all rows, or in the rows of the affected program.
+    """
+    if len(rows) <= count:
+        return list(rows)
+    distances = _distances(rows)
+    numbers_by_actor: defaultdict[str, list[int]] = defaultdict(list)
+    for number, row in enumerate(rows):
+        numbers_by_actor[row.actor].append(number)
+    for numbers in numbers_by_actor.values():
+        for number, distance in zip(numbers, _distances([rows[number] for number in numbers], end=False), strict=True):
+            distances[number] = min(distances[number], 2 * distance)
+    chosen = sorted(range(len(rows)), key=lambda number: (rows[number].kind != "fault", distances[number]))[:count]
+    selected, expected = [], 0
+    for number in [*sorted(chosen), len(rows)]:
+        if number > expected:
+            selected.append(TimelineRow(rows[expected].at, "gap", f"({number - expected} of {len(rows)} omitted)"))
+        selected += rows[number : number + 1]
+        expected = number + 1
+    return selected
+
+
+def _distances(rows: Sequence[TimelineRow], *, end: bool = True) -> list[float]:
+    """Return each row's distance to the nearest fault, cluster event or affected call, or (if *end*) the last row."""
+    anchors = [number for number, row in enumerate(rows) if row.kind in ("fault", "problem", "cluster")]
+    anchors += [len(rows) - 1] * end
+    distances = []
+    for number in range(len(rows)):
+        position = bisect_left(anchors, number)
+        nearest = anchors[max(0, position - 1) : position + 1]
+        distances.append(min((abs(anchor - number) for anchor in nearest), default=float("inf")))
+    return distances

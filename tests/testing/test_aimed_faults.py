@@ -1,0 +1,147 @@
+"""Faults that are aimed at calls find the bugs of programs that run for only a few milliseconds.
+
+Each program is correct without faults. ``python -m tests.testing.test_aimed_faults`` prints how many of 100 seeds find
+each bug, and whether the corrected version passes them all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+from uuid import uuid4
+
+import pytest
+
+import huton
+from huton.testing import FAULTS, SyncCluster
+from huton.testing.seed_search import FailedRun, SeedSearch
+
+ERRORS = (huton.NoLeader, huton.OutcomeUnknown, huton.Overloaded, huton.StorageFull, TimeoutError)
+
+
+def retry_after_unknown_outcome(cluster: SyncCluster, is_fixed: bool) -> None:
+    def deposit(node: huton.sync.Node) -> None:
+        account = node.bucket("account")
+        if account.get("started") is None:
+            account.set("started", b"yes")
+            for _ in range(1 if is_fixed else 2):
+                with suppress(huton.OutcomeUnknown):
+                    account.increment("balance", 10)
+                    return
+
+    cluster.start(deposit, on="n1").wait()
+    assert int(cluster.bucket("account").get("balance", b"0")) <= 10
+
+
+def timeout_taken_for_failure(cluster: SyncCluster, is_fixed: bool) -> None:
+    async def order(node: huton.aio.Node) -> str:
+        try:
+            await asyncio.wait_for(node.bucket("orders", codec="json").set("7", {"item": "tea"}), 1)
+        except ERRORS:
+            return "unknown" if is_fixed else "refused"
+        return "accepted"
+
+    answer = cluster.start(order, on="n2", loop="asyncio").wait()["n2"]
+    assert answer != "refused" or cluster.bucket("orders").get("7") is None
+
+
+def crash_between_two_writes(cluster: SyncCluster, is_fixed: bool) -> None:
+    def register(node: huton.sync.Node) -> None:
+        users = node.bucket("users", codec="pickle")
+        users.get("settings")
+        if users.get("name/ada") is not None:
+            return
+        if is_fixed:
+            users.set_many({"name/ada": 1, "id/1": {"name": "ada"}})
+        else:
+            users.set("name/ada", 1)
+            users.set("id/1", {"name": "ada"})
+
+    cluster.start(register, on="n3").wait()
+    assert cluster.bucket("users").count() == 2
+
+
+def pause_beyond_a_long_ttl(cluster: SyncCluster, is_fixed: bool) -> None:
+    def work(node: huton.sync.Node) -> int:
+        jobs = node.bucket("jobs")
+        while True:
+            with suppress(huton.CompareFailed):
+                jobs.set("lease", uuid4().hex.encode(), ttl=30, only_if="absent")
+                break
+            time.sleep(2)
+        number = int(jobs.get("number", b"0")) + 1
+        number = jobs.increment("number") if is_fixed else number
+        if not is_fixed:
+            jobs.set("number", b"%d" % number)
+        jobs.delete("lease")
+        return number
+
+    assert len(set(cluster.start(work, on=("n1", "n2")).wait(within=200).values())) == 2
+
+
+def stale_local_read(cluster: SyncCluster, is_fixed: bool) -> None:
+    revoked: list[float] = []
+
+    def revoke(node: huton.sync.Node) -> None:
+        node.bucket("tokens").delete("ada")
+        revoked.append(time.monotonic())
+
+    def check(node: huton.sync.Node) -> None:
+        tokens = node.bucket("tokens")
+        while not revoked or time.monotonic() < revoked[0] + 0.5:
+            time.sleep(0.25)
+        assert (tokens.get if is_fixed else tokens.get_local)("ada") is None
+
+    cluster.bucket("tokens").set("ada", b"valid")
+    cluster.start(check, on="n2")
+    cluster.sleep(0.2)
+    cluster.start(revoke, on="n1")
+    cluster.finished()
+
+
+Example = Callable[[SyncCluster, bool], None]
+
+EXAMPLES: list[Example] = [
+    retry_after_unknown_outcome,
+    timeout_taken_for_failure,
+    crash_between_two_writes,
+    pause_beyond_a_long_ttl,
+    stale_local_read,
+]
+
+
+def search_for(example: Example, *, is_fixed: bool = False, kinds: tuple[str, ...] = tuple(FAULTS)) -> SeedSearch:
+    def test(cluster: Any) -> None:
+        example(cluster, is_fixed)
+
+    return SeedSearch(test, kinds, 10, 3, "trio", 600)
+
+
+def find_failure(example: Example, seeds: range, **settings: Any) -> FailedRun | None:
+    return search_for(example, **settings).find_first_failure(seeds)
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_bug_is_found_and_its_fix_passes(example: Example) -> None:
+    failure = find_failure(example, range(1, 101))
+
+    assert failure is not None
+    assert isinstance(failure.error, AssertionError)
+    assert find_failure(example, range(failure.seed, failure.seed + 1), kinds=()) is None
+    assert find_failure(example, range(failure.seed, failure.seed + 1), is_fixed=True) is None
+
+
+def count_failures(example: Example, *, is_fixed: bool) -> int:
+    count, seed = 0, 0
+    while failure := find_failure(example, range(seed + 1, 101), is_fixed=is_fixed):
+        count, seed = count + 1, failure.seed
+    return count
+
+
+if __name__ == "__main__":
+    for example in EXAMPLES:
+        wrong, right = count_failures(example, is_fixed=False), count_failures(example, is_fixed=True)
+        print(f"{example.__name__}: fails with {wrong} of 100 seeds; its fix with {right}", flush=True)
