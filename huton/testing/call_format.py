@@ -120,8 +120,8 @@ def _fields_of(value: object) -> dict[str, object] | None:
     """Return the fields of a data class, an attrs class or a msgspec struct, or None for any other value."""
     if isinstance(value, msgspec.Struct):
         names = list(value.__struct_fields__)
-    elif attrs.has(type(value)):
-        names = [field.name for field in attrs.fields(type(value))]
+    elif attrs.has(cls := type(value)):
+        names = [field.name for field in attrs.fields(cls)]
     elif dataclasses.is_dataclass(value):
         names = [field.name for field in dataclasses.fields(value)]
     else:

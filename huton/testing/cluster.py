@@ -158,7 +158,7 @@ class BaseCluster(ABC, Generic[H]):
         if not isinstance(where, Iterable):
             raise InvalidRequest(f'expected a member name, a sequence of names or "*", got {where!r}')
         names = tuple(members) if where == "*" else (where,) if isinstance(where, str) else tuple(where)
-        unknown = [name for name in names if not isinstance(name, str) or name not in members]
+        unknown = [name for name in names if name not in tuple(members)]
         if unknown:
             raise InvalidRequest(f"unknown member {unknown[0]!r}: expected one of {', '.join(members)}")
         return [members[name] for name in names]

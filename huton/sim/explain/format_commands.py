@@ -244,6 +244,10 @@ def _format_fields(struct: Any) -> str:
 
 
 def _format_field_value(value: object) -> str:
+    if isinstance(value, tuple | list):
+        return f"({format_list([_format_field_value(item) for item in value])})"
+    if isinstance(value, msgspec.Struct):
+        return f"({_format_fields(value)})"
     return format_value(value) if isinstance(value, bytes) else str(value)
 
 

@@ -214,7 +214,7 @@ function drawTransfers() {
     const arrow = draw(lanes, "path", {class: "arrow transfer", d: `M${xOf(sent)} ${y1}L${x} ${y}`, "marker-end": "url(#head)"});
     const caption = arrived === null ? `${text} to ${data.members[target]} (never arrived)` : text;
     explain(arrow, sent, `${data.members[source]} sends a ${caption}`);
-    label(caption, x + 4, (arrived === null ? [8, 20, -8] : [-30, -42, -18]).map((by) => y + by * down), "mark rare");
+    label(caption, x + 4, (arrived === null ? [8, 20, -8] : [-30, -42, -18, -54, -66]).map((by) => y + by * down), "mark rare");
   }
 }
 

@@ -69,14 +69,14 @@ def test_explanation_lists_requests_and_replies_in_order() -> None:
         (Delete(b"users", (b"ada", b"alan")), "delete users/ada, users/alan"),
         (
             SetWithOptions(b"users", ((b"ada", b"\x00\x1b"),), 2_000_000_000),
-            "set users/ada = '\\x00\\x1b' with TTL 2s",
+            "set users/ada = <2 bytes #db13> with TTL 2s",
         ),
         (Expire(b"users", b"ada", 0), "delete users/ada"),
         (
             TransactionCommand((AtRevision(b"users", b"ada", (3,)),), (Set(b"users", b"ada", b"1"),)),
             "if users/ada is at revision 3: set users/ada = 1",
         ),
-        (Get(b"users", (b"ada",)), "get bucket users, keys (b'ada',), values True"),
+        (Get(b"users", (b"ada",)), "get bucket users, keys (ada), values True"),
     ],
 )
 def test_commands_are_decoded(command: object, expected: str) -> None:
