@@ -91,12 +91,15 @@ def huton_testing_page() -> str:
     for name in names:
         module, statements = found[name]
         node = statements[0]
-        # The two clusters share a base class that is not exported. Its methods are listed once, under Cluster.
-        if name == "Cluster":
-            node.body += find_definition(module, ast.unparse(node.bases[0]))[0].body
+        # These classes have a base class that is not exported. Its methods are listed once, under the async class.
+        if name in ("Cluster", "Programs"):
+            base = find_definition(module, ast.unparse(node.bases[0]).partition("[")[0])[0]
+            node.body += [each for each in base.body if getattr(each, "name", "") != "__init__"]
         paragraphs = list(render_definition(name, statements))
         if name == "SyncCluster":
             paragraphs.insert(2, "The methods that are not listed here are those of [Cluster](#cluster).")
+        if name == "SyncPrograms":
+            paragraphs.insert(2, "It also has the property `done` of [Programs](#programs).")
         parts += paragraphs
     return "\n\n".join(parts) + "\n"
 

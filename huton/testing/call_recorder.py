@@ -30,7 +30,7 @@ from huton.bridge.trio_thread import LoopCall
 from huton.errors import LockLost, LockTaken
 from huton.testing.call_format import format_call, format_error, format_result
 from huton.testing.calls import Call, SourceLine, current_call, is_library_file
-from huton.testing.cooperative_thread import CooperativeThread, current
+from huton.testing.cooperative_thread import CooperativeThread, activity, current
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.simulation import UserProcess
 
@@ -197,7 +197,7 @@ class _CallRecorder:
         self._is_target = process.member is not None and not BUFFERED_CLASSES.search(type(receiver).__name__)
         self._call = Call(
             program=process.program.name,
-            activity="",
+            activity=activity.get(),
             member="" if process.member is None else process.member.name,
             stack=stack,
             method=f"{type(receiver).__name__}.{method}",

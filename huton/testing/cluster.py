@@ -8,7 +8,8 @@ from contextlib import contextmanager
 from functools import partial
 from inspect import iscoroutine, iscoroutinefunction, signature
 from itertools import count
-from typing import Any, Final, Generic, Literal, TypeVar, TypeVarTuple
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, TypeVarTuple
 
 from huton import aio, sync
 from huton.api.bucket import Bucket
@@ -26,6 +27,10 @@ from huton.testing.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.simulated_node import LeaderReplica
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
 from huton.testing.stdlib_patches import patch_stdlib
+from huton.testing.web.start import start_app
+
+if TYPE_CHECKING:
+    import httpx
 
 __all__ = ["BaseCluster", "Cluster", "MemberSelector", "SyncCluster", "open_cluster"]
 
@@ -164,7 +169,8 @@ class BaseCluster(ABC, Generic[H]):
         return [members[name] for name in names]
 
     def _unfinished_programs(self) -> list[UserProgram]:
-        return [program for program in self._simulation.programs if program.member is not None and not program.ended]
+        programs = self._simulation.programs
+        return [each for each in programs if each.member is not None and not each.ended and not each.is_server]
 
     def always(self, check: Callable[[], object]) -> None:
         """Register an invariant: call *check* after every step of every simulated program.
@@ -242,6 +248,33 @@ class Cluster(BaseCluster[Programs]):
         loop = process.loop()
         return aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop)
 
+    def serve(
+        self,
+        app: str | Callable[[], object],
+        *,
+        on: MemberSelector = "*",
+        shared: Sequence[ModuleType] = (),
+        loop: Literal["trio", "asyncio"] = "asyncio",
+    ) -> httpx.AsyncClient:
+        """Run a WSGI or ASGI application on each of the members *on*, and return an httpx client for it.
+
+        Each instance is a simulated process, which crashes and restarts with its member. A request for a path goes to a
+        random running instance, and a request for ``http://n2/path`` goes to the one on n2. The status is 502 if the
+        instance crashes before it responds, 503 if no instance is running, and 504 if the request times out. An
+        unhandled ``RequestError`` gives status 500. Other unhandled exceptions fail the test.
+
+        Args:
+            app: "module:app" or "module:create_app()". Each instance imports its own copy of the project's modules.
+                Or a function that creates the application; the instances then share all modules.
+            on: member names, or "*" for all.
+            shared: modules of the project that the test and all instances share, such as a fake external service.
+            loop: the event loop of an ASGI application.
+
+        Raises:
+            InvalidRequest: an argument is invalid, or httpx is not installed.
+        """
+        return start_app(self._process, app, self._members(on), shared, loop).async_client()
+
     async def sleep(self, seconds: float) -> None:
         """Sleep for *seconds* of virtual time."""
         await LOOP_ADAPTERS[self._loop_kind].sleep(seconds)
@@ -266,6 +299,17 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         """Return a bucket for the test's own use. Requests go to the leader and are retried until they get a reply."""
         loop = self._process.loop()
         return sync.Bucket(_make_test_bucket(self._process, loop.thread, check_bucket_name(name)), loop)
+
+    def serve(
+        self,
+        app: str | Callable[[], object],
+        *,
+        on: MemberSelector = "*",
+        shared: Sequence[ModuleType] = (),
+        loop: Literal["trio", "asyncio"] = "asyncio",
+    ) -> httpx.Client:
+        """Like ``Cluster.serve``, but return a blocking client. Send concurrent requests from several threads."""
+        return start_app(self._process, app, self._members(on), shared, loop).client()
 
     def sleep(self, seconds: float) -> None:
         """Sleep for *seconds* of virtual time."""

@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, overload
 from huton.errors import InvalidRequest
 from huton.testing.failure_report import explain_failure
 from huton.testing.faults import parse_fault_kinds
+from huton.testing.progress import SearchProgress
 from huton.testing.rerun import write_outcome
 from huton.testing.seed_search import FailedRun, SeedSearch
 from huton.testing.under_hypothesis import disable_deadline, hypothesis_context, is_searching, use_context
@@ -66,6 +67,9 @@ def simulate(
     The cluster has a leader when the test begins. The test runs functions, called programs, on the members with
     ``cluster.start``. Faults begin when the first program starts. When the test function returns, any remaining
     programs are terminated.
+
+    With *faults*, the test first runs once without faults, to find the lines that call huton. The runs then aim faults
+    at those lines. If all runs pass but no fault affected a call, the test issues ``IneffectiveFaultsWarning``.
 
     If a run fails, huton spends a few seconds looking for a smaller set of faults that still makes it fail. It also
     repeats the run in a second process, to check that the failure is reproducible. The error then shows what happened
@@ -210,14 +214,18 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
                 f"{SEED_VARIABLE}: expected a seed such as 7, or a seed with fault ids such as 7:f1,f3, got {setting!r}"
             )
         seeds, only = (int(seed),), ids.split(",") if colon else None
-    failure = search.find_first_failure(seeds, only=only)
+    progress = SearchProgress(search.test.__name__, len(seeds), has_faults=bool(search.fault_kinds))
+    failure = search.find_first_failure(seeds, only=only, progress=progress)
+    # A single seed or a single Hypothesis example says little about the whole test.
+    if failure is None and not setting and hypothesis_context() is None:
+        progress.finish()
     if EVENT_LOG_VARIABLE in os.environ:
         write_outcome(Path(os.environ[EVENT_LOG_VARIABLE]), failure)
     elif failure is not None and not _is_misuse(failure.error) and not is_searching():
         if only is None:
             failure = search.shrink(failure)
         failure.error.add_note(
-            explain_failure(failure, search, {}, seed_variable=SEED_VARIABLE, event_log_variable=EVENT_LOG_VARIABLE)
+            explain_failure(failure, search, seed_variable=SEED_VARIABLE, event_log_variable=EVENT_LOG_VARIABLE)
         )
     return failure
 

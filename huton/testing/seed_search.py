@@ -68,38 +68,36 @@ class SeedSearch:
         *,
         only: Sequence[str] | None = None,
         progress: SearchProgress | None = None,
-        **arguments: object,
     ) -> FailedRun | None:
         """Return the first failing run, without minimizing it, or None.
 
         Args:
             only: if given, inject only the faults with these ids.
             progress: if given, counts the runs that pass.
-            arguments: further arguments for the test.
         """
         with patch_stdlib():
-            sites = self._find_call_sites(arguments)
+            sites = self._find_call_sites()
             for seed in seeds:
                 faults = generate_faults(seed, self.nodes, self.fault_kinds, self.fault_window_s, sites)
                 chosen = faults if only is None else tuple([fault for fault in faults if fault.id in only])
                 event_log = ProgramEventLog()
-                failure = self.run(seed, chosen, len(faults), arguments, event_log)
+                failure = self.run(seed, chosen, len(faults), event_log)
                 if failure is not None:
                     return failure
                 if progress is not None:
                     progress.add_run(event_log.disturbances)
         return None
 
-    def _find_call_sites(self, arguments: dict[str, Any]) -> tuple[CallSite, ...]:
+    def _find_call_sites(self) -> tuple[CallSite, ...]:
         """Run the test once without faults, to learn where its programs call huton. That run may fail."""
         if not self.fault_kinds or not self.fault_window_s:
             return ()
         event_log = ProgramEventLog()
         # The seed is fixed, so that a run's faults do not depend on the other seeds of the search.
-        self.run(0, (), 0, arguments, event_log)
+        self.run(0, (), 0, event_log)
         return find_call_sites(event_log, self.fault_window_s)
 
-    def shrink(self, failure: FailedRun, **arguments: object) -> FailedRun:
+    def shrink(self, failure: FailedRun) -> FailedRun:
         """Remove as many faults from *failure* as possible within ``SHRINK_BUDGET_S``, and return the resulting run.
 
         The returned run still fails with the same type of error.
@@ -110,7 +108,7 @@ class SeedSearch:
             nonlocal best
             if cpu_seconds() >= deadline:
                 return False
-            candidate = self.run(failure.seed, tuple(faults), failure.total_faults, arguments)
+            candidate = self.run(failure.seed, tuple(faults), failure.total_faults)
             if candidate is None or type(candidate.error) is not type(failure.error):
                 return False
             best = candidate
@@ -120,17 +118,16 @@ class SeedSearch:
             ddmin(failure.faults, fails)
         return best
 
-    def rerun(self, failure: FailedRun, recording: Recording, **arguments: object) -> FailedRun | None:
+    def rerun(self, failure: FailedRun, recording: Recording) -> FailedRun | None:
         """Repeat a failed run and record all its events in *recording*."""
         with patch_stdlib():
-            return self.run(failure.seed, failure.faults, failure.total_faults, arguments, ProgramEventLog(recording))
+            return self.run(failure.seed, failure.faults, failure.total_faults, ProgramEventLog(recording))
 
     def run(
         self,
         seed: int,
         faults: tuple[Fault, ...],
         total_faults: int,
-        arguments: dict[str, Any],
         event_log: ProgramEventLog | None = None,
     ) -> FailedRun | None:
         """Run the test once and return its failure, if any. The caller must be inside ``patch_stdlib``."""
@@ -147,9 +144,9 @@ class SeedSearch:
 
         async def main(process: UserProcess) -> None:
             if loop_kind == "plain":
-                self.test(cluster=SyncCluster(simulation, process, self.loop), **arguments)
+                self.test(cluster=SyncCluster(simulation, process, self.loop))
             else:
-                await self.test(cluster=Cluster(simulation, process, self.loop), **arguments)
+                await self.test(cluster=Cluster(simulation, process, self.loop))
 
         program = UserProgram("the test", None, loop_kind, main)
         simulation.start(program)

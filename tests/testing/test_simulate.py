@@ -8,7 +8,6 @@ import random
 import socket
 import subprocess
 import tempfile
-import threading
 import time
 import uuid
 from datetime import datetime as moment
@@ -135,7 +134,6 @@ def test_time_is_virtual_and_randomness_is_seeded() -> None:
 UNSIMULATED_CALLS = {
     "a socket": socket.socket,
     "a subprocess": lambda: subprocess.run(["true"]),
-    "a thread": lambda: threading.Thread(target=print).start(),
 }
 
 
@@ -295,7 +293,7 @@ def test_failure_report_shows_events_and_how_to_reproduce(tmp_path, monkeypatch)
     assert "HUTON_SEED=1: python -m pytest" in report
     (page,) = tmp_path.glob("huton-*/*.html")
     assert f"{page}\n" in report
-    assert '"notes on n1","n1","set notes/one = hello",' in page.read_text()
+    assert "bucket('notes').set('one', b'hello')" in page.read_text()
 
 
 @pytest.mark.slow
