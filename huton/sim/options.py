@@ -128,6 +128,7 @@ class WorkloadOptions:
         apps: the number of additional clients that call every method of the Python API, and submit every command.
         traders: the number of additional clients that run transactions.
         lockers: the number of clients that take locks.
+        limiters: the number of clients that take permits of semaphores and hit rate limiters.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
@@ -144,6 +145,7 @@ class WorkloadOptions:
     apps: int = count_field(0)
     traders: int = count_field(0)
     lockers: int = count_field(0)
+    limiters: int = count_field(0)
     watchers: int = count_field(0)
     silent: bool = False
     plain: bool = False

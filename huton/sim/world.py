@@ -39,6 +39,7 @@ from huton.sim.tcp.rpc import SimRpcClient
 from huton.sim.trace import Trace
 from huton.sim.workloads.bank import BankClient, local_backend
 from huton.sim.workloads.kv import KeyValueClient
+from huton.sim.workloads.limiters import LimiterClient
 from huton.sim.workloads.locks import LockClient
 from huton.sim.workloads.membership import OperatorClient
 from huton.sim.workloads.process import SimWriteBackend
@@ -118,7 +119,10 @@ class World(BaseWorld):
         self.bank_clients: Final = [
             BankClient(self, number + 1, connect) for number in range(self.options.workload.traders)
         ]
-        self.lock_clients: Final = [LockClient(self, number + 1) for number in range(self.options.workload.lockers)]
+        self.lock_clients: Final = [
+            *[LockClient(self, number + 1) for number in range(self.options.workload.lockers)],
+            *[LimiterClient(self, number + 1) for number in range(self.options.workload.limiters)],
+        ]
         self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
         self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]

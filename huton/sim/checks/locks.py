@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LockLossDetected", "LockSafety"]
+__all__ = ["LockLossDetected", "LockSafety", "decode_outcome"]
 
 QUEUE_GRACE_NS: Final = SECOND
 """Time for which a free lock stays reserved for the waiting clients of one node.
@@ -146,7 +146,7 @@ class LockSafety(Check):
         if now >= lock.available_at(b""):
             # The grace periods of all waiters have passed.
             lock.queue.clear()
-        outcome = _decode(result)
+        outcome = decode_outcome(result)
         if isinstance(decoded, Release | Withdraw | ForceRelease):
             before = repr(lock)
             if outcome != ChangeResult(lock.release(decoded, now)):
@@ -205,7 +205,7 @@ class LockSafety(Check):
 
     def _check_guarded_write(self, condition: LockHeld, position: int, result: bytes, now: int) -> None:
         """Check the verdict on *condition*, which is at *position* among the conditions of a transaction."""
-        outcome, lock = _decode(result), self._locks[condition.name]
+        outcome, lock = decode_outcome(result), self._locks[condition.name]
         unmet = outcome.unmet if isinstance(outcome, TransactionResult) else None
         holds = lock.fence == condition.fence and now < lock.expires_at
         if (unmet is None or unmet >= position) and (unmet != position) != holds:
@@ -232,7 +232,7 @@ class LockSafety(Check):
                 )
 
 
-def _decode(result: bytes) -> object:
+def decode_outcome(result: bytes) -> object:
     """Return the decoded *result* of a command, or None if the command failed."""
     try:
         return decode_result(result)
@@ -264,7 +264,7 @@ class LockLossDetected(Check):
             return
         self._last_revision = context.revision
         if command[1] in HOLD_COMMAND_TAGS:
-            decoded, outcome = decode_command(command), _decode(result)
+            decoded, outcome = decode_command(command), decode_outcome(result)
             assert isinstance(decoded, Acquire | Renew)
             if isinstance(outcome, LockResult) and outcome.fence:
                 written = self._written_at.get(outcome.cluster_time, self.world.now)

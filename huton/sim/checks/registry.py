@@ -36,6 +36,7 @@ from huton.sim.checks.durability import (
 )
 from huton.sim.checks.expiry import ExpiredKeysSwept, ExpiryConsistency, SweptUnderLoad
 from huton.sim.checks.legacy_prevote import LegacyPreVote
+from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
 from huton.sim.checks.locks import LockLossDetected, LockSafety
 from huton.sim.checks.log_repair import ConflictingEntriesTruncated, SnapshotReplacesLog
 from huton.sim.checks.membership import (
@@ -144,6 +145,8 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     SweptUnderLoad,
     LockSafety,
     LockLossDetected,
+    SemaphoreSafety,
+    RateLimitSafety,
     SessionConsistency,
     SnapshotEqualsReplay,
     DisasterRecovery,

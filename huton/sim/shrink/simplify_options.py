@@ -169,7 +169,13 @@ def minimize_change_history(oracle: Oracle) -> None:
 
 
 OPTIONAL_CLIENTS: Final = (
-    *(("workload", "watchers"), ("workload", "traders"), ("workload", "lockers"), ("workload", "apps")),
+    *(
+        ("workload", "watchers"),
+        ("workload", "traders"),
+        ("workload", "lockers"),
+        ("workload", "limiters"),
+        ("workload", "apps"),
+    ),
     *(("redis",), ("programs",), ("operators",), ("failover",)),
 )
 

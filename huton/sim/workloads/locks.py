@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LOCK_NAMES", "LockClient"]
+__all__ = ["ACQUIRE_TIMEOUT_MAX_NS", "LATE_WRITE_NUMBER", "LOCK_NAMES", "TTLS_NS", "LockClient", "run_in_background"]
 
 LOCK_NAMES: Final = (b"nightly", b"nightly", b"mail")
 GUARDED_BUCKET: Final = b"held"
@@ -123,7 +123,7 @@ class LockClient:
                 self._held = None
                 self._schedule_next()
 
-        _run_in_background(awaitable, end)
+        run_in_background(awaitable, end)
 
     async def _use_lock(self, member: SimMember, numbers: Sequence[int]) -> None:
         """Acquire a lock, write, and release it. Some acquisitions time out, and some locks are abandoned."""
@@ -153,8 +153,8 @@ class LockClient:
             if lease.fence:
                 self._held = lease, command.name, member, incarnation
                 # Both tasks end on their own, though possibly after the run does.
-                _run_in_background(self._keep_alive(lease))
-                _run_in_background(lease.wait_for_expiry())
+                run_in_background(self._keep_alive(lease))
+                run_in_background(lease.wait_for_expiry())
                 if late % 3 == 0:
                     renewal = Renew(command.name, token, lease.fence)
                     self._spawn(
@@ -255,7 +255,7 @@ class LockClient:
             await self._guarded_write(backend, LockHeld(renewal.name, renewal.fence), LATE_WRITE_NUMBER)
 
 
-def _run_in_background(awaitable: Awaitable[None], end: Callable[[object], None] = lambda _: None) -> None:
+def run_in_background(awaitable: Awaitable[None], end: Callable[[object], None] = lambda _: None) -> None:
     """Run *awaitable* in the background, and call *end* when it finishes or its process crashes."""
 
     def fail(error: Exception) -> None:
