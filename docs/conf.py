@@ -15,7 +15,7 @@ from sphinx.application import Sphinx
 SECTIONS = {
     "Tutorials": "tutorial tutorial-cluster testing",
     "How-to guides": "buckets runtimes workers processes remote-clients transactions locks watch expiry"
-    " memoize"
+    " rate-limits memoize"
     " redis-libraries import-export project testing-elsewhere ../examples/README",
     "Operations": "operating deploying membership backup disaster-recovery upgrading security monitoring"
     " troubleshooting scaling",
