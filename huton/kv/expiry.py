@@ -21,7 +21,7 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     scan_expiries,
 )
-from huton.kv.size_limit import HAS_BACKLOG_KEY, scan_backlog
+from huton.kv.size_limit import HAS_BACKLOG_KEY, has_backlog, scan_backlog
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["next_sweep_time", "sweep"]
@@ -31,11 +31,11 @@ SWEEP_KEYS_MAX: int = 256
 
 
 def next_sweep_time(state: StateReader) -> int | None:
-    """Return when the next ``Sweep`` command is needed, or None if none is needed.
+    """Return when expired keys or the keys of cleared buckets must next be deleted, or None if there are none.
 
     The result is a time on the cluster's replicated clock.
     """
-    if state.get_cached(HAS_CLEARED_KEY) is not None or state.get_cached(HAS_BACKLOG_KEY) is not None:
+    if state.get_cached(HAS_CLEARED_KEY) is not None:
         return 0
     record = state.get_cached(NEXT_EXPIRY_KEY)
     return None if record is None else int.from_bytes(record[:8], "big")
@@ -48,7 +48,7 @@ def sweep(context: ApplyContext, state: StateWriter) -> int:
         count = _sweep_cleared(state)
     if count < SWEEP_KEYS_MAX:
         count += _sweep_expired(context, state, SWEEP_KEYS_MAX - count)
-    if state.get_cached(HAS_BACKLOG_KEY) is not None:
+    if has_backlog(state):
         count += _sweep_backlog(context, state)
     return count
 

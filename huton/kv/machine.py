@@ -24,6 +24,7 @@ from huton.kv.commands import (
 from huton.kv.expiry import next_sweep_time
 from huton.kv.keyspace import KeyValue
 from huton.kv.results import check_result_size
+from huton.kv.size_limit import has_backlog
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["KeyValue", "KeyValueMachine"]
@@ -110,7 +111,7 @@ class KeyValueMachine:
 
         See ``Maintenance``.
         """
-        at = next_sweep_time(state)
+        at = 0 if has_backlog(state) else next_sweep_time(state)
         return None if at is None else (at, ENCODED_SWEEP)
 
 

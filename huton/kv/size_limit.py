@@ -46,6 +46,7 @@ __all__ = [
     "SizeAccount",
     "account_key",
     "entry_size",
+    "has_backlog",
     "limited_buckets",
     "new_account",
     "read_account",
@@ -292,6 +293,11 @@ def limited_buckets(reader: StateReader) -> Iterator[LimitedBucket]:
     """Yield all buckets that have a size limit, including empty ones, in byte order."""
     for state_key, record in reader.scan(b"m", b"n"):
         yield _summarize(state_key[1:], record)
+
+
+def has_backlog(reader: StateReader) -> bool:
+    """Return whether a bucket may need background work, so that a ``Sweep`` command is due."""
+    return reader.get_cached(HAS_BACKLOG_KEY) is not None
 
 
 def scan_backlog(reader: StateReader) -> Iterator[bytes]:

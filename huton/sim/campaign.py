@@ -47,7 +47,7 @@ DEFAULT_PROFILES: Final = (
     *("contest", "locks", "swarm", "members", "flaky-net", "disk", "churn", "tiny-queues", "comebacks", "long-tails"),
     *("contest", "retries", "locks", "members", "mixtures", "swarm", "leader-hunt", "members", "comebacks", "disk"),
     *("laggards", "mixtures", "members"),
-    *("big-snapshots", "clocks", "programs", "partitions"),
+    *("big-snapshots", "clocks", "programs", "caches", "partitions"),
 )
 """The profiles (kinds of run) that a campaign uses in rotation by default. Mutation testing uses them too.
 

@@ -31,6 +31,7 @@ class LimitOptions:
 
     # The state machine
     sweep_keys: int = _limit("SWEEP_KEYS_MAX", "kv.expiry")
+    size_limit_step_keys: int = _limit("STEP_KEYS_MAX", "kv.size_limit")
     lock_waiters: int = _limit("WAITERS_MAX", "kv.locks")
     result_bytes: int = _limit("RESULT_BYTES_MAX", "kv.results")
     range_expired_keys: int = _limit("EXPIRED_KEYS_MAX", "kv.transactions")

@@ -129,6 +129,7 @@ class WorkloadOptions:
         traders: the number of additional clients that run transactions.
         lockers: the number of clients that take locks.
         limiters: the number of clients that take permits of semaphores and hit rate limiters.
+        cachers: the number of clients that write to a bucket with a size limit.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
@@ -146,6 +147,7 @@ class WorkloadOptions:
     traders: int = count_field(0)
     lockers: int = count_field(0)
     limiters: int = count_field(0)
+    cachers: int = count_field(0)
     watchers: int = count_field(0)
     silent: bool = False
     plain: bool = False

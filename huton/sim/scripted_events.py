@@ -132,6 +132,7 @@ def client_exists(client: str, options: Options) -> bool:
     counts = {"c": workload.clients, "t": workload.traders, "l": workload.lockers, "o": options.operators}
     counts["a"] = workload.apps
     counts["s"] = workload.limiters
+    counts["e"] = workload.cachers
     if options.tier == "wire":
         counts |= {"r": options.redis, "p": options.programs}
     return 1 <= int(client[1:]) <= counts.get(client[:1], 0)

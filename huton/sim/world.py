@@ -38,6 +38,7 @@ from huton.sim.tcp.redis_guarantees import RedisGuaranteesClient
 from huton.sim.tcp.rpc import SimRpcClient
 from huton.sim.trace import Trace
 from huton.sim.workloads.bank import BankClient, local_backend
+from huton.sim.workloads.cache import CacheClient
 from huton.sim.workloads.kv import KeyValueClient
 from huton.sim.workloads.limiters import LimiterClient
 from huton.sim.workloads.locks import LockClient
@@ -124,6 +125,7 @@ class World(BaseWorld):
             *[LimiterClient(self, number + 1) for number in range(self.options.workload.limiters)],
         ]
         self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
+        self.cache_clients: Final = [CacheClient(self, number + 1) for number in range(self.options.workload.cachers)]
         self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]
         self.workloads.extend(
@@ -132,13 +134,21 @@ class World(BaseWorld):
                 *self.bank_clients,
                 *self.lock_clients,
                 *self.app_clients,
+                *self.cache_clients,
                 *self.watch_clients,
                 *self.operators,
             ]
         )
         self._schedule_run()
         self.script.schedule_calls(
-            [*self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators, *self.clients]
+            [
+                *self.bank_clients,
+                *self.lock_clients,
+                *self.app_clients,
+                *self.cache_clients,
+                *self.operators,
+                *self.clients,
+            ]
         )
 
     def _deliver(self, source: str, target: str, message: PeerMessage) -> None:
@@ -261,7 +271,7 @@ class World(BaseWorld):
 
     def open_operations(self) -> int:
         clients = (*self.clients, *self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators)
-        return sum(client.open for client in clients)
+        return sum(client.open for client in (*clients, *self.cache_clients))
 
 
 def collect_history(world: World) -> list[Operation]:

@@ -70,6 +70,7 @@ from huton.sim.checks.raft_safety import (
 )
 from huton.sim.checks.redundant_sends import BoundedResends, SnapshotNeeded
 from huton.sim.checks.sessions import SessionConsistency
+from huton.sim.checks.size_limits import SizeLimits
 from huton.sim.checks.state_machine import (
     DeterministicResults,
     EqualStates,
@@ -143,6 +144,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     ExpiryConsistency,
     ExpiredKeysSwept,
     SweptUnderLoad,
+    SizeLimits,
     LockSafety,
     LockLossDetected,
     SemaphoreSafety,

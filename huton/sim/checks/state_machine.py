@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, cast
 
-from huton.kv.commands import ENCODED_SWEEP, LockCommand
-from huton.kv.declarations import declared
+from huton.kv.commands import ENCODED_SWEEP, LockCommand, SetSizeLimit
+from huton.kv.declarations import LogCommand, declared
 from huton.kv.rate_limits import Hit
 from huton.raft.types import Index, RecoveredState, Snapshot
 from huton.replica.sessions.table import Session
@@ -21,10 +21,9 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-LOCK_COMMAND_TAGS: Final = tuple(
-    bytes((cast("int", kind.__struct_config__.tag),)) for kind in (*declared(LockCommand), Hit)
-)
-"""The type tags of the commands for locks, semaphores and rate limits.
+_REPEATABLE: Final[tuple[type[LogCommand], ...]] = (*declared(LockCommand), Hit, SetSizeLimit)
+LOCK_COMMAND_TAGS: Final = tuple(bytes((cast("int", kind.__struct_config__.tag),)) for kind in _REPEATABLE)
+"""The type tags of the commands for locks, semaphores, rate limits and size limits.
 
 ``ExactlyOnce`` skips these commands, because a client may submit identical ones repeatedly.
 """

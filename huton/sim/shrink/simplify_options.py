@@ -174,6 +174,7 @@ OPTIONAL_CLIENTS: Final = (
         ("workload", "traders"),
         ("workload", "lockers"),
         ("workload", "limiters"),
+        ("workload", "cachers"),
         ("workload", "apps"),
     ),
     *(("redis",), ("programs",), ("operators",), ("failover",)),

@@ -1,0 +1,129 @@
+"""Check a bucket with a size limit against the reference model in ``huton.sim.checks.reference_cache``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from huton.kv.commands import decode_command
+from huton.kv.keyspace import HAS_CLEARED_KEY, record_expiry, record_revisions, record_value, scan_with_expired
+from huton.kv.size_limit import has_backlog, read_account
+from huton.sim.checks.base import Check
+from huton.sim.checks.reference_cache import BrokenRule, CachedKey, ReferenceCache
+from huton.sim.options import Options
+from huton.sim.run_state import RunState
+from huton.sim.workloads.cache import CACHE_BUCKET
+from huton.statemachine import ApplyContext, StateReader
+from huton.storage.memory import MemoryState
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["CacheObserver", "SizeLimits"]
+
+
+class CacheObserver:
+    """Follows the cache as a watcher does, and compares it with the model. *state* is the initial state.
+
+    Raises (any method):
+        BrokenRule: the state machine and the model disagree.
+    """
+
+    def __init__(self, state: StateReader) -> None:
+        account = read_account(state, CACHE_BUCKET)
+        stored = _stored_keys(state)
+        self._watched = dict.fromkeys(stored)
+        self.model = ReferenceCache(CACHE_BUCKET, stored, None if account is None else account[1])
+
+    def follow(self, context: ApplyContext, data: bytes, *, was_refused: bool, before: StateReader) -> None:
+        """Check the changes of the command *data*. *before* is the state before the command, or before its batch."""
+        command, model = decode_command(data), self.model
+        if model.apply(command, context.revision, context.cluster_time) == was_refused:
+            raise BrokenRule(f"{'refused' if was_refused else 'accepted'} {command} with the limit {model.limit}")
+        if was_refused:
+            return
+        first = len(context.changes)
+        while first and context.changes.get(first - 1).revision >= context.revision:
+            first -= 1
+        for index in range(first, len(context.changes)):
+            change = context.changes.get(index)
+            if change.revision != context.revision or change.namespace != CACHE_BUCKET:
+                continue
+            if not change.key:
+                self._watched.clear()
+            elif change.new is None:
+                self._watched.pop(change.key, None)
+            else:
+                self._watched[change.key] = None
+        account = read_account(before, CACHE_BUCKET)
+        is_measured = account is not None and account[2] is not None
+        model.evict(command, context.revision, self._watched, is_measured=is_measured)
+        if len(self._watched) != len(model.keys):
+            raise BrokenRule(f"told watchers of the keys {sorted(self._watched)}, expected {sorted(model.keys)}")
+
+    def compare(self, state: StateReader) -> None:
+        """Check *state*, which has applied exactly the commands that this observer has followed."""
+        model, stored = self.model, _stored_keys(state)
+        for key in sorted({*stored, *model.keys}):
+            if stored.get(key) != model.keys.get(key):
+                raise BrokenRule(f"stores {stored.get(key)} for {key!r}, expected {model.keys.get(key)}")
+        _, limit, size, evicted = read_account(state, CACHE_BUCKET) or (b"", None, None, 0)
+        if (limit, evicted) != (model.limit, model.evicted) or size not in (None, model.size):
+            expected = model.limit, model.size, model.evicted
+            raise BrokenRule(f"reports the limit, size and evictions {(limit, size, evicted)}, expected {expected}")
+        if state.get(HAS_CLEARED_KEY) is None and (limit is None or size is not None):
+            found = len(list(state.scan(b"p", b"q")))
+            needed = 0 if limit is None else sum([2 if cached.expiry else 1 for cached in stored.values()])
+            if found != needed:
+                raise BrokenRule(f"stores {found} index entries, expected {needed}")
+
+
+class SizeLimits(Check):
+    """A bucket stays within its size limit. It evicts expired keys first, then the least recently written ones."""
+
+    name = "size-limits"
+    source = "huton/kv/size_limit.py"
+
+    @classmethod
+    def applies_to(cls, options: Options) -> bool:
+        return options.workload.cachers > 0
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        self._observer = CacheObserver(MemoryState(run_state.initial_state))
+        self._revision = 0
+
+    def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
+        if context.revision <= self._revision or member.replica is None:
+            return
+        self._revision, was_refused = context.revision, result.startswith(b"ValueTooLarge")
+        try:
+            self._observer.follow(context, command, was_refused=was_refused, before=member.replica.state)
+        except BrokenRule as broken:
+            raise self.violation(f"at revision {context.revision}, {member.name} {broken}") from None
+
+    def on_full_check(self, members: Sequence[SimMember]) -> None:
+        for member in members:
+            if member.replica is not None and member.replica.revision == self._revision:
+                try:
+                    self._observer.compare(member.replica.state)
+                except BrokenRule as broken:
+                    raise self.violation(f"at revision {self._revision}, {member.name} {broken}") from None
+
+    def pending_work(self) -> str:
+        model = self._observer.model
+        if model.limit is not None and model.size > model.limit:
+            return f"the cache holds {model.size} bytes, above its limit of {model.limit}"
+        for name in self.world.serving_members():
+            replica = self.world.members[name].replica
+            if replica is not None and replica.revision == self._revision and has_backlog(replica.state):
+                return f"{name} has not finished measuring the cache"
+        return ""
+
+
+def _stored_keys(state: StateReader) -> dict[bytes, CachedKey]:
+    return {
+        key: CachedKey(record_value(record), record_revisions(record)[1], record_expiry(record))
+        for key, record in scan_with_expired(state, CACHE_BUCKET, b"")
+    }
