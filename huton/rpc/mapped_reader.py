@@ -14,7 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 from struct import pack
 from threading import Lock  # noqa: TID251  # starts no thread; the callers may be threads
-from typing import Final, Literal, NoReturn
+from typing import Final, NoReturn
+from zlib import crc32
 
 import msgspec
 
@@ -27,6 +28,7 @@ from huton.storage.mapped.layout import (
     HEADER_BYTES,
     RECORD_BYTES_MAX,
     RECORDS_OFFSET,
+    VALUES_FILE,
     Header,
     decode_header,
     decode_records,
@@ -41,7 +43,7 @@ ATTEMPTS: Final = range(3)
 CACHED_KEYS_MAX: Final = 1024
 """The maximum number of bucket records that are cached for one state."""
 
-Changes = dict[bytes, bytes | Literal[False] | None]
+Changes = dict[bytes, bytes | list[int] | None]
 
 _decode_changes: Final[Callable[[bytes], Changes]] = msgspec.msgpack.Decoder().decode
 
@@ -152,6 +154,7 @@ class _Subscription:
         # Both files must come from the same directory, even if that directory is moved or replaced.
         self._directory_fd = self._open(directory, None)
         self._fd = self._open(CHANGES_FILE, self._directory_fd)
+        self._values_fd = self._open(VALUES_FILE, self._directory_fd)
         if not self.is_publisher_alive() or os.fstat(self._fd).st_size < HEADER_BYTES:
             raise Unreadable
         self.mapped_header: Final = mmap.mmap(self._fd, HEADER_BYTES, access=mmap.ACCESS_READ)
@@ -200,6 +203,17 @@ class _Subscription:
             raise Unreadable
         return _PublishedState(self, encoded, header, changes, self._tree_for(header))
 
+    def read_value(self, offset: int, size: int, checksum: int) -> bytes:
+        """Return the large value that a record refers to.
+
+        Raises:
+            Unreadable: the value is only partly visible, or the node has overwritten it.
+        """
+        value = os.pread(self._values_fd, size, offset)
+        if len(value) != size or crc32(value) != checksum:
+            raise Unreadable
+        return value
+
     def _tree_for(self, header: Header) -> MappedTree:
         version = header.generation, header.transaction
         if self._tree is None or self._tree[0] != version:
@@ -223,6 +237,7 @@ class _PublishedState:
     __slots__ = (
         "_cache",
         "_changes",
+        "_read_value",
         "_tree",
         "cluster_time",
         "encoded_header",
@@ -239,15 +254,15 @@ class _PublishedState:
         self.mapped_header, self.encoded_header = subscription.mapped_header, encoded
         self.is_linearizable, self.revision = header.is_linearizable, header.revision
         self.cluster_time = header.cluster_time
-        self._changes, self._tree = changes, tree
+        self._changes, self._tree, self._read_value = changes, tree, subscription.read_value
         self._cache: dict[bytes, bytes | None] = {}
 
     def get(self, key: bytes) -> bytes | None:
         if key not in self._changes:
             return self._tree.get(key)
         value = self._changes[key]
-        if value is False:
-            raise Unreadable
+        if isinstance(value, list):
+            return self._read_value(*value)
         return value
 
     def get_cached(self, key: bytes) -> bytes | None:

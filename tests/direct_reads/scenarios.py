@@ -15,6 +15,7 @@ from huton.storage.mapped.layout import (
     HEADER_BYTES,
     RECORD_BYTES_MAX,
     RECORDS_OFFSET,
+    VALUES_FILE,
     decode_header,
     encode_header,
 )
@@ -302,9 +303,11 @@ def expired_key(stage: Stage) -> None:
 
 @scenario
 def large_value(stage: Stage) -> None:
-    """A value that is too large to be published replaces one in the checkpoint."""
+    """A value that is too large for a record replaces one in the checkpoint, and is then only partly visible."""
     node, worker = start_node_and_worker(stage, checkpoint=True)
     node.set(KEY, b"x" * (VALUE_BYTES_MAX + 1))
+    stage.read_directly(worker)
+    stage.overwrite(stage.changes_file.with_name(VALUES_FILE), VALUE_BYTES_MAX, b"?")
     worker.get(KEY)
     node.checkpoint()
     stage.read_directly(worker)
@@ -352,13 +355,18 @@ def stopped_workers(stage: Stage) -> None:
         node.checkpoint()
     size = node.checkpoint_bytes_used()
     stage.expect(size < 20 * 10_000, f"the checkpoint has grown to {size} bytes for one key")
+    for number in range(2 * SLACK_BYTES // 50_000):
+        node.set(b"overwritten", b"%50000d" % number)
+    size = stage.changes_file.with_name(VALUES_FILE).stat().st_size
+    stage.expect(size < 1.2 * SLACK_BYTES, f"the file of large values has grown to {size} bytes for one key")
 
 
 @scenario
 def group_directory(stage: Stage) -> None:
-    """The file of changes is accessible to the group that may write to the directory, and not to other users."""
+    """The files of changes are accessible to the group that may write to the directory, and not to other users."""
     stage.config.data_dir.mkdir()
     stage.config.data_dir.chmod(0o775)
     start_node_and_worker(stage)
-    mode = stat.S_IMODE(stage.changes_file.stat().st_mode)
-    stage.expect(mode == 0o660, f"the file of changes has the mode {mode:o}")
+    for file in (stage.changes_file, stage.changes_file.with_name(VALUES_FILE)):
+        mode = stat.S_IMODE(file.stat().st_mode)
+        stage.expect(mode == 0o660, f"{file.name} has the mode {mode:o}")

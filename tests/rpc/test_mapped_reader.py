@@ -154,13 +154,22 @@ def test_reader_declines_an_older_state_of_a_new_publisher(store: Store) -> None
     assert store.get(b"a", 0) == b"2"
 
 
-def test_large_value_is_declined_until_the_next_checkpoint(store: Store) -> None:
+def test_large_value_is_read_before_and_after_a_checkpoint(store: Store) -> None:
     large = b"x" * VALUE_BYTES_MAX
     store.write({b"a": large, b"b": b"1"})
-    assert (store.get(b"a"), store.get(b"b")) == (DECLINED, b"1")
+    assert (store.get(b"a"), store.get(b"b")) == (large, b"1")
 
     store.checkpoint()
-    assert store.get(b"a") == large
+    store.write({b"b": large.upper()})
+    assert (store.get(b"a"), store.get(b"b")) == (large, large.upper())
+
+
+def test_overwriting_one_large_value_does_not_grow_its_file(store: Store) -> None:
+    for number in range(40):
+        store.write({b"a": b"%100000d" % number})
+        assert store.get(b"a") == b"%100000d" % number
+
+    assert (store.path / layout.VALUES_FILE).stat().st_size < 1_500_000
 
 
 def test_reader_catches_up_in_bounded_steps_with_the_largest_records(store: Store) -> None:

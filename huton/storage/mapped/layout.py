@@ -4,7 +4,8 @@
     RECORDS_OFFSET  records without gaps, up to ``Header.end``
 
     record          crc32 u32 of the rest, sequence number u64, size u32 of the payload, payload
-    payload         a MessagePack map from state keys to values; nil is a deletion, and false is an omitted value
+    payload         a MessagePack map from state keys to values; nil is a deletion, and an array is a reference
+    reference       offset, size and crc32 of a large value, which is stored in the separate file ``VALUES_FILE``
 
 Integers are big-endian. A record's sequence number is one higher than that of the record before it, and is never used
 again in the same file. The checksum and the sequence number let a reader detect a partly written or outdated record,
@@ -23,6 +24,7 @@ __all__ = [
     "HEADER_BYTES",
     "RECORDS_OFFSET",
     "RECORD_BYTES_MAX",
+    "VALUES_FILE",
     "Header",
     "decode_header",
     "decode_records",
@@ -31,8 +33,9 @@ __all__ = [
 ]
 
 CHANGES_FILE: Final = "shared.changes"
+VALUES_FILE: Final = "shared.values"
 
-MAGIC: Final = b"huton-1\n"
+MAGIC: Final = b"huton-2\n"
 """The first bytes of the file. A reader ignores a file with other bytes, so a new format needs a new value."""
 
 DATA_VERSION_MAX: Final = 9

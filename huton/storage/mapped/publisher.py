@@ -6,16 +6,17 @@ import errno
 import fcntl
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+from zlib import crc32
 
 import msgspec
 
 from huton.errors import StorageError
 from huton.storage.lmdb_state import LmdbStateReader
-from huton.storage.mapped.layout import CHANGES_FILE, RECORDS_OFFSET, Header, encode_header, encode_record
+from huton.storage.mapped.layout import CHANGES_FILE, RECORDS_OFFSET, VALUES_FILE, Header, encode_header, encode_record
 from huton.storage.overlay import Overlay
 from huton.storage.permissions import inherit_access
 
@@ -24,7 +25,7 @@ __all__ = ["ChangePublisher"]
 log = logging.getLogger("huton.disk")
 
 VALUE_BYTES_MAX: Final = 16 << 10
-"""A larger value is omitted, so that the readers do not each copy it. They ask the node until the next checkpoint."""
+"""A larger value goes to a file of its own, so that a reader copies it only when it reads that key."""
 
 PAYLOAD_BYTES: Final = 8 << 10
 """A record ends with the change that reaches this size. With ``VALUE_BYTES_MAX``, this keeps ``RECORD_BYTES_MAX``."""
@@ -32,8 +33,13 @@ PAYLOAD_BYTES: Final = 8 << 10
 CHANGE_OVERHEAD_BYTES: Final = 6
 """The most that MessagePack adds to a key and its value."""
 
+REFERENCE_BYTES_MAX: Final = 20
+"""The largest size of an encoded reference to a large value."""
+
 SLACK_BYTES: Final = 1 << 20
 """The records are rewritten from the overlay once they exceed twice the overlay's size by this much."""
+
+Reference = tuple[int, int, int]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -55,6 +61,9 @@ class ChangePublisher:
         self._path = directory / CHANGES_FILE
         self._overlay = overlay
         self._fd: int | None = None
+        self._values_path = directory / VALUES_FILE
+        self._values_fd: int | None = None
+        self._values_end = 0
         # The value of ``Overlay.base_count`` that the records belong to.
         self._base_count = -1
         self._checksum_seed = self._generation = self._transaction = 0
@@ -71,7 +80,7 @@ class ChangePublisher:
         try:
             if self._fd is None:
                 self._create_file()
-            if has_new_base or self._end > 2 * overlay.bytes_total + SLACK_BYTES:
+            if has_new_base or self._end + self._values_end > 2 * overlay.bytes_total + SLACK_BYTES:
                 self._rewrite_records()
             elif overlay.recorded:
                 self._append(overlay.recorded)
@@ -95,16 +104,22 @@ class ChangePublisher:
             self.close()
 
     def close(self) -> None:
-        """Unlock and remove the file. The node must still hold the lock of its data directory."""
+        """Unlock and remove the files. The node must still hold the lock of its data directory."""
         self._overlay.recorded = None
-        if self._fd is not None:
-            fd, self._fd = self._fd, None
-            with suppress(OSError):
-                os.close(fd)
-            with suppress(OSError):
-                self._path.unlink()
+        files = (self._fd, self._path), (self._values_fd, self._values_path)
+        self._fd = self._values_fd = None
+        for fd, path in files:
+            if fd is not None:
+                with suppress(OSError):
+                    os.close(fd)
+                with suppress(OSError):
+                    path.unlink()
 
     def _create_file(self) -> None:
+        # The file of values comes first, so that it exists by the time that a reader finds the lock.
+        self._values_path.unlink(missing_ok=True)
+        self._values_fd = os.open(self._values_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        inherit_access(self._values_path, shared=True)
         # Each publisher has a file of its own, so its lock cannot make the file of a dead publisher look current.
         self._path.unlink(missing_ok=True)
         self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
@@ -121,30 +136,41 @@ class ChangePublisher:
         self._checksum_seed, self._generation = base.checksum_seed, base.generation
         # Skip a number, so that ``first_sequence`` changes even if there were no records.
         self._first_sequence = self._next_sequence = self._next_sequence + 1
-        self._end = RECORDS_OFFSET
+        self._end, self._values_end = RECORDS_OFFSET, 0
         for changes in self._overlay.layers():
             self._append(changes)
 
     def _append(self, changes: Mapping[bytes, bytes | None]) -> None:
-        for payload in _encode_payloads(changes):
+        for payload in _encode_payloads(changes, self._store_value):
             record = encode_record(self._next_sequence, payload)
             self._write(record, self._end)
             self._next_sequence += 1
             self._end += len(record)
 
+    def _store_value(self, value: bytes) -> Reference:
+        """Append a large *value* to the file of values, and return the reference to it."""
+        offset = self._values_end
+        _write_all(self._values_fd, value, offset)
+        self._values_end += len(value)
+        return offset, len(value), crc32(value)
+
     def _write(self, data: bytes, offset: int) -> None:
-        assert self._fd is not None
-        if os.pwrite(self._fd, data, offset) != len(data):
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        _write_all(self._fd, data, offset)
 
 
-def _encode_payloads(changes: Mapping[bytes, bytes | None]) -> Iterator[bytes]:
-    batch: dict[bytes, bytes | bool | None] = {}
+def _write_all(fd: int | None, data: bytes, offset: int) -> None:
+    assert fd is not None
+    if os.pwrite(fd, data, offset) != len(data):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _encode_payloads(changes: Mapping[bytes, bytes | None], store: Callable[[bytes], Reference]) -> Iterator[bytes]:
+    batch: dict[bytes, bytes | Reference | None] = {}
     size = 0
     for key, value in changes.items():
         value_bytes = 0 if value is None else len(value)
-        if value_bytes > VALUE_BYTES_MAX:
-            batch[key], value_bytes = False, 0
+        if value is not None and value_bytes > VALUE_BYTES_MAX:
+            batch[key], value_bytes = store(value), REFERENCE_BYTES_MAX
         else:
             batch[key] = value
         size += len(key) + value_bytes + CHANGE_OVERHEAD_BYTES
