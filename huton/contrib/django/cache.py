@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from django.conf import settings
 from django.core.cache import DEFAULT_CACHE_ALIAS, caches
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 import huton
@@ -19,7 +19,6 @@ import huton.aio
 import huton.sync
 from huton.contrib.django.encoding import batches, decode_value, encode_key, encode_value, is_counter, to_ttl
 from huton.contrib.django.options import CacheOptions, parse_options
-from huton.errors import ValueTooLarge
 
 __all__ = ["SESSION_PREFIX", "HutonCache", "aget_node", "get_node"]
 
@@ -62,6 +61,12 @@ class HutonCache(BaseCache):
     def options(self) -> CacheOptions:
         """The validated settings. Raises ``ImproperlyConfigured`` if one is invalid."""
         return _parse_once(self._location, self._params)
+
+    def validate_key(self, key: str) -> None:
+        """Warn about keys that memcached would refuse, as Django's other backends do."""
+        # Most keys skip Django's check, which would take a sixth of a cache hit's time.
+        if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
+            super().validate_key(key)
 
     # ------------------------------------------------------------------ reads
 
@@ -153,7 +158,7 @@ class HutonCache(BaseCache):
             bucket = self._buckets().for_storing(is_session)
             try:
                 _ = bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl)
-            except (huton.InvalidRequest, ValueTooLarge) as error:
+            except (huton.InvalidRequest, huton.ValueTooLarge) as error:
                 if not work.split():
                     work.reject(error)
                     bucket.delete(*batch)
@@ -167,7 +172,7 @@ class HutonCache(BaseCache):
             bucket = await (await self._abuckets()).afor_storing(is_session)
             try:
                 await (bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl))
-            except (huton.InvalidRequest, ValueTooLarge) as error:
+            except (huton.InvalidRequest, huton.ValueTooLarge) as error:
                 if not work.split():
                     work.reject(error)
                     await bucket.delete(*batch)

@@ -16,14 +16,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from django.core.cache import caches
+from django.core.cache import CacheKeyWarning, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 
 import huton
 from huton.cli.agent_process import free_addresses
 from huton.contrib.django import HutonCache, aget_node, encoding, get_node
-from huton.errors import ValueTooLarge
 from huton.kv import limits
 
 pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")]
@@ -91,6 +90,12 @@ def test_any_key_is_stored_and_distinct(cache: Any) -> None:
 
     assert [cache.get(key) for key in keys] == list(range(len(keys)))
     assert cache.get_many([*keys, "7"]) == {key: number for number, key in enumerate(keys)} | {"7": 8}
+
+
+@pytest.mark.parametrize("key", ["a b", "a\n", "a\x7f", "k" * 248])
+def test_keys_that_memcached_refuses_cause_a_warning(cache: Any, key: str) -> None:
+    with pytest.warns(CacheKeyWarning):
+        cache.get(key)
 
 
 def test_values_keep_their_type(cache: Any) -> None:
@@ -184,7 +189,7 @@ def test_a_value_that_is_too_large_is_reported(site: None, api: Any, alias: str,
     cache, large = api(caches[alias]), b"x" * size
     cache.set("b", "old")
 
-    with pytest.raises((huton.InvalidRequest, ValueTooLarge)):
+    with pytest.raises((huton.InvalidRequest, huton.ValueTooLarge)):
         cache.set("b", large)
     assert cache.get("b") == "old"
 
