@@ -171,9 +171,7 @@ def _bind(
 ) -> Callable[..., Any]:
     """Return a function of ``cluster`` alone, which calls *test* with the cluster, *args* and *kwargs*."""
     parameter, position = signature.parameters["cluster"], list(signature.parameters).index("cluster")
-    is_positional = parameter.kind == parameter.POSITIONAL_ONLY or (
-        parameter.kind != parameter.KEYWORD_ONLY and position < len(args)
-    )
+    is_positional = parameter.kind != parameter.KEYWORD_ONLY and position <= len(args)
     context = hypothesis_context()
 
     def call(cluster: object) -> Any:

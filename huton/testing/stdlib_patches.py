@@ -6,14 +6,12 @@ threads that do not belong to a simulated program, the replacements call the ori
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import os
 import pkgutil
 import random
 import signal
 import sys
-import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -23,11 +21,12 @@ from typing import Any, Final, NoReturn
 
 import trio
 
+from huton.api.local import LocalBackend
 from huton.bridge.trio_thread import TrioLoop
 from huton.testing.cooperative_thread import CooperativeThread, NotSimulated, current
 from huton.testing.loops import VirtualTimeLoop, trio_scheduler_rng
 from huton.testing.private_modules import PrivateLoader
-from huton.testing.threads import THREAD_METHODS, SimulatedLock, start_trio_worker
+from huton.testing.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock
 from huton.testing.wall_clock import START_UNIX_TIME_S, patch_datetime, wall_ns
 
 __all__ = ["START_UNIX_TIME_S", "patch_stdlib", "rng"]
@@ -157,10 +156,8 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **{real: _with_virtual_default(real) for real in (time.localtime, time.gmtime, time.ctime)},
     os.urandom: _urandom,
     signal.signal: _set_signal_handler,
-    **dict.fromkeys((_thread.allocate_lock, threading.Lock), lambda thread: SimulatedLock()),
-    threading.RLock: lambda thread: threading._PyRLock(),  # type: ignore[attr-defined]  # the version that uses Lock
+    **THREAD_FUNCTIONS,
     asyncio.new_event_loop: VirtualTimeLoop,
-    trio.lowlevel.start_thread_soon: start_trio_worker,
     trio.open_signal_receiver: _open_empty_signal_receiver,
 }
 
@@ -187,6 +184,7 @@ def _refuse_real_node(real: object, *args: object) -> NoReturn:
 _VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     **THREAD_METHODS,
     (random.Random, "seed"): _seed,
+    (LocalBackend, "start_write_from_thread"): _refuse_real_node,
     (TrioLoop, "new_waiter"): _refuse_real_node,
     (TrioLoop, "_schedule"): _refuse_real_node,
 }

@@ -53,7 +53,7 @@ class Run:
 
         search = attrs.evolve(self.hunt, test=async_test if iscoroutinefunction(function) else sync_test)
         with patch_stdlib():
-            failure = search.run(self.seed, self.faults, self.of, {})
+            failure = search.run(self.seed, self.faults, self.of)
         if failure is not None:
             raise failure.error
 

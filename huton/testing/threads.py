@@ -5,6 +5,8 @@ Conditions, events, semaphores, queues and futures are built on locks, so they n
 
 from __future__ import annotations
 
+import _thread
+import queue
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -14,6 +16,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import outcome
+import trio
 
 from huton.api.simulation_hook import simulated_process
 from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
@@ -21,7 +24,7 @@ from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimula
 if TYPE_CHECKING:
     from huton.testing.simulation import UserProcess
 
-__all__ = ["THREAD_METHODS", "SimulatedLock", "start_trio_worker"]
+__all__ = ["THREAD_FUNCTIONS", "THREAD_METHODS", "SimulatedLock"]
 
 
 class SimulatedLock:
@@ -74,11 +77,23 @@ def _calling_process() -> UserProcess:
     return cast("UserProcess", process)
 
 
-def start_trio_worker(
+# ------------------------------------------------------------------ trio's worker threads
+
+_real_send_to_trio: Final[tuple[Any]] = (getattr(vars(trio).get("_threads"), "_send_message_to_trio", None),)
+"""A private function of trio, or None if trio has changed. The tuple keeps it from being replaced in this module."""
+
+
+def _start_trio_worker(
     thread: CooperativeThread, function: Callable[[], Any], deliver: Callable[[Any], object], name: Any = None
 ) -> None:
     """Replace ``trio.lowlevel.start_thread_soon``."""
     _calling_process().start_thread(lambda: deliver(outcome.capture(function))).trio_parent = thread
+
+
+def _send_to_trio(thread: CooperativeThread, token: object, message: object) -> object:
+    """Replace the core of ``trio.from_thread``, which waits on a ``SimpleQueue``. That class blocks in C."""
+    object.__setattr__(message, "queue", queue.Queue())
+    return _real_send_to_trio[0](token, message)
 
 
 # ------------------------------------------------------------------ threading.Thread
@@ -180,6 +195,14 @@ def _shutdown(
         for worker in list(pool.workers):
             worker.join()
 
+
+THREAD_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
+    **dict.fromkeys((_thread.allocate_lock, threading.Lock), lambda thread: SimulatedLock()),
+    threading.RLock: lambda thread: threading._PyRLock(),  # type: ignore[attr-defined]  # the version that uses Lock
+    trio.lowlevel.start_thread_soon: _start_trio_worker,
+    **({} if _real_send_to_trio[0] is None else {_real_send_to_trio[0]: _send_to_trio}),
+}
+"""The replacement of each function for simulated programs. A replacement takes the calling thread first."""
 
 THREAD_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (threading.Thread, "start"): _start,

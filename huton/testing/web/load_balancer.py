@@ -7,6 +7,7 @@ import re
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from http.cookiejar import CookieJar
 from inspect import isroutine
 from itertools import count
 from types import ModuleType
@@ -57,6 +58,7 @@ class LoadBalancer(httpx.BaseTransport, httpx.AsyncBaseTransport):
         self._loop: Final = loop
         self._shared = _check_shared(shared)
         self._name, self._load, self._packages = _check_app(app)
+        self._cookies = CookieJar()
         self._servers: dict[UserProcess, Server] = {}
         self._programs = {
             member.name: UserProgram(f"{self._name} on {member.name}", member, "plain", self._run, is_server=True)
@@ -67,10 +69,10 @@ class LoadBalancer(httpx.BaseTransport, httpx.AsyncBaseTransport):
             self._simulation.start(program)
 
     def client(self) -> httpx.Client:
-        return httpx.Client(transport=self, **CLIENT_OPTIONS)
+        return httpx.Client(transport=self, cookies=self._cookies, **CLIENT_OPTIONS)
 
     def async_client(self) -> httpx.AsyncClient:
-        return httpx.AsyncClient(transport=self, **CLIENT_OPTIONS)
+        return httpx.AsyncClient(transport=self, cookies=self._cookies, **CLIENT_OPTIONS)
 
     # ------------------------------------------------------------------ the instances
 
@@ -110,17 +112,15 @@ class LoadBalancer(httpx.BaseTransport, httpx.AsyncBaseTransport):
             raise InvalidRequest(
                 f"unknown host {host!r}: expected a path, or a URL with one of the hosts {', '.join(self._programs)}"
             )
-        # The server gets a complete body, and the same host name whichever member the client asked for.
-        forwarded = httpx.Request(
-            request.method,
-            request.url.copy_with(host=HOST),
-            headers=[
-                (name, value)
-                for name, value in request.headers.raw
-                if name.lower() != b"transfer-encoding" and (name.lower(), value) != (b"host", request.url.netloc)
-            ],
-            content=request.content,
-        )
+        if host != HOST:
+            # All instances are one site, with one host name and one set of cookies.
+            request.url = request.url.copy_with(host=HOST)
+            if request.headers.get("host") == host:
+                request.headers["host"] = HOST
+            httpx.Cookies(self._cookies).set_cookie_header(request)
+        # The server gets the complete body, with its length.
+        headers = [(name, value) for name, value in request.headers.raw if name.lower() != b"transfer-encoding"]
+        forwarded = httpx.Request(request.method, request.url, headers=headers, content=request.content)
         exchange = Exchange(self._simulation, next(self._test.local(_request_numbers)), forwarded)
         exchange.after_network_delay("request", partial(self._route, exchange, host))
         if (timeout := request.extensions.get("timeout", {}).get("read")) is not None:

@@ -1,0 +1,106 @@
+"""A simulation leaves classes alone, and leaves nothing patched in the test process."""
+
+from __future__ import annotations
+
+import datetime as dt
+import importlib
+import os
+import pickle
+import random
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+import pytest
+
+from huton.testing import open_cluster, wall_clock
+
+LATE_MODULE = """
+import os
+from datetime import datetime
+from threading import Lock
+from time import monotonic, time
+
+secret = os.urandom(8)
+lock = Lock()
+
+
+class Timer:
+    clock = monotonic
+"""
+
+
+@pytest.mark.parametrize("has_time_machine", [True, False])
+def test_dates_are_virtual_and_keep_their_classes(has_time_machine, monkeypatch) -> None:
+    monkeypatch.setattr(wall_clock, "HAS_TIME_MACHINE", has_time_machine)
+    seen, stored_now, before = [], dt.datetime.now, dt.datetime.now(dt.UTC)
+
+    def program(node) -> None:
+        time.sleep(30)
+        now = dt.datetime.now(dt.UTC)
+        assert pickle.loads(pickle.dumps((now, dt.date.today(), time.time)))[0] == now
+        assert msgspec.json.decode(msgspec.json.encode(now), type=dt.datetime) == now
+        assert type(now) is dt.datetime
+        assert abs(now.timestamp() - time.time()) < 1e-5
+        assert dt.date.today() == dt.datetime.today().date() == dt.date.fromtimestamp(time.time())
+        assert not has_time_machine or stored_now(dt.UTC) == now
+        seen.append(now)
+
+    with open_cluster() as cluster:
+        cluster.start(program, on="n1")
+        cluster.finished()
+        in_the_test = dt.datetime.now(dt.UTC)
+
+    assert 30 < seen[0].timestamp() - wall_clock.START_UNIX_TIME_S < 40
+    assert before <= in_the_test <= dt.datetime.now(dt.UTC)
+
+
+def patchable_state() -> list[object]:
+    namespaces = (time, os, threading, threading.Thread, ThreadPoolExecutor, random.Random, dt, dt.datetime, dt.date)
+    return [random.getstate(), list(sys.meta_path), *[dict(vars(each)) for each in namespaces]]
+
+
+@pytest.mark.parametrize("has_time_machine", [True, False])
+def test_nothing_stays_patched_when_clusters_close_out_of_order(has_time_machine, monkeypatch) -> None:
+    monkeypatch.setattr(wall_clock, "HAS_TIME_MACHINE", has_time_machine)
+    before, first = patchable_state(), open_cluster(nodes=1)
+    first.__enter__()
+    with open_cluster(nodes=1):
+        first.__exit__(None, None, None)
+        assert patchable_state() != before
+    assert patchable_state() == before
+
+
+def test_module_first_imported_by_a_program_keeps_nothing_simulated(tmp_path, monkeypatch) -> None:
+    (tmp_path / "imported_late.py").write_text(LATE_MODULE)
+    monkeypatch.syspath_prepend(tmp_path)
+    modules = []
+    for _ in range(2):
+        with open_cluster(nodes=1) as cluster:
+            cluster.start(lambda node: importlib.import_module("imported_late"))
+            cluster.finished()
+        modules.append(sys.modules.pop("imported_late"))
+
+    late = modules[1]
+    assert (late.datetime, late.time, late.monotonic, late.Lock) == (
+        dt.datetime,
+        time.time,
+        time.monotonic,
+        threading.Lock,
+    )
+    assert late.Timer().clock() <= time.monotonic()
+    assert late.secret != modules[0].secret
+    with late.lock:
+        assert not late.lock.acquire(timeout=0.001)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_pytest_does_not_warn_if_huton_was_imported_first(tmp_path) -> None:
+    (tmp_path / "test_nothing.py").write_text("def test_nothing(): pass")
+    code = "import huton.fixtures, pytest, sys; sys.exit(pytest.main(['-q', '-W', 'error']))"
+    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr

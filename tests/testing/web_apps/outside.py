@@ -1,0 +1,3 @@
+"""A module that the tests share with all instances of an application."""
+
+events: list[object] = []
