@@ -50,6 +50,7 @@ class BaseWorld:
 
     Attributes:
         now: virtual time, in nanoseconds since the start of the run.
+        side_events: the events of the separate simulations that faults have run, such as a restored cluster.
         members: the members by name, in order. ``all_names`` lists only the names.
         ids, names: map a member's name to its id, and back.
         healed: whether the fault injection phase has ended. Faults end only for the members in ``healthy_quorum``,
@@ -76,6 +77,7 @@ class BaseWorld:
         self.rng: Final = KeyedRandom(schedule.seed)
         self.now = 0
         self.events = 0
+        self.side_events = 0
         self.healed = False
         self.healed_at = self.options.heal_at_ns
         self.ends_at = self.options.duration_ns

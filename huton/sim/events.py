@@ -15,6 +15,7 @@ from typing import Final
 __all__ = ["EVENTS", "TRIGGER_GAP_MAX"]
 
 EVENTS: Final = {
+    "pre_campaigned": "a node sent PreVote",
     "campaigned": "a node sent RequestVote",
     "vote_granted": "a node sent a granted RequestVoteReply",
     "became_leader": "a node won an election",
@@ -49,10 +50,12 @@ EVENTS: Final = {
     "message_refused": "a member ignored a message that no correct peer would send",
     "member_lost": "a member was permanently lost because its disk is gone or corrupt",
     "version_raised": "a leader raised the cluster's data format version",
+    "change_begun": "a leader started to confirm the quorums for a change of voters",
     "voters_changed": "a leader added or removed a voter",
     "taken_in": "a leader added a member",
     "removed": "a member learned that it was removed",
-    "handed_over": "a leader started a leadership transfer",
+    "handover_begun": "a leader started a leadership transfer",
+    "handed_over": "a leader told the target of a leadership transfer to campaign",
     "left_ill": "the cluster healed, but this member stays faulty",
     # ---- cluster-wide situations
     "joint_entered": "the cluster entered a joint configuration",
@@ -98,5 +101,6 @@ TRIGGER_GAP_MAX: Final = {
 """The events that can trigger generated faults, each with the maximum gap between two faults that it triggers.
 
 A gap of n means that the event occurs n times from one fault to the next. Triggers are needed because faults that start
-at random times would rarely hit the short windows that follow these events.
+at random times would rarely hit the short windows that follow these events. A fault template can also name any
+other event, for which the gap is 1.
 """

@@ -26,8 +26,18 @@ class Rotation:
 CORE: Final = Rotation("core", 10 * SECOND, DEFAULT_PROFILES)
 WIRE: Final = Rotation("wire", 10 * SECOND, ("moves", "swarm", "failover", "flaky-net", "disk", "programs", "churn"))
 
-MIX: Final = (CORE, CORE, CORE, WIRE)
-"""Consecutive seeds use these rotations in turn."""
+SHORT_CORE: Final = Rotation(
+    "core",
+    5 * SECOND,
+    (
+        *("elections", "reconfigurations", "catch-ups", "full-disks", "moments", "versions"),
+        *("elections", "reconfigurations", "catch-ups", "moments", "recoveries"),
+    ),
+)
+SHORT_WIRE: Final = Rotation("wire", 5 * SECOND, ("reconnects", "moments", "reconnects", "full-disks", "reconnects"))
+
+MIX: Final = (*(SHORT_CORE,) * 3, CORE, *(SHORT_CORE,) * 2, SHORT_WIRE, CORE, *(SHORT_CORE,) * 3, SHORT_WIRE, WIRE)
+"""Consecutive seeds use these rotations in turn. A short run costs about a quarter of the events of a long one."""
 
 
 def fresh_schedule(seed: int) -> Schedule:

@@ -72,13 +72,16 @@ class FaultTemplate:
         chance: the probability that a run which uses that profile has the template.
         node: the possible targets. "$any" is replaced by a random member's name.
         shape: how a partition splits the members: "around" (around the target), "anyhow" (at random), "leader" (the
-            leader against the rest), or "bridge" (one member can reach both sides).
+            leader against the rest), "bridge" (one member can reach both sides), or "pair" (the target against one
+            follower).
         amount: the severity.
         for_: the duration. A percentage is relative to the length of the fault phase.
         until: events, one of which ends the fault before its maximum duration.
         after: the delay between the trigger event and the fault.
+        at: the start time of a fault that has ``times`` and no trigger. If None, the generator chooses.
         every: the repeat interval of a fault that starts at a fixed time.
         when: the possible trigger events. If empty, the generator chooses.
+        first: the occurrence of the trigger event at which the fault first starts. If None, the generator chooses.
         each: the number of occurrences of the trigger event between two repetitions of the fault.
         times: the number of such faults per run. If None, the generator picks this template at random among others.
     """
@@ -93,8 +96,10 @@ class FaultTemplate:
     for_: Any = "0s"
     until: tuple[str, ...] = ()
     after: Any = "0s"
+    at: Any = None
     every: Any = "0s"
     when: tuple[str, ...] = ()
+    first: Any = None
     each: Any = 0
     times: Any = None
 

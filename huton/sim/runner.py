@@ -44,7 +44,7 @@ class RunReport:
         evidence: the check's description of the failure.
         at: the virtual time of the failure, in nanoseconds.
         digest: the hash of the whole run, 32 hexadecimal digits.
-        events: the number of simulator events processed.
+        events: the number of simulator events processed, including those of separate clusters.
         simulated_ns: the virtual time that passed.
         operations: the number of client operations that got a reply.
         unknown: the number of client operations with an unknown outcome.
@@ -153,7 +153,7 @@ def run_world(
         evidence=evidence,
         at=world.now,
         digest=world.digest(),
-        events=world.events,
+        events=world.events + world.side_events,
         simulated_ns=world.now,
         operations=sum(operation.returned is not None for operation in operations),
         unknown=sum(operation.returned is None for operation in operations),

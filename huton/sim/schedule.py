@@ -31,6 +31,7 @@ import attrs
 from huton.sim.faults.kinds import (
     ALL_NODES,
     FAULTS,
+    FOLLOWER,
     LEADER,
     NODE,
     OTHER,
@@ -290,7 +291,7 @@ def _fault_from_json(line: dict[str, Any], members: tuple[str, ...]) -> Fault:
     )
     if problem := validate_fault(fault):
         raise ScheduleError(problem)
-    valid_targets = (*members, NODE, OTHER, LEADER)
+    valid_targets = (*members, NODE, OTHER, LEADER, FOLLOWER)
     _check_names([fault.node] if fault.node not in (None, ALL_NODES) else [], valid_targets)
     _check_names([name for group in fault.groups for name in group], (*valid_targets, REST))
     for trigger in (fault.when, fault.until):

@@ -122,7 +122,7 @@ def test_expected_events_depend_on_the_profiles() -> None:
     for tier in TIERS:
         of_tier = [fault for fault in FAULTS if TIER_BY_FAULT.get(fault, tier) == tier]
         events = [event for event in EVENTS if tier == "core" or event != "message_refused"]
-        assert CampaignConfig(profiles=("calm", "swarm"), tier=tier).expected_events == (*events, *of_tier)
+        assert CampaignConfig(profiles=("swarm", "members"), tier=tier).expected_events == (*events, *of_tier)
 
 
 # ------------------------------------------------------------------ resuming a campaign

@@ -31,7 +31,7 @@ PACKAGE = Path(huton.__file__).parent
 ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen"),
     *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "replies", "replies-kept", "client-gone"),
-    "program-reads",
+    *("program-reads", "bootstrap-once"),
 )
 """Failure names that have no check class: assertions, exceptions, corruption, peer admission and client errors."""
 

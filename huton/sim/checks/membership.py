@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 from huton.raft.configurations import decode_configuration
 from huton.raft.effects import ChangeFinished, Persist
-from huton.raft.events import ChangeMembers, Timeout
+from huton.raft.events import ChangeMembers, Timeout, TransferLeadership
 from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, RequestVote, TimeoutNow
-from huton.raft.state import PendingChange, RaftState
+from huton.raft.state import LeaderTransfer, PendingChange, RaftState
 from huton.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
 from huton.replica import Event, Receive, Send
 from huton.sim.checks.base import Check
@@ -204,6 +204,7 @@ class QuorumPreserved(Check):
         pending, known = state.pending_change, self._pending_changes.get(state.current_term)
         if pending is not None and (known is None or known[0] is not pending):
             self._pending_changes[state.current_term] = pending, self.world.now
+            self.world.record_event("change_begun", member)
 
     def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
         old, _ = voter_sets(self.run_state.configuration_at(state, Index(persist.first_index - 1)))
@@ -362,11 +363,28 @@ class LeadershipTransferCheck(Check):
     source = "Raft thesis §3.10"
     sent_types = (RequestVote, TimeoutNow)
     received_types = (TimeoutNow,)
+    event_types = (TransferLeadership, Timeout)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         # Per member, the terms in which it was sent TimeoutNow.
         self._timeout_now_terms: dict[str, set[Term]] = {}
+        # Per member, its latest transfer, and its last log index when that transfer started.
+        self._transfers: dict[str, tuple[LeaderTransfer, Index]] = {}
+
+    def on_event(self, member: SimMember, state: RaftState, event: TransferLeadership | Timeout) -> None:
+        transfer, known = state.transfer, self._transfers.get(member.name)
+        if transfer is not None and (known is None or known[0] is not transfer):
+            self._transfers[member.name] = transfer, state.log.last_index
+            self.world.record_event("handover_begun", member, self.world.names[transfer.to])
+            new_voters, old_voters = voter_sets(state.configuration)
+            if new_voters != old_voters:
+                raise self.violation(f"{member.name} starts a leadership transfer in a joint configuration")
+
+    def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
+        known = self._transfers.get(member.name)
+        if known is not None and known[0] is state.transfer and state.log.last_index > known[1]:
+            raise self.violation(f"{member.name} appends entry {state.log.last_index} during a leadership transfer")
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         before = self.run_state.previous

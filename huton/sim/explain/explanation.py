@@ -67,6 +67,8 @@ GUARANTEES: Final[Mapping[str, str]] = {
     "converges-after-healing": "After the faults end, the healthy members follow one leader and have the same state.",
     "orders": "Admin requests complete or are rejected, even while clients write.",
     "client-progress": "While a quorum is available, every client's calls and watches make progress.",
+    "bootstrap-once": "A node is an initial member of at most one cluster, and only with the promises of all members.",
+    "bootstrap-ends": "After the faults end, empty nodes form a cluster, and the remaining nodes can join it.",
     "progress": "The cluster makes progress and does not livelock.",
     "watched-to-the-end": "Every watcher eventually receives every change.",
     "core-assertion": "The assertions in the code hold.",

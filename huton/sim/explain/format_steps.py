@@ -249,10 +249,14 @@ FAULT_TEMPLATES: Final[Mapping[str, str]] = {
     "echo": "old messages to {who} are delivered again",
     "partition": "the network is partitioned into {who}{time: for }",
     "one_way": "messages from {who} are dropped{time: for }",
+    "delay": "messages from {who} are held back{time: for }",
     "ring": "each member can reach only its neighbours in the ring {who}{time: for }",
     "flaky": "messages are dropped, duplicated and delayed{time: for }",
     "corrupt": "bits flip in messages{time: for }",
     "heal": "all faults end",
+    "bootstrap": "empty nodes form a second cluster",
+    "hand_over": "the leader is asked to transfer leadership to {who}",
+    "reconfigure": "the leader is asked to change the role of {who}",
     "recover": "a second cluster is recovered from what a crash would leave on {who}'s disk",
     "restore": "{who} writes a backup, and a second cluster is restored from it",
 }
@@ -273,7 +277,7 @@ class _OptionalDuration(str):
 
 def format_fault(fault: Fault) -> str:
     """Describe *fault*, whose targets must already be resolved to member names."""
-    between = " to " if fault.do == "one_way" else " | "
+    between = " to " if fault.do in ("one_way", "delay") else " | "
     target = between.join(" ".join(group) for group in fault.groups) or fault.node or ""
     target = "every member" if target == ALL_NODES else target
     time = _OptionalDuration(format_duration(fault.for_ns) if fault.for_ns else "")

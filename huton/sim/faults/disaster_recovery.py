@@ -141,4 +141,6 @@ def _run_new_cluster(
             f"at {new_world.now / SECOND:.3f}s in the cluster that {fault.do} started from the data of {member.name}"
         )
         raise Violation(violation.check, f"{evidence}: {violation.evidence}") from violation
+    finally:
+        world.side_events += new_world.events
     world.log(f"fault {fault.id}: ran a new cluster from the data of {member.name}: {new_world.digest()}")

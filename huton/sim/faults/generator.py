@@ -26,6 +26,7 @@ from huton.sim.events import TRIGGER_GAP_MAX
 from huton.sim.faults.kinds import (
     ALL_NODES,
     CLUSTER_WIDE_FAULTS,
+    FOLLOWER,
     GROUPS_REQUIRED,
     LEADER,
     NODE,
@@ -36,7 +37,16 @@ from huton.sim.faults.kinds import (
     Trigger,
 )
 from huton.sim.faults.permanent import draw_permanent_faults
-from huton.sim.options import MS, SECOND, Options, format_duration, member_names, options_from_json, parse_duration
+from huton.sim.options import (
+    CHANGE_BYTES,
+    MS,
+    SECOND,
+    Options,
+    format_duration,
+    member_names,
+    options_from_json,
+    parse_duration,
+)
 from huton.sim.pairwise import RARE_EVENTS
 from huton.sim.profile import FaultTemplate, Profile, load_profile
 from huton.sim.rng import KeyedRandom
@@ -47,7 +57,7 @@ __all__ = ["draw_faults", "draw_schedule"]
 T = TypeVar("T")
 
 ANY_NODE: Final = "$any"
-BASE_PROFILE: Final = "calm"
+BASE_PROFILES: Final = ("calm", "brief")
 
 
 def draw_schedule(
@@ -83,7 +93,7 @@ def draw_schedule(
         _draw_healthy_quorum(rng, options) if rng.chance(loaded_profile.core, "core") and not options.spares else ()
     )
     options = attrs.evolve(options, core=healthy_quorum, apart=_draw_split_pair(rng, options, healthy_quorum))
-    if tier == "wire":
+    if tier == "wire" and ("redis",) not in loaded_profile.options:
         redis, programs = rng.between(0, REDIS_CLIENTS_MAX, "redis"), rng.between(0, RPC_CLIENTS_MAX, "programs")
         sessions = options.sessions_max + 2 * programs  # Each remote client needs a second session when it fails over.
         options = _limit_load(attrs.evolve(options, redis=redis, programs=programs, sessions_max=sessions))
@@ -99,6 +109,9 @@ def draw_schedule(
         )
     ]
     faults = (*draw_faults(rng, loaded_profile, options), *targeted, *draw_permanent_faults(rng, options))
+    if any(fault.do == "fill_disk" for fault in faults):
+        # A member with a full disk compacts its whole log, so a follower may need a snapshot, which is not relayed.
+        options = attrs.evolve(options, apart=())
     return Schedule(seed=seed, options=options, faults=faults, profile=profile)
 
 
@@ -198,9 +211,9 @@ def _uses_profile(rng: KeyedRandom, profile: Profile, name: str) -> bool:
     """Return whether this run uses the profile called *name*, which *profile* includes.
 
     A profile is a set of options and faults. Each run uses a random subset of the included profiles, but always uses
-    ``BASE_PROFILE``.
+    those in ``BASE_PROFILES``.
     """
-    return name in (profile.name, BASE_PROFILE) or rng.chance(profile.chance, "profile", name)
+    return name in (profile.name, *BASE_PROFILES) or rng.chance(profile.chance, "profile", name)
 
 
 def _draw_value(rng: KeyedRandom, spec: Any, *key: str | int) -> Any:
@@ -237,7 +250,7 @@ SPLIT_PAIR_PROBABILITY: Final = 0.3
 """The fraction of eligible runs in which two members cannot reach each other directly."""
 
 RELAY_LOG_ENTRIES_MIN: Final = 1_000
-"""The minimum ``log_entries_kept`` for runs in which a third member relays messages between two others.
+"""The minimum number of log entries kept in runs in which a third member relays messages between two others.
 
 With a shorter log a follower could need a snapshot, and snapshots are not relayed.
 """
@@ -254,7 +267,7 @@ def _draw_split_pair(rng: KeyedRandom, options: Options, healthy_quorum: tuple[s
         options.tier == "wire"
         and len(healthy) > 2
         and not options.operators
-        and options.log_entries_kept >= RELAY_LOG_ENTRIES_MIN
+        and min(options.log_entries_kept, options.log_bytes_kept // CHANGE_BYTES) >= RELAY_LOG_ENTRIES_MIN
     )
     return tuple(rng.shuffled(healthy, "apart")[:2]) if fits and rng.chance(SPLIT_PAIR_PROBABILITY, "apart") else ()
 
@@ -264,10 +277,16 @@ def _draw_split_pair(rng: KeyedRandom, options: Options, healthy_quorum: tuple[s
 
 def draw_faults(rng: KeyedRandom, profile: Profile, options: Options) -> list[Fault]:
     """Draw the faults of a run. Each starts before the heal time, at which fault injection ends."""
+    templates = (
+        attrs.evolve(
+            template, do=tuple(do for do in template.do if TIER_BY_FAULT.get(do, options.tier) == options.tier)
+        )
+        for template in profile.templates
+    )
     chosen = [
         template
-        for template in profile.templates
-        if all(TIER_BY_FAULT.get(do, options.tier) == options.tier for do in template.do)
+        for template in templates
+        if template.do
         and _uses_profile(rng, profile, template.profile)
         and rng.chance(template.chance, "feature", template.name)
     ]
@@ -305,10 +324,12 @@ def _draw_start(rng: KeyedRandom, options: Options, template: FaultTemplate, id:
 
     This function is used for faults whose *template* specifies a fixed number of faults per run.
     """
+    if template.at is not None:
+        return _draw_duration(rng, options, template.at, "at", id)
     if not template.when:
         return _floor_to_ms(rng.between(0, options.heal_at_ns // 2, "at", id))
     event = rng.choice(template.when, "trigger", id)
-    nth = rng.between(1, TRIGGER_GAP_MAX[event], "nth", id)
+    nth = _draw_value(rng, template.first or {"from": 1, "to": TRIGGER_GAP_MAX.get(event, 1)}, "nth", id)
     return Trigger(event=event, nth=nth, every=_draw_value(rng, template.each, "each", id))
 
 
@@ -326,7 +347,7 @@ def _draw_fault(rng: KeyedRandom, options: Options, template: FaultTemplate, id:
     until = None
     if template.until:
         event = rng.choice(template.until, "until", id)
-        until = Trigger(event=event, nth=rng.between(1, TRIGGER_GAP_MAX[event], "until nth", id))
+        until = Trigger(event=event, nth=rng.between(1, TRIGGER_GAP_MAX.get(event, 1), "until nth", id))
         length = _parse_length(options, template.for_["to"])
     return Fault(
         id=id,
@@ -380,6 +401,8 @@ def _draw_groups(
     half = max(1, len(order) // 2)
     if shape == "leader":
         groups: tuple[tuple[str, ...], ...] = ((LEADER,), (REST,))
+    elif shape == "pair" and node != ALL_NODES:
+        groups = ((node,), (FOLLOWER,))
     elif shape == "around" and node != ALL_NODES:
         groups = ((node, *order[: rng.between(0, half - 1, "cut", id)]), (REST,))
     elif shape == "bridge" and len(order) > 2:

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from huton.raft.types import Index
+from huton.sim.faults.admin import hand_over, reconfigure
+from huton.sim.faults.bootstrap import run_bootstrap
 from huton.sim.faults.disaster_recovery import force_new_cluster, restore_from_backup
-from huton.sim.faults.kinds import ALL_NODES, LEADER, NODE, OTHER, REST, Fault
+from huton.sim.faults.kinds import ALL_NODES, FOLLOWER, LEADER, NODE, OTHER, REST, Fault
 from huton.sim.model.network import links_between
 
 if TYPE_CHECKING:
@@ -43,6 +45,8 @@ def resolve_targets(
         placeholders[LEADER] = leader.name
     elif fault.node == LEADER or any(LEADER in group for group in fault.groups):
         return None
+    followers = [name for name, member in world.members.items() if member is not leader]
+    placeholders[FOLLOWER] = world.rng.choice(followers or world.all_names, "follower", fault.id, world.now)
     node = None if fault.node is None else placeholders.get(fault.node, fault.node)
     groups: list[tuple[str, ...]] = []
     taken: list[str] = []
@@ -130,7 +134,7 @@ def _stall_disk(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
 
 
 def _fill_disk(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
-    member.disk.fill(fault.id)
+    member.disk.fill(fault.id, fault.amount)
     world.schedule_fault_end(fault, lambda: member.disk.release_space(fault.id))
     return True
 
@@ -251,6 +255,12 @@ def _one_way(world: BaseWorld, fault: Fault) -> bool:
     return _cut_links(world, fault, fault.id, [(source, target) for source in sources for target in targets])
 
 
+def _delay(world: BaseWorld, fault: Fault) -> bool:
+    links = [(source, target) for source in fault.groups[0] for target in fault.groups[1]]
+    world.network.hold(links, fault.for_ns)
+    return bool(links)
+
+
 def _ring(world: BaseWorld, fault: Fault) -> bool:
     order = fault.groups[0]
     count = len(order)
@@ -314,13 +324,17 @@ NODE_FAULT_HANDLERS: Final[Mapping[str, Callable[[BaseWorld, Fault, SimMember], 
     "revert": _revert,
     "cut_transfers": _cut_transfers,
     "echo": _echo,
+    "hand_over": hand_over,
+    "reconfigure": reconfigure,
 }
 
 CLUSTER_FAULT_HANDLERS: Final[Mapping[str, Callable[[BaseWorld, Fault], bool]]] = {
     "partition": _partition,
     "one_way": _one_way,
+    "delay": _delay,
     "ring": _ring,
     "flaky": _flaky,
     "corrupt": _corrupt,
     "heal": _heal,
+    "bootstrap": run_bootstrap,
 }

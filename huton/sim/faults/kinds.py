@@ -16,6 +16,7 @@ __all__ = [
     "ALL_NODES",
     "CLUSTER_WIDE_FAULTS",
     "FAULTS",
+    "FOLLOWER",
     "GROUPS_REQUIRED",
     "LEADER",
     "NODE",
@@ -44,9 +45,15 @@ FAULTS: Final = {
     "clock_drift": "the node's clock runs `amount` times as fast for the duration `for`",
     "recover": "a separate cluster starts from the node's disk, as a crash would leave it; tier `core` only",
     "restore": "like `recover`, but from a backup that the running node writes over the duration `for`",
+    "bootstrap": "empty nodes form a separate cluster, under faults of their own",
+    "hand_over": "the leader is asked to transfer leadership to the node",
+    "reconfigure": (
+        "the leader is asked to add, remove, promote or demote the node, and each other node with the "
+        "probability `amount`; needs the option `operators`"
+    ),
     "slow_disk": "the node's writes take `amount` times as long for the duration `for`",
     "stall_disk": "none of the node's writes completes for the duration `for`",
-    "fill_disk": "the node's disk is full, except for the reserve, for the duration `for`",
+    "fill_disk": "the node's disk, and the fraction `amount` of its reserve, are full for the duration `for`",
     "sync_error": "the node's next sync fails: the process exits, loses its unsynced writes and restarts after `for`",
     "isolate": "all messages to and from the node are dropped for the duration `for`",
     "break_links": "all of the node's links break, and reconnect after `for`",
@@ -63,6 +70,7 @@ FAULTS: Final = {
     ),
     "partition": "messages between the groups are dropped for the duration `for`; nodes in no group stay connected",
     "one_way": "messages from the first group to the second are dropped for the duration `for`",
+    "delay": "messages from the first group to the second arrive only after `for`; tier `core` only",
     "ring": "each node in the group reaches only its two neighbours for the duration `for`",
     "flaky": "the rates of message loss, duplication and delay rise by `amount` for the duration `for`",
     "corrupt": "one bit flips in the fraction `amount` of messages and snapshot chunks for the duration `for`",
@@ -70,19 +78,22 @@ FAULTS: Final = {
 }
 """The description of each kind of fault, by name."""
 
-GROUPS_REQUIRED: Final = {"partition": 2, "one_way": 2, "ring": 1}
+GROUPS_REQUIRED: Final = {"partition": 2, "one_way": 2, "delay": 2, "ring": 1}
 """Maps each kind of fault that partitions the network to the minimum number of node groups that it needs."""
 
-TIER_BY_FAULT: Final = {"move": "wire", "copy": "wire", "revert": "wire", "recover": "core", "restore": "core"}
+TIER_BY_FAULT: Final = {
+    **dict.fromkeys(("move", "copy", "revert"), "wire"),
+    **dict.fromkeys(("recover", "restore", "delay"), "core"),
+}
 """The kinds of fault that work in only one simulator tier, each mapped to that tier.
 
 Tier "core" simulates individual messages, and tier "wire" simulates bytes on connections. See ``Options.tier``.
 """
 
-CLUSTER_WIDE_FAULTS: Final = ("flaky", "corrupt", "heal")
+CLUSTER_WIDE_FAULTS: Final = ("flaky", "corrupt", "heal", "bootstrap")
 """The faults that affect the whole cluster and so need no target."""
 
-FRACTION_FAULTS: Final = ("crash", "echo", "flaky", "corrupt")
+FRACTION_FAULTS: Final = ("crash", "echo", "flaky", "corrupt", "reconfigure", "fill_disk")
 """The faults whose ``amount`` is a fraction from 0 to 1."""
 
 FAULTS_WITHOUT_UNTIL: Final = (
@@ -95,6 +106,10 @@ FAULTS_WITHOUT_UNTIL: Final = (
     "cut_transfers",
     "echo",
     "copy",
+    "bootstrap",
+    "hand_over",
+    "reconfigure",
+    "delay",
 )
 """The kinds of fault that do not accept the ``until`` key, which ends a fault when an event occurs.
 
@@ -103,13 +118,14 @@ These faults are instantaneous, or their duration is fixed when they start.
 
 FAULTS_WITH_DURATION: Final = (
     *("pause", "clock_jump", "clock_drift", "slow_disk", "stall_disk", "fill_disk", "isolate"),
-    *("partition", "one_way", "ring", "flaky", "corrupt"),
+    *("partition", "one_way", "delay", "ring", "flaky", "corrupt"),
 )
 """The faults that have no effect without a duration."""
 
 NODE: Final = "$node"
 OTHER: Final = "$other"
 LEADER: Final = "$leader"
+FOLLOWER: Final = "$follower"
 REST: Final = "$rest"
 ALL_NODES: Final = "*"
 
@@ -142,8 +158,8 @@ class Fault:
         when: the trigger. It fires right after the step in which its event occurs.
         after_ns: the delay between the trigger and the start.
         every_ns: the repeat interval, or 0 to start only once.
-        node: the target: a name, "$node", "$other", "$leader" or "*".
-        groups: for partitions, groups of names, "$node", "$other", "$leader" or "$rest".
+        node: the target: a name, "$node", "$other", "$leader", "$follower" or "*".
+        groups: for partitions, groups of names, "$node", "$other", "$leader", "$follower" or "$rest".
         for_ns: the duration.
         until: a trigger that ends the fault. It counts only events after the fault's start. A non-zero ``for_ns`` still
             limits the duration.

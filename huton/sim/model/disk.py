@@ -134,10 +134,10 @@ class SimDisk(Generic[MemberT]):
 
     # ------------------------------------------------------------------ disk space
 
-    def fill(self, fault: str) -> None:
-        """Fill the disk, leaving only the emergency reserve (space that the node sets aside in advance)."""
+    def fill(self, fault: str, reserve_used: float = 0.0) -> None:
+        """Fill the disk, and also the fraction *reserve_used* of the space that the node sets aside for emergencies."""
         if not self._filled_by:
-            self._free_space = _reserve_only()
+            self._free_space = _reserve_only(reserve_used)
         self._filled_by[fault] = None
 
     def release_space(self, fault: str | None = None) -> None:
@@ -308,7 +308,8 @@ class SimDisk(Generic[MemberT]):
         self._member.when_awake(self._start_write)
 
 
-def _reserve_only() -> FreeSpace:
-    """Return the free space of a full disk, where only the space that the node reserved in advance is left."""
+def _reserve_only(used: float = 0.0) -> FreeSpace:
+    """Return the free space of a full disk, on which the fraction *used* of the node's reserve is taken too."""
     reserve = 2 * RESERVE_BYTES + 2
-    return FreeSpace(log=-1, state=-1, state_used=0, disk=reserve - 1, reserve=reserve, page=0)
+    free = -1 - round(used * RESERVE_BYTES)
+    return FreeSpace(log=free, state=free, state_used=0, disk=reserve + 2 * free + 1, reserve=reserve, page=0)

@@ -26,7 +26,7 @@ from huton.raft.effects import (
     SendSnapshot,
 )
 from huton.raft.events import PeerUnreachable, SnapshotReceived, SnapshotSent, Timeout
-from huton.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
+from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, RequestVote, RequestVoteReply
 from huton.raft.types import DATA_VERSION, NodeId, RequestId, Role, Term
 from huton.replica import (
     Answer,
@@ -471,6 +471,8 @@ class SimMember:
                 world.record_event("append_sent", self)
         elif type(message) is AppendEntriesReply:
             world.record_event("append_acked" if message.success else "append_rejected", self, peer)
+        elif type(message) is PreVote:
+            world.record_event("pre_campaigned", self, peer)
         elif type(message) is RequestVote:
             world.record_event("campaigned", self)
         elif type(message) is ForwardWrites:

@@ -58,6 +58,7 @@ class LinkState:
         sent: the number of messages sent so far.
         pending_draws: random numbers already drawn for the next messages.
         next_arrival_at: the earliest arrival time of the next message, if delivery is ordered.
+        held_until: the time before which no newly sent message arrives.
         cuts: the number of active faults that block the link.
     """
 
@@ -66,6 +67,7 @@ class LinkState:
     sent: int = 0
     pending_draws: tuple[int, ...] = ()
     next_arrival_at: int = 0
+    held_until: int = 0
     cuts: int = 0
 
 
@@ -183,6 +185,8 @@ class SimNetwork:
 
     def _normal_delay(self, link_state: LinkState, fraction: float) -> int:
         delay = 50_000 + int(self._delay_ns * fraction**self._skew)
+        if link_state.held_until:
+            delay += max(0, link_state.held_until - self._clock())
         if self._ordered:
             now = self._clock()
             if now + delay <= link_state.next_arrival_at:
@@ -241,6 +245,12 @@ class SimNetwork:
         for link in self._cuts[fault]:
             self._link_state(*link).cuts += 1
 
+    def hold(self, links: Iterable[LinkKey], duration_ns: int) -> None:
+        """Delay the messages that are sent on *links* within the next *duration_ns* until that time has passed."""
+        for link in links:
+            link_state = self._link_state(*link)
+            link_state.held_until = max(link_state.held_until, self._clock() + duration_ns)
+
     def make_flaky(self, fault: str, amount: float) -> None:
         """Raise the probabilities of loss, duplication and delay by *amount* until ``heal`` is called."""
         self._flaky[fault] = amount
@@ -290,7 +300,7 @@ class SimNetwork:
         self._update_thresholds()
         self._cuts.clear()
         for link_state in self._link_states.values():
-            link_state.cuts = link_state.next_arrival_at = 0
+            link_state.cuts = link_state.next_arrival_at = link_state.held_until = 0
 
 
 def links_between(groups: Sequence[Sequence[str]]) -> list[LinkKey]:

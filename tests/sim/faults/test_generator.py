@@ -28,6 +28,15 @@ def test_profile_has_a_description_and_generates_schedules(profile: str) -> None
         assert draw_schedule(seed, profile=profile, duration_ns=20 * SECOND).profile == profile
 
 
+def test_members_that_need_a_relay_never_need_a_snapshot() -> None:
+    """Snapshots are not relayed, so such a run would fail although the cluster behaves as documented."""
+    relayed = [each for name in ("disk", "tiny-queues") for each in schedules(name, tier="wire") if each.options.apart]
+
+    assert relayed
+    assert not any(fault.do == "fill_disk" for schedule in relayed for fault in schedule.faults)
+    assert min(schedule.options.log_bytes_kept for schedule in relayed) > 2_000
+
+
 def test_calm_runs_have_no_faults() -> None:
     """Calm runs have no faults, but their clusters and workloads vary."""
     calm = schedules("calm")
@@ -39,11 +48,12 @@ def test_calm_runs_have_no_faults() -> None:
 @pytest.mark.parametrize("tier", TIERS)
 @pytest.mark.parametrize("profile", ["swarm", "everything"])
 def test_a_swarm_has_all_kinds_of_faults(profile: str, tier: str) -> None:
-    """Every kind of fault occurs in some run. Only the swarm profile has runs with at most one kind."""
+    """Every kind of fault occurs in some run. Only the swarm profile has runs with at most two kinds."""
     kinds = [{fault.do for fault in schedule.faults} for schedule in schedules(profile, tier=tier)]
 
-    assert set().union(*kinds) == {fault for fault in FAULTS if TIER_BY_FAULT.get(fault, tier) == tier}
-    assert (min(len(each) for each in kinds) <= 1) == (profile == "swarm")
+    # Only runs with operators change their membership.
+    assert set().union(*kinds, ["reconfigure"]) == {fault for fault in FAULTS if TIER_BY_FAULT.get(fault, tier) == tier}
+    assert (min(len(each) for each in kinds) <= 2) == (profile == "swarm")
 
 
 @pytest.mark.slow

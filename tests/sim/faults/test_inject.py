@@ -259,6 +259,43 @@ def test_one_way() -> None:
     assert (leader, one) in run.links(FAULT_AT_NS + 900 * MS, HEAL)
 
 
+def test_delay() -> None:
+    """Messages on the held link are not lost: they all arrive once the fault ends."""
+    leader, one, _ = members()
+    run = FaultRun(fault("delay", f'"groups": [["{one}"], ["{leader}"]], "for": "200ms"'))
+    late = [at for at, _, event in run.trace.steps if getattr(event, "sender", None) == run.world.ids[one]]
+
+    assert (one, leader) not in run.links(FAULT_AT_NS + 5 * MS, FAULT_AT_NS + 200 * MS)
+    assert sum(200 * MS <= at - FAULT_AT_NS < 205 * MS for at in late) > 5
+
+
+def test_hand_over() -> None:
+    """The target becomes leader without an election timeout."""
+    schedule = calm_schedule(duration_ns=END, data_version=3, build_version=3)
+    trace = RecordingTrace()
+    World(with_faults(schedule, fault("hand_over", '"node": "$follower"')), trace).run()
+
+    ((_, injected),) = trace.faults
+    at, _, leader = [event for event in trace.events if event[1] == "became_leader"][-1]
+    assert leader == injected.node
+    assert FAULT_AT_NS < at < FAULT_AT_NS + 50 * MS
+
+
+def test_follower_placeholder_is_drawn_for_each_repetition() -> None:
+    """It resolves to each follower in turn, but never to the leader."""
+    run = FaultRun(fault("clock_jump", '"node": "$follower", "for": "1ms", "every": "100ms"'))
+
+    assert {injected.node for _, injected in run.trace.faults} == set(members()[1:])
+
+
+@pytest.mark.parametrize(("amount", "deferred"), [(0, False), (1, True)])
+def test_writes_are_deferred_if_the_reserve_is_full_too(amount: int, deferred: bool) -> None:
+    """With a free reserve, a member learns that its disk is full before a write fails."""
+    run = FaultRun(fault("fill_disk", f'"node": "{members()[1]}", "for": "500ms", "amount": {amount}'))
+
+    assert bool(run.times("write_deferred")) == deferred
+
+
 def test_isolate() -> None:
     """No message passes to or from the node, but the node keeps running."""
     leader, one, two = members()

@@ -1,0 +1,60 @@
+"""Faults that send an admin request to the leader at a chosen moment.
+
+Simulated operators act at random times, and so rarely hit a short window such as a joint configuration. These faults
+can be triggered by the event that opens the window. The leader may refuse the request.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from huton.raft.events import ChangeMembers, TransferLeadership
+from huton.raft.types import Member, MemberRole
+from huton.sim.faults.kinds import Fault
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["hand_over", "reconfigure"]
+
+NEXT_ROLES: Final[dict[MemberRole | None, tuple[MemberRole | None, ...]]] = {
+    None: (MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER, MemberRole.LEARNER, MemberRole.VOTER),
+    MemberRole.JOINING: (MemberRole.VOTER, None),
+    MemberRole.LEARNER: (MemberRole.VOTER, MemberRole.VOTER, MemberRole.VOTER, None),
+    MemberRole.VOTER: (MemberRole.LEARNER, MemberRole.LEARNER, None),
+}
+"""The roles from which a node's next role is drawn, by its current role. None stands for a non-member."""
+
+
+def hand_over(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
+    """Ask the leader to transfer leadership to *member*. If *member* is the leader, it usually picks the target."""
+    leader = world.leader()
+    if leader is None:
+        return False
+    picks = member is leader and world.rng.chance(0.8, "hand over", fault.id)
+    request = TransferLeadership(leader.new_request(lambda outcome: None), None if picks else world.ids[member.name])
+    leader.receive(request, "operators")
+    return True
+
+
+def reconfigure(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
+    """Ask the leader to change the role of *member*, and that of each other node with the probability ``amount``."""
+    leader = world.leader()
+    # Clients and checks expect membership changes only in runs with operators.
+    if leader is None or leader.replica is None or not world.options.operators:
+        return False
+    roles = {item.id: item.part for item in leader.replica.raft.state.configuration.members}
+    put, remove = [], []
+    for node in world.members.values():
+        id = world.ids[node.name]
+        if node is member or world.rng.chance(fault.amount, "reconfigure", fault.id, node.name):
+            # The roles of a joint configuration are not listed, because the leader refuses any change of it.
+            choices = NEXT_ROLES.get(roles.get(id), (None,))
+            role = None if node.lost_reason else world.rng.choice(choices, "role", fault.id, node.name)
+            if role is None:
+                remove.append(id)
+            else:
+                put.append(Member(id, world.links.address(node), role))
+    leader.receive(ChangeMembers(leader.new_request(lambda outcome: None), tuple(put), tuple(remove)), "operators")
+    return True

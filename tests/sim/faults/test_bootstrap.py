@@ -1,0 +1,28 @@
+"""The simulated bootstrap. The mutants ``BS*`` show that its checks detect bugs."""
+
+from __future__ import annotations
+
+from huton.sim.faults.bootstrap import BootstrapRun
+
+
+def test_every_bootstrap_forms_a_cluster_of_the_expected_size() -> None:
+    """Some of these runs have crashes, and some have nodes that are left out and join later."""
+    runs = [BootstrapRun(seed) for seed in range(25)]
+    for run in runs:
+        run.run()
+
+        clusters = [node.cluster_info for node in run.nodes.values() if node.cluster_info is not None]
+        assert len(clusters) >= run.expect
+        assert {len(cluster.configuration.members) for cluster in clusters} == {run.expect}
+    nodes = [node for run in runs for node in run.nodes.values()]
+    assert any(node.joins and node.cluster_info for node in nodes)
+    assert any(node.incarnation and not node.joins for node in nodes)
+
+
+def test_a_bootstrap_depends_only_on_its_seed() -> None:
+    """Otherwise a failure could not be replayed."""
+    logs: list[list[str]] = [[], [], []]
+    for seed, log in zip((1, 1, 2), logs, strict=True):
+        BootstrapRun(seed, log.append).run()
+
+    assert logs[0] == logs[1] != logs[2]
