@@ -6,9 +6,11 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
+from weakref import WeakValueDictionary
 
 from huton.api.locks import Lock, LockBlock, leadership_terms
+from huton.bridge.call_queue import CallQueue
 from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton.errors import WrongProcess, WrongThread
 from huton.eventloop.thread_guard import Closed
@@ -18,16 +20,22 @@ __all__ = ["TaskBlock", "call", "checkpoint", "current_task", "exit_lock_block",
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_queues: Final[WeakValueDictionary[asyncio.AbstractEventLoop, CallQueue]] = WeakValueDictionary()
+"""For each asyncio loop with pending calls, the queue through which the trio thread reports their completion."""
+
 
 async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run *function* in the trio thread *loop*, and return its result. Cancelling this call cancels *function*."""
     _check_asyncio()
     event_loop = asyncio.get_running_loop()
     future: asyncio.Future[None] = event_loop.create_future()
+    queue = _queues.get(event_loop)
+    if queue is None:
+        queue = _queues[event_loop] = CallQueue(event_loop.call_soon_threadsafe)
 
     def wake() -> None:
         with suppress(RuntimeError):  # The asyncio loop is closed, so no task is waiting.
-            event_loop.call_soon_threadsafe(_resolve, future)
+            queue.put(partial(_resolve, future))
 
     pending = LoopCall(partial(function, *args, **kwargs), wake)
     try:

@@ -24,6 +24,7 @@ import trio
 
 from huton.api.simulation_hook import simulated_process
 from huton.base.fork_safety import check_fork
+from huton.bridge.call_queue import CallQueue
 from huton.errors import HutonError, WrongProcess
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 
@@ -145,7 +146,7 @@ class TrioLoop:
         self.node_nursery: trio.Nursery
         self._call_nursery: trio.Nursery
         self._node_count = 0
-        self._token: trio.lowlevel.TrioToken
+        self._calls: CallQueue
         self._stop: trio.Event
         self._thread = threading.Thread(target=self._main, name="huton", daemon=True)
         self._starter_thread_id = threading.get_native_id()
@@ -259,7 +260,7 @@ class TrioLoop:
 
     async def _run(self) -> None:
         self.guard = ThreadGuard()
-        self._token = trio.lowlevel.current_trio_token()
+        self._calls = CallQueue(trio.lowlevel.current_trio_token().run_sync_soon)
         self._stop = trio.Event()
         # The node nursery exits first, so that closing nodes can complete the calls that still wait for them.
         async with trio.open_nursery() as self._call_nursery, trio.open_nursery() as self.node_nursery:
@@ -280,7 +281,7 @@ class TrioLoop:
     def _schedule(self, function: Callable[[], None]) -> None:
         self.guard.check_usable()
         try:
-            self._token.run_sync_soon(function)
+            self._calls.put(function)
         except trio.RunFinishedError:
             raise Closed("this node is closed") from None
 

@@ -87,7 +87,7 @@ def test_crashed_loop_is_replaced(tmp_path: Path) -> None:
     with open_node(single_node_config(tmp_path / "1")) as broken:
         broken.wait_ready(timeout=DEADLINE_S)
         loop = TrioLoop.enter()
-        loop._token.run_sync_soon(fail)
+        loop.call_soon(fail)
         loop._thread.join(DEADLINE_S)
         with pytest.raises(huton.Closed):
             broken.buckets()
