@@ -71,6 +71,7 @@ class ChangeHistory:
     def start_segment(self) -> None:
         """Start a new segment (a chunk of changes), and discard the oldest ones while the history is too large."""
         self._size += self.newest.size
+        self.newest.freeze()
         end = self.end
         self.newest = ChangeBuffer()
         self._segments.append(self.newest)

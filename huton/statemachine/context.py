@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 __all__ = [
@@ -62,11 +62,13 @@ class ChangeBuffer:
         size: the estimated memory use in bytes: ``CHANGE_OVERHEAD_BYTES`` for each change, plus its records.
     """
 
-    __slots__ = ("_fields", "size")
+    __slots__ = ("_fields", "_writable", "size")
 
     def __init__(self) -> None:
         self.size = 0
-        self._fields: list[Any] = []
+        self._writable: list[Any] = []
+        # The same list as ``_writable``, until ``freeze`` replaces it.
+        self._fields: Sequence[Any] = self._writable
 
     def __len__(self) -> int:
         return len(self._fields) // _FIELDS
@@ -84,15 +86,24 @@ class ChangeBuffer:
                 old = OMITTED
             if new is not None and size > 2 * COMMAND_CHANGES_BYTES_MAX:
                 new = OMITTED
-        self._fields.extend((revision, kind, namespace, key, new, old))
+        self._writable.extend((revision, kind, namespace, key, new, old))
         self.size = size + CHANGE_OVERHEAD_BYTES + (0 if new is None else len(new)) + (0 if old is None else len(old))
 
     def roll_back(self, revision: int) -> None:
         """Remove the changes of *revision* and later ones."""
-        fields = self._fields
+        fields = self._writable
         while fields and fields[-_FIELDS] >= revision:
             self.size -= CHANGE_OVERHEAD_BYTES + len(fields[-2] or b"") + len(fields[-1] or b"")
             del fields[-_FIELDS:]
+
+    def freeze(self) -> None:
+        """Hide the changes from the garbage collector. The buffer must not be changed afterwards.
+
+        Every full collection visits each item of a list, and stops all threads meanwhile. With a full history, that
+        would take about 15 ms. The collector stops tracking a tuple that holds only numbers, strings and bytes.
+        """
+        self._fields = tuple(self._fields)
+        self._writable = []
 
     def get(self, index: int) -> ChangeRecord:
         """Return the change at *index*."""
@@ -108,7 +119,7 @@ class ChangeBuffer:
             index += 1
         return changes
 
-    def revisions(self) -> list[int]:
+    def revisions(self) -> Sequence[int]:
         """Return the revision of each change."""
         return self._fields[::_FIELDS]
 
