@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from threading import Event  # noqa: TID251  # starts no thread; only used to sleep in a worker thread
+from threading import Event, current_thread, main_thread  # noqa: TID251  # starts no thread
 from typing import Final
 
-__all__ = ["PacedChanges", "yield_gil"]
+__all__ = ["PacedChanges", "is_background_thread", "yield_gil"]
 
 BATCH_CHANGES: Final = 512
 """The number of changes written between two pauses: 1 to 2 ms of work."""
@@ -35,6 +35,11 @@ def yield_gil() -> None:
     GIL back before a waiting thread wakes up.
     """
     Event().wait(YIELD_S)
+
+
+def is_background_thread() -> bool:
+    """Return whether the caller runs beside a program's main thread, as the node of ``huton.aio`` does."""
+    return current_thread() is not main_thread()
 
 
 class PacedChanges:

@@ -24,6 +24,7 @@ from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
+from huton.node.checkpoint_pacing import is_background_thread, yield_gil
 from huton.node.direct_reads import DirectReads
 from huton.node.disk import DiskDriver
 from huton.node.histogram import LatencyHistogram
@@ -107,6 +108,9 @@ class ReplicaDriver:
         self.replica: Final = replica
         cluster_info = storage.cluster_info
         replica.watchers.cluster_id = None if cluster_info is None else cluster_info.cluster_id.hex()
+        if is_background_thread():
+            # Applying a large write would otherwise keep the GIL from the program's own event loop.
+            replica.overlay.between_chunks = yield_gil
         self.read_barrier: Final[CallbackFuture[Result]] = CallbackFuture(self.start_read)
         self.refusal: str | None = None
         self.commit_latency: Final = LatencyHistogram()

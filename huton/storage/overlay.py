@@ -16,7 +16,7 @@ changes, so it records the previous values in an undo log for each such view.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
@@ -31,6 +31,9 @@ ENTRY_OVERHEAD_BYTES: Final = 200
 
 CACHED_KEYS_MAX: int = 1024
 """The maximum number of frequently read records that ``get_cached`` keeps in memory."""
+
+CHUNK_READS: Final = 512
+"""The number of reads by transactions between two calls of ``Overlay.between_chunks``: about 2 ms of applying."""
 
 KeyChange = tuple[bytes, "bytes | None"]
 
@@ -98,6 +101,7 @@ class Overlay:
         change_count: the total number of record changes so far, counting repeated changes to a key.
         base_count: a counter that increases at each ``drop_sealed`` and ``restore``, that is, when *base* has changed.
         recorded: if this is a dict, each commit also adds its changes to it.
+        between_chunks: called regularly while transactions read keys, so that other threads can run.
     """
 
     def __init__(self, base: LiveState) -> None:
@@ -105,6 +109,8 @@ class Overlay:
         self.change_count = 0
         self.base_count = 0
         self.recorded: dict[bytes, bytes | None] | None = None
+        self.between_chunks: Callable[[], object] | None = None
+        self._chunk_reads = 0
         self._base = base
         self._base_get = base.get
         self._commits = 0
@@ -291,7 +297,12 @@ class OverlayTransaction:
     def get(self, key: bytes) -> bytes | None:
         if key in self._changes:
             return self._changes[key]
-        return self._overlay.get(key)
+        overlay = self._overlay
+        if overlay.between_chunks is not None:
+            overlay._chunk_reads = (overlay._chunk_reads + 1) % CHUNK_READS
+            if not overlay._chunk_reads:
+                overlay.between_chunks()
+        return overlay.get(key)
 
     def get_cached(self, key: bytes) -> bytes | None:
         return self._changes[key] if key in self._changes else self._overlay.get_cached(key)

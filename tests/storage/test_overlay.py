@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule
 
 from huton.storage.interface import PinnedState
-from huton.storage.overlay import ENTRY_OVERHEAD_BYTES, Overlay, OverlayTransaction
+from huton.storage.overlay import CHUNK_READS, ENTRY_OVERHEAD_BYTES, Overlay, OverlayTransaction
 from tests.storage.dict_state import DictState, scan_dict
 
 KEYS = st.binary(min_size=1, max_size=2).map(lambda key: bytes(1 + byte % 5 for byte in key))
@@ -306,3 +306,14 @@ def test_closing_a_pinned_view_removes_its_undo_log() -> None:
         pinned.close()
 
     assert overlay._active.undo_logs == []
+
+
+def test_transactions_let_other_threads_run_between_chunks_of_reads() -> None:
+    overlay, pauses = Overlay(DictState()), []
+    overlay.between_chunks = lambda: pauses.append(None)
+    for _ in range(3):
+        transaction = overlay.begin()
+        for _ in range(CHUNK_READS):
+            assert transaction.get(b"a") is overlay.get(b"a") is None
+
+    assert len(pauses) == 3
