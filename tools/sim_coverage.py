@@ -33,7 +33,7 @@ PARTS: Final = {
 """The files of each part of the report."""
 
 NOT_COUNTED: Final = (
-    r"if TYPE_CHECKING:",
+    r"if (not )?TYPE_CHECKING:",
     r"^\s*\.\.\.$",
     r"raise (AssertionError|SafetyViolation)",
     r"assert_never\(",

@@ -19,6 +19,7 @@ import msgspec
 from huton.sim.events import EVENTS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.faults.kinds import FAULTS, TIER_BY_FAULT
+from huton.sim.mix import DEFAULT_PROFILES, fresh_schedule
 from huton.sim.options import SECOND
 from huton.sim.pairwise import CampaignCoverage
 from huton.sim.profile import load_profile
@@ -43,18 +44,6 @@ SEEDS_PER_CHUNK: Final = 8
 COVERAGE_TIME_MIN_NS: Final = 5000 * SECOND
 """The total simulated time after which a campaign (a series of runs) must have seen every expected event."""
 
-DEFAULT_PROFILES: Final = (
-    *("contest", "locks", "swarm", "members", "flaky-net", "disk", "churn", "tiny-queues", "comebacks", "long-tails"),
-    *("contest", "retries", "locks", "members", "mixtures", "swarm", "leader-hunt", "members", "comebacks", "disk"),
-    *("laggards", "mixtures", "members"),
-    *("big-snapshots", "clocks", "programs", "caches", "partitions"),
-)
-"""The profiles (kinds of run) that a campaign uses in rotation by default. Mutation testing uses them too.
-
-The fastest profiles come first. Profiles that find few bugs per run are listed more than once, so that they run more
-often.
-"""
-
 
 @attrs.frozen(kw_only=True)
 class CampaignConfig:
@@ -66,6 +55,7 @@ class CampaignConfig:
         nodes: the number of members, or None to derive it from the seed.
         duration_ns: the length of each run, in virtual time.
         beyond_model: whether faults may do more damage than the protocol tolerates.
+        mix: whether to ignore the other settings, and give each seed its run of the default mix (``huton.sim.mix``).
     """
 
     profiles: tuple[str, ...] = DEFAULT_PROFILES
@@ -73,9 +63,12 @@ class CampaignConfig:
     nodes: int | None = None
     duration_ns: int = 60 * SECOND
     beyond_model: bool = False
+    mix: bool = False
 
     def schedule(self, seed: int) -> Schedule:
         """Return the schedule (the options and faults of one run) generated from *seed*."""
+        if self.mix:
+            return fresh_schedule(seed)
         return draw_schedule(
             seed,
             profile=self.profiles[seed % len(self.profiles)],
@@ -92,6 +85,8 @@ class CampaignConfig:
         The result lists each fault that the selected profiles (kinds of run) can inject, and each event that starts or
         ends one of those faults. If the profiles can inject every available fault, the result lists all events.
         """
+        if self.mix:
+            return (*EVENTS, *FAULTS)
         faults = [name for name in FAULTS if TIER_BY_FAULT.get(name, self.tier) == self.tier]
         templates = [template for name in self.profiles for template in load_profile(name).templates]
         named = {name for template in templates for name in (*template.do, *template.when, *template.until)}

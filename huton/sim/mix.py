@@ -6,12 +6,23 @@ from typing import Final
 
 import attrs
 
-from huton.sim.campaign import DEFAULT_PROFILES
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND
 from huton.sim.schedule import Schedule
 
-__all__ = ["MIX", "fresh_schedule"]
+__all__ = ["DEFAULT_PROFILES", "MIX", "fresh_schedule", "fresh_settings"]
+
+DEFAULT_PROFILES: Final = (
+    *("contest", "locks", "swarm", "members", "flaky-net", "disk", "churn", "tiny-queues", "comebacks", "long-tails"),
+    *("elections", "retries", "locks", "reconfigurations", "mixtures", "moments", "leader-hunt", "catch-ups"),
+    *("full-disks", "laggards", "restarts", "recoveries", "versions", "tails"),
+    *("big-snapshots", "clocks", "programs", "caches", "partitions"),
+)
+"""The profiles (kinds of run) that a campaign uses in rotation by default. Mutation testing uses them too.
+
+The fastest profiles come first. Profiles that find few bugs per run are listed more than once, so that they run more
+often.
+"""
 
 
 @attrs.frozen
@@ -30,8 +41,8 @@ SHORT_CORE: Final = Rotation(
     "core",
     5 * SECOND,
     (
-        *("elections", "reconfigurations", "catch-ups", "full-disks", "moments", "versions"),
-        *("elections", "reconfigurations", "catch-ups", "moments", "recoveries"),
+        *("elections", "reconfigurations", "catch-ups", "full-disks", "moments", "versions", "restarts", "tails"),
+        *("elections", "reconfigurations", "catch-ups", "moments", "recoveries", "versions", "caches"),
     ),
 )
 SHORT_WIRE: Final = Rotation("wire", 5 * SECOND, ("reconnects", "moments", "reconnects", "full-disks", "reconnects"))
@@ -40,10 +51,15 @@ MIX: Final = (*(SHORT_CORE,) * 3, CORE, *(SHORT_CORE,) * 2, SHORT_WIRE, CORE, *(
 """Consecutive seeds use these rotations in turn. A short run costs about a quarter of the events of a long one."""
 
 
-def fresh_schedule(seed: int) -> Schedule:
-    """Return the schedule of *seed* in the default mix."""
+def fresh_settings(seed: int) -> tuple[str, str, int]:
+    """Return the profile, the tier and the duration of *seed* in the default mix."""
     cycles, position = divmod(seed, len(MIX))
     rotation = MIX[position]
     turn = cycles * MIX.count(rotation) + MIX[:position].count(rotation)
-    profile = rotation.profiles[turn % len(rotation.profiles)]
-    return draw_schedule(seed, profile=profile, tier=rotation.tier, duration_ns=rotation.duration_ns)
+    return rotation.profiles[turn % len(rotation.profiles)], rotation.tier, rotation.duration_ns
+
+
+def fresh_schedule(seed: int) -> Schedule:
+    """Return the schedule of *seed* in the default mix."""
+    profile, tier, duration_ns = fresh_settings(seed)
+    return draw_schedule(seed, profile=profile, tier=tier, duration_ns=duration_ns)

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
-from itertools import chain, count
+from itertools import chain, count, islice
 from pathlib import Path
 from resource import RUSAGE_SELF, getrusage
 from statistics import median
@@ -23,6 +23,7 @@ import attrs
 
 from huton.base.text import read_text
 from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
+from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
@@ -50,6 +51,9 @@ CONFIG_BY_TIER: Final = {
 
 The runs are short, because many short runs hit rare race conditions more often than a few long runs do.
 """
+
+MIX_RUNS_PER_ROUND: Final = 2
+"""How many runs of the default mix, which are mostly short, follow each pair of a generated and a saved run."""
 
 SAVED_SCHEDULES_DIR: Final = PACKAGE_DIR.parent / "sim" / "schedules"
 
@@ -136,6 +140,8 @@ def mutant_runner(*, first_seed: int = 0, budget_s: int = BUDGET_S) -> Callable[
 def failing_schedule(result: MutantResult) -> Schedule:
     """Return the schedule (the options and faults) of the run that failed."""
     name, _, seed = result.run.partition(" with seed ")
+    if name.startswith("mix seed "):
+        return fresh_schedule(int(name.removeprefix("mix seed ")))
     if name.startswith("seed "):
         return CONFIG_BY_TIER[result.mutant.tier].schedule(int(name.removeprefix("seed ")))
     schedule = read_schedule(read_text(SAVED_SCHEDULES_DIR / name))
@@ -212,10 +218,13 @@ def _iter_schedules(saved: Sequence[Path], tier: str, first_seed: int) -> Iterat
             for name, schedule in schedules
         ),
     )
+    mix_seeds = (seed for seed in count(first_seed) if fresh_settings(seed)[1] == tier)
     for seed in count(first_seed):
         yield f"seed {seed}", CONFIG_BY_TIER[tier].schedule(seed)
         if schedules:
             yield next(replays)
+        for mix_seed in islice(mix_seeds, MIX_RUNS_PER_ROUND):
+            yield f"mix seed {mix_seed}", fresh_schedule(mix_seed)
 
 
 def _search_seeds(saved: Sequence[Path], mutant: Mutant, first_seed: int, budget_s: float) -> dict[str, object]:

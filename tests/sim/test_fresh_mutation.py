@@ -8,10 +8,13 @@ import pytest
 from click.testing import CliRunner
 
 from huton.sim.__main__ import main
+from huton.sim.campaign import CampaignConfig
+from huton.sim.cli.failures import rerun_arguments
 from huton.sim.fresh_mutation import sample_mutants
 from huton.sim.mix import fresh_schedule
 from huton.sim.mutant_probes import TRIGGERED, probed_sources
 from huton.sim.mutants import Mutant, MutantEdit, find_mutants, mutated_sources
+from huton.sim.schedule import read_schedule
 
 SOURCE = """\
 LIMIT = 3
@@ -78,6 +81,17 @@ def test_a_sample_depends_only_on_its_seed() -> None:
 def test_the_default_mix_has_both_tiers() -> None:
     """A mutant's ``tier`` is a hint, so fresh runs must cover both tiers without it."""
     assert {fresh_schedule(seed).options.tier for seed in range(8)} == {"core", "wire"}
+
+
+def test_a_campaign_of_the_mix_names_a_command_that_repeats_each_run(tmp_path: Path) -> None:
+    """The command must spell out the profile, the tier and the time that the seed chose."""
+    for seed in (0, 6):
+        arguments = [*rerun_arguments(CampaignConfig(mix=True), seed), "--save", str(tmp_path / "run.jsonl")]
+        assert CliRunner().invoke(main, arguments).exit_code == 0
+        assert read_schedule((tmp_path / "run.jsonl").read_text()) == CampaignConfig(mix=True).schedule(seed)
+    refused = CliRunner().invoke(main, ["campaign", "--seeds", "1", "--mix", "--tier", "wire"])
+    assert refused.exit_code == 2
+    assert "--mix cannot be combined" in refused.output
 
 
 @pytest.mark.parametrize("options", [["--fresh", "--budget", "5"], ["--events", "5"], ["--seed", "1"]])

@@ -43,7 +43,7 @@ CLOCK_RATE_MAX: Final = 4
 
 
 class ReadFreshness(Check):
-    """A read sees every write that was acknowledged before the read started."""
+    """A read sees every entry that any member had committed before the read started."""
 
     name = "read-freshness"
     source = "Raft thesis §6.4"
@@ -52,7 +52,7 @@ class ReadFreshness(Check):
         if index < acknowledged_index:
             raise self.violation(
                 f"{member.name} serves a read at index {index}, but entry {acknowledged_index} was "
-                "acknowledged before the read started"
+                "committed before the read started"
             )
 
 

@@ -113,7 +113,7 @@ class CheckHooks(CheckInfo):
     def on_read_served(self, member: SimMember, index: Index, acknowledged_index: int) -> None:
         """Called when *member* serves a linearizable read at *index*.
 
-        *acknowledged_index* is the highest log index of any write that was acknowledged before the read started.
+        *acknowledged_index* is the highest log index that was committed or acknowledged before the read started.
         """
 
     def on_scan(self, member: SimMember, index: Index, view: ScanObservation) -> None:

@@ -64,6 +64,11 @@ FRESH_SEEDS: Final = 1
     show_default="a mixture",
     help="Kind of run. Repeat the option to rotate through several profiles.",
 )
+@click.option(
+    "--mix",
+    is_flag=True,
+    help="Let each seed choose its profile, tier and time, as `mutants --fresh` does. Most runs are short.",
+)
 @jobs_option
 @tier_option
 @nodes_option
@@ -88,6 +93,7 @@ def campaign(
     *,
     seeds: range,
     profiles: tuple[str, ...],
+    mix: bool,
     jobs: int,
     tier: str,
     nodes: int | None,
@@ -105,6 +111,10 @@ def campaign(
     config = CampaignConfig(
         profiles=tuple(profiles), tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model
     )
+    if mix:
+        if config != CampaignConfig():
+            raise click.UsageError("--mix cannot be combined with --profile, --tier, --nodes, --time or --beyond-model")
+        config = CampaignConfig(mix=True)
     stats = CampaignStats(expected_events=config.expected_events)
     try:
         journal_file = None if journal is None else CampaignJournal(journal, config)

@@ -10,6 +10,7 @@ import click
 
 from huton.base.text import read_text
 from huton.sim.campaign import CampaignConfig
+from huton.sim.mix import fresh_settings
 from huton.sim.options import SECOND, format_duration
 from huton.sim.runner import RunReport
 from huton.sim.schedule import Schedule, read_schedule, write_schedule
@@ -56,6 +57,9 @@ def format_verdict(report: RunReport) -> str:
 
 def rerun_arguments(config: CampaignConfig, seed: int) -> list[str]:
     """Return the command-line arguments that rerun *seed*."""
+    if config.mix:
+        profile, tier, duration_ns = fresh_settings(seed)
+        config = CampaignConfig(profiles=(profile,), tier=tier, duration_ns=duration_ns)
     profile = config.profiles[seed % len(config.profiles)]
     arguments = ["run", "--seed", str(seed), "--profile", profile, "--time", format_duration(config.duration_ns)]
     if config.tier != "core":

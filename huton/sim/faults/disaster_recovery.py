@@ -100,7 +100,7 @@ def restore_from_backup(world: BaseWorld, fault: Fault, member: SimMember) -> bo
         state.close()
         written.seek(0)
         backup = BackupReader(written)
-        records = dict(initial_state_records(backup.chunks(), backup.revision))
+        records = dict(initial_state_records(backup.records(), backup.revision))
         check.check_restored_backup(member, index, cluster_time, records)
         _run_new_cluster(world, fault, member, records, check)
 

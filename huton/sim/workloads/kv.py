@@ -185,7 +185,8 @@ class KeyValueClient:
         If *scan_range* is given, also scan that range twice. One scan uses the same state as the read. The other uses a
         point-in-time view of the member's state that was opened before the read.
         """
-        called_at, answered = self._world.now, self._world.checks.run_state.acknowledged_index
+        run_state = self._world.checks.run_state
+        called_at, answered = self._world.now, max(run_state.acknowledged_index, len(run_state.committed_terms))
         replica = member.replica
         assert replica is not None
         if scan_range is None:
