@@ -20,6 +20,7 @@ from huton.base.cli_output import OutputCheckedGroup
 from huton.bench.backup import measure_backups_and_scrapes
 from huton.bench.clusters import parse_agent_command
 from huton.bench.compare import FAILURE_SIGNALS, compare, compare_with_redis
+from huton.bench.django_cache import format_django_cache, measure_django_cache
 from huton.bench.embedded import format_embedded, measure_embedded
 from huton.bench.growth import measure_growth
 from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases, plot_timeline
@@ -158,6 +159,22 @@ def redis_(rounds: int, seconds: float, directory: Path | None, json_file: Path 
     with _work_directory(directory) as work_dir:
         cases = compare_with_redis(work_dir, rounds, seconds)
     click.echo("\n".join(format_cases(cases)))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
+@main.command("django", epilog="\b\nExample:\n  python -m huton.bench django --rounds 15")
+@rounds_option(default=9)
+@seconds_option(default=0.1)
+@directory_option
+@json_option
+def django_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
+    """Compare Django cache backends: huton, diskcache and Redis.
+
+    Requires redis-server, and the packages from `pip install --group bench`.
+    """
+    with _work_directory(directory) as work_dir:
+        cases = measure_django_cache(work_dir, rounds, seconds)
+    click.echo("\n".join(format_django_cache(cases)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
 
 
