@@ -24,6 +24,9 @@ import huton
 from huton.cli.agent_process import free_addresses
 from huton.contrib.django import HutonCache, aget_node, encoding, get_node
 from huton.kv import limits
+from huton.kv.buckets import SetSizeLimit
+from huton.kv.commands import COMMAND_SINCE
+from huton.raft.types import DATA_VERSION
 
 pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")]
 
@@ -197,15 +200,6 @@ def test_a_value_that_is_too_large_is_reported(site: None, api: Any, alias: str,
     assert cache.get_many("abc") == {"a": 1, "c": 3}
 
 
-def test_the_cache_has_a_size_limit_by_default(cache: Any) -> None:
-    get_node().bucket("django").set_size_limit(None)
-    caches["default"]._buckets().limit_checked = False
-
-    cache.set("key", 1)
-
-    assert get_node().bucket("django").usage().size_limit == 256 << 20
-
-
 @pytest.mark.parametrize("engine", SESSION_ENGINES)
 def test_sessions_survive_eviction_and_clear(site: None, api: Any, engine: str) -> None:
     cache, store = api(caches["small"]), import_module(engine).SessionStore
@@ -294,3 +288,20 @@ def test_a_member_keeps_running_without_a_quorum(tmp_path: Path) -> None:
     with huton.sync.open(tmp_path / "b", name="b", bind=theirs, timeout=60, **member):
         cache.options.nodes.get().wait_ready(timeout=60)
         assert cache.get("key") is None
+
+
+def test_the_cache_works_without_a_limit_until_all_members_are_upgraded(
+    tmp_path: Path, api: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cache = HutonCache(tmp_path, {"OPTIONS": EMBEDDED})
+    bucket = cache.options.nodes.get().bucket("django")
+    with monkeypatch.context() as patch:
+        patch.setitem(COMMAND_SINCE, SetSizeLimit, DATA_VERSION + 1)
+        api(cache).set("key", 1)
+        api(cache).set("key", 2)
+        assert (cache.get("key"), bucket.usage().size_limit) == (2, None)
+    assert caplog.text.count("no size limit until all members are upgraded") == 1
+
+    api(cache).set("key", 3)
+
+    assert bucket.usage().size_limit == 256 << 20

@@ -1,0 +1,32 @@
+"""The cache works in Celery's prefork workers. ``nox -s django-backend`` installs Celery and runs this file."""
+
+from __future__ import annotations
+
+import pickle
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+import huton
+from huton.cli.agent_process import wait_for
+from tests.contrib.django.servers import TIMEOUT_S, running, start
+
+APP: Final = "tests.contrib.django.celery_app"
+
+
+@pytest.mark.parametrize("open_before_fork", ["", "yes"])
+def test_prefork_workers_share_the_cache(open_before_fork: str, tmp_path: Path) -> None:
+    """Each worker process is replaced after five tasks."""
+    (tmp_path / "queue").mkdir()
+    send = f"python -c 'from {APP} import count; [count.delay() for _ in range(20)]'"
+    assert start(send, tmp_path, OPEN_BEFORE_FORK="").wait(TIMEOUT_S) == 0
+
+    worker = f"celery --app {APP} worker --pool prefork --concurrency 2 --max-tasks-per-child 5 --without-mingle"
+    with (
+        running(worker, tmp_path, OPEN_BEFORE_FORK=open_before_fork),
+        huton.sync.open(tmp_path / "data/django") as node,
+    ):
+        cache = node.bucket("django")
+        assert wait_for(lambda: cache.get(":1:tasks") == b"20", TIMEOUT_S)
+        assert len(pickle.loads(cache.get(":1:pids", b""))) >= 4
