@@ -19,4 +19,7 @@ running_items: Final[list[pytest.Item]] = []
 """The test that each active pytest session is running, innermost last."""
 
 SUMMARY_PROPERTY: Final = "huton_simulation"
-"""The name of the pytest user property that holds the statistics of a test's simulated runs."""
+"""The name of the pytest user property that holds the statistics of a test's simulated runs.
+
+The value is "" if the test asked for no random faults.
+"""

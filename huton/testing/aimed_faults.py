@@ -24,10 +24,11 @@ from huton.testing.event_log import ProgramEventLog
 
 __all__ = ["AimedFault", "AimedFaults", "CallSite", "find_call_sites", "generate_aimed_faults"]
 
-Moment = Literal["before", "during", "after"]
+Moment = Literal["before", "sending", "during", "after"]
 """The point of a call at which a fault starts.
 
-"during" applies only to writes. The write is then on its way to being committed, and the caller has no reply yet.
+"sending" and "during" apply only to writes. At "sending", the write has not reached another member yet. At "during", it
+has, so it will probably be committed, and the caller has no reply yet.
 """
 
 
@@ -100,7 +101,7 @@ SCENARIOS: Final = (
     Scenario("during", ("crash",), SHORT_MS + MEDIUM_MS, needs_write=True),
     # A call fails or times out, and has no effect.
     Scenario("before", ("isolate", "partition"), MEDIUM_MS + LONG_MS[:2]),
-    Scenario("before", ("isolate", "partition", "stall_disk", "fill_disk"), LONG_MS, needs_write=True),
+    Scenario("sending", ("isolate", "partition"), MEDIUM_MS + LONG_MS[:2], needs_write=True),
     # The process crashes between two calls: after or before the code between them.
     Scenario("before", ("crash",), SHORT_MS + LONG_MS[:2]),
     Scenario("after", ("crash",), SHORT_MS + LONG_MS[:2]),
@@ -114,9 +115,10 @@ SCENARIOS: Final = (
 
 EXTRA_SCENARIOS: Final = (
     Scenario("before", ("pause",), SHORT_MS + MEDIUM_MS),
+    Scenario("before", ("stall_disk", "fill_disk"), MEDIUM_MS + LONG_MS),
     Scenario("before", ("ring", "break_links", "flaky", "slow_disk", "sync_error"), SHORT_MS + LONG_MS),
 )
-"""Scenarios that only delay a program, which matters mostly together with another fault. They start at random calls."""
+"""Scenarios that seldom expose a bug that ``SCENARIOS`` misses. They start only at random calls."""
 
 SINGLE_FAULT_PROBABILITY: Final = 0.75
 """The share of the runs in the first pass that get no second fault, which could mask the first one."""
@@ -128,7 +130,10 @@ CHANCES: Final = (0.6, 0.3, 0.15)
 """The values of ``AimedFault.chance`` from which each fault picks one."""
 
 OUTLASTED_TTL_MAX_S: Final = 120
-"""A long pause is extended to outlast the last TTL that its member's programs set, unless that TTL exceeds this."""
+"""A long pause is extended to outlast every TTL up to this length that its member's programs have set."""
+
+TTL_MARGIN_NS: Final = 10 * SECOND
+"""The time that other programs get between the end of a TTL and the end of an extended pause."""
 
 AMOUNTS: Final = {"flaky": 0.3, "slow_disk": 200.0}
 
@@ -220,9 +225,9 @@ class AimedFaults:
         self._is_stopped = True
 
     def note_ttl(self, member: str, seconds: float) -> None:
-        """Record that a program on *member* passed a TTL of *seconds* to a call."""
+        """Record that a program on *member* has set a TTL of *seconds* on a key or a lock."""
         if 0 < seconds <= OUTLASTED_TTL_MAX_S:
-            self._ttl_by_member[member] = round(seconds * SECOND)
+            self._ttl_by_member[member] = max(self._ttl_by_member.get(member, 0), round(seconds * SECOND))
 
     def before_call(self, call: Call) -> bool:
         """Return whether a fault starts before *call*. If so, the caller must yield to the scheduler."""
@@ -236,8 +241,9 @@ class AimedFaults:
 
     def on_write(self, call: Call, command: bytes) -> None:
         """Possibly start a fault while *command*, which *call* has just submitted, is being replicated."""
-        fault = self._choose("during", call)
-        if fault is not None:
+        if (fault := self._choose("sending", call)) is not None:
+            self._event_log.when_logged(command, [call.member], partial(self._start, fault, call))
+        elif (fault := self._choose("during", call)) is not None:
             # Once another member has the write, the cluster can commit it without the caller's member.
             writers = [name for name in self._world.members if name != call.member] or [call.member]
             self._event_log.when_logged(command, writers, partial(self._start, fault, call))
@@ -263,7 +269,7 @@ class AimedFaults:
     def _inject(self, fault: AimedFault, call: Call) -> None:
         world = self._world
         # A write that was delayed until after its call ended is no longer a target.
-        if self._is_stopped or (fault.moment == "during" and call.outcome is not None):
+        if self._is_stopped or (fault.moment in ("sending", "during") and call.outcome is not None):
             return
         others = [name for name in world.members if name != call.member] or [call.member]
         # In a larger cluster, the two choices of ``other`` reach different members with each seed.
@@ -272,7 +278,7 @@ class AimedFaults:
         resolved = inject.resolve_targets(world, fault, world.members[call.member], other)
         assert resolved is not None, "an aimed fault needs no leader"
         if fault.do == "pause" and fault.for_ns >= LONG_MS[0] * MS:
-            extension_ns = max(0, self._ttl_by_member.get(call.member, 0) + 5 * SECOND - fault.for_ns)
+            extension_ns = max(0, self._ttl_by_member.get(call.member, 0) + TTL_MARGIN_NS - fault.for_ns)
             self.extension_ns += extension_ns
             resolved = attrs.evolve(resolved, for_ns=fault.for_ns + extension_ns)
         self._event_log.fault_targets[fault.id] = (fault.moment, call)

@@ -7,6 +7,7 @@ import io
 import pickle
 import re
 from collections.abc import Iterable, Mapping, Sized
+from datetime import date, datetime
 from inspect import isroutine
 from itertools import islice
 from math import inf
@@ -49,7 +50,7 @@ def format_call(receiver: object, method: str, args: tuple[object, ...], kwargs:
         return f"next({target})"
     texts = [_format_argument(value) for value in args[:ITEMS_MAX]] + ["..."] * (len(args) > ITEMS_MAX)
     texts += [f"{name}={_format_argument(value)}" for name, value in kwargs.items() if value is not None]
-    return f"{target}.{method}({', '.join(texts)})"
+    return f"{target}{'' if method == '__call__' else f'.{method}'}({', '.join(texts)})"
 
 
 def format_result(receiver: object, method: str, result: object) -> str:
@@ -94,6 +95,8 @@ def _format(value: object, depth: int) -> str:  # noqa: PLR0911  # one case for 
         return repr(round(value, 3))
     if value is None or isinstance(value, int):
         return repr(value)
+    if isinstance(value, date):
+        return f"{type(value).__name__}({value})"
     if not depth:
         return "..."
     if isinstance(value, dict):
@@ -179,7 +182,11 @@ class _Unpickled:
 
 
 class _InertUnpickler(pickle.Unpickler):
-    """Reads a pickle without importing or calling anything that it names."""
+    """Reads a pickle without importing the modules that it names, or running their code."""
 
-    def find_class(self, module: str, name: str) -> type[_Unpickled]:
+    def find_class(self, module: str, name: str) -> Any:
+        if module == "datetime" and name in ("date", "datetime"):
+            # Their state is binary, so only the real classes can show it. The time zone is left out.
+            real: Any = date if name == "date" else datetime
+            return lambda state, *_: real(state)
         return type(name, (_Unpickled,), {})

@@ -23,7 +23,7 @@ import trio.testing
 
 import huton
 from huton import aio, sync
-from huton.api import iteration
+from huton.api import iteration, memoize
 from huton.api.interrupt_cleanup import _GuardedExit
 from huton.api.simulation_hook import simulated_process
 from huton.bridge.trio_thread import LoopCall
@@ -44,7 +44,17 @@ SPECIAL_METHODS: Final = (
     *("__getitem__", "__setitem__", "__delitem__", "__contains__", "__len__"),
 )
 
-IGNORED_METHODS: Final = ("bucket", "lock", "transaction", "close", "aclose", "wait_ready", "status", "members")
+IGNORED_METHODS: Final = (
+    "bucket",
+    "lock",
+    "semaphore",
+    "transaction",
+    "memoize",
+    "close",
+    "wait_ready",
+    "status",
+    "members",
+)
 """Public methods that neither read nor write data."""
 
 BUFFERED_CLASSES: Final = re.compile(r"Transaction.|View|Iterator|AsyncMap")
@@ -104,6 +114,14 @@ def _replacements() -> Iterator[tuple[object, str, object]]:
         initialize(self, partial(_run_on_behalf_of, current_call.get(), function), wake)
 
     yield LoopCall, "__init__", pass_on_current_call
+    finish = memoize._finish
+
+    def finish_memoized(wrapper: Callable[..., Any], function: Callable[..., Any], **methods: Any) -> object:
+        receiver = Memoized(getattr(function, "__name__", ""))
+        recorded = {name: _recorded_function(method, receiver, name) for name, method in methods.items()}
+        return finish(_recorded_function(wrapper, receiver, "__call__"), function, **recorded)
+
+    yield memoize, "_finish", finish_memoized
 
 
 async def _run_on_behalf_of(call: Call | None, function: Callable[[], Awaitable[object]]) -> object:
@@ -132,13 +150,9 @@ class _RecordedMethod:
 
     def __call__(self, receiver: object, /, *args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
-        thread, process = current.thread, simulated_process.get()
-        if thread is None or thread.terminating or not isinstance(process, UserProcess):
+        recorder = _new_recorder(receiver, self._name, args, kwargs)
+        if recorder is None:
             return self._method(receiver, *args, **kwargs)
-        stack = _user_stack(sys._getframe(1))
-        if stack is None:
-            return self._method(receiver, *args, **kwargs)
-        recorder = _CallRecorder(process, thread, stack, receiver, self._name, args, kwargs)
         if self._is_async:
             return self._await(recorder, partial(self._method, receiver, *args, **kwargs))
         with recorder:
@@ -153,6 +167,46 @@ class _RecordedMethod:
 
 
 _recorded_method: Final = cache(_RecordedMethod)
+
+
+@attrs.frozen
+class Memoized:
+    """Stands for a memoized function as the receiver of a call. Such a function has no class to patch."""
+
+    name: str
+
+
+def _recorded_function(function: Callable[..., Any], receiver: object, method: str) -> Callable[..., Any]:
+    """Return a function that calls *function*, and records that as a call of *method* on *receiver*."""
+
+    def record(*args: Any, **kwargs: Any) -> Any:
+        recorder = _new_recorder(receiver, method, args, kwargs)
+        if recorder is None:
+            return function(*args, **kwargs)
+        with recorder:
+            recorder.result = function(*args, **kwargs)
+        return recorder.result
+
+    async def record_async(*args: Any, **kwargs: Any) -> Any:
+        recorder = _new_recorder(receiver, method, args, kwargs)
+        if recorder is None:
+            return await function(*args, **kwargs)
+        with recorder:
+            recorder.result = await function(*args, **kwargs)
+        return recorder.result
+
+    return record_async if iscoroutinefunction(function) else record
+
+
+def _new_recorder(
+    receiver: object, method: str, args: tuple[object, ...], kwargs: Mapping[str, object]
+) -> _CallRecorder | None:
+    """Return the recorder for the call that the calling wrapper received, or None if it is not a program's call."""
+    thread, process = current.thread, simulated_process.get()
+    if thread is None or thread.terminating or not isinstance(process, UserProcess):
+        return None
+    stack = _user_stack(sys._getframe(2))
+    return None if stack is None else _CallRecorder(process, thread, stack, receiver, method, args, kwargs)
 
 
 def _user_stack(frame: FrameType | None) -> tuple[SourceLine, ...] | None:
@@ -209,6 +263,7 @@ class _CallRecorder:
         call, aimed_faults = self._call, self._simulation.fault_plan.aimed_faults
         if self._is_target:
             call.on_write = partial(aimed_faults.on_write, call)
+            call.on_lease = partial(aimed_faults.note_ttl, call.member)
             if aimed_faults.before_call(call):
                 self._yield_to_fault()
             ttl = self._ttl.total_seconds() if isinstance(self._ttl, timedelta) else self._ttl

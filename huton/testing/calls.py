@@ -67,6 +67,7 @@ class Call:
         has_requests, has_writes: whether the call sent any request, and any write.
         request_errors: the names of the errors with which its requests failed because of a fault.
         writes: its write requests. Set only if the run has a ``Recording``.
+        on_lease: called with the TTL, in seconds, of each lock that the call requests.
         on_write: called with each encoded command that the call submits.
     """
 
@@ -87,6 +88,7 @@ class Call:
     has_writes: bool = False
     request_errors: list[str] = attrs.Factory(list)
     writes: list[RecordedRequest] = attrs.Factory(list)
+    on_lease: Callable[[float], object] | None = None
     on_write: Callable[[bytes], object] | None = None
 
     @property

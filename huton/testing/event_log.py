@@ -9,11 +9,12 @@ from huton.errors import NoLeader, OutcomeUnknown, Overloaded, RequestError, Sto
 from huton.raft.effects import Persist
 from huton.raft.state import RaftState
 from huton.raft.types import RequestId
-from huton.replica import Effect, Event, Submit
+from huton.replica import Effect, Event, Send, Submit
 from huton.sim.explain import Recording
 from huton.sim.faults.kinds import Fault
 from huton.sim.trace import Trace
 from huton.testing.calls import Call
+from huton.wire import ForwardWrites
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
@@ -92,7 +93,7 @@ class ProgramEventLog(Trace):
                 self._calls_by_request[member, id] = call
 
     def when_logged(self, command: bytes, members: Sequence[str], action: Callable[[], object]) -> None:
-        """Call *action* once, when one of *members* begins to write *command* to its log."""
+        """Call *action* once, when one of *members* begins to write *command* to its log, or forwards it."""
         self._log_waiters.append((command, members, action))
 
     # ------------------------------------------------------------------ called by the simulator
@@ -130,6 +131,8 @@ class ProgramEventLog(Trace):
 
     def _notify_log_waiters(self, name: str, effects: Sequence[Effect]) -> None:
         logged = [entry.data for effect in effects if isinstance(effect, Persist) for entry in effect.entries]
+        messages = [effect.message for effect in effects if isinstance(effect, Send)]
+        logged += [data for message in messages if isinstance(message, ForwardWrites) for _, data in message.requests]
         for waiter in list(self._log_waiters):
             command, members, action = waiter
             if name in members and any(command in data for data in logged):

@@ -93,10 +93,12 @@ def write_failure_page(failure: FailedRun, rows: Sequence[TimelineRow], test_id:
     """
     recording = failure.event_log.recording
     assert recording is not None
+    message = ": ".join(filter(None, (type(failure.error).__name__, str(failure.error))))
     explanation = Explanation(
-        title=": ".join(filter(None, (type(failure.error).__name__, str(failure.error))))[:TITLE_MAX],
+        title=message.partition("\n")[0][:TITLE_MAX],
         guarantee="",
         lines=(),
+        final_lines=tuple(message.splitlines()),
         in_user_code=True,
     )
     calls = [

@@ -60,11 +60,9 @@ class SearchProgress:
             summary += f"; faults affected a call in {self._disturbed_runs} ({counts})"
         elif self._has_faults:
             summary += "; no fault affected a call"
-        else:
-            summary += ' without random faults; pass faults="all" to inject them'
         if running_items:
-            running_items[-1].user_properties.append((SUMMARY_PROPERTY, summary))
-        else:
+            running_items[-1].user_properties.append((SUMMARY_PROPERTY, summary if self._has_faults else ""))
+        elif self._has_faults:
             _show(f"{self._name}: {summary}")
         if self._has_faults and not self._disturbed_runs:
             warnings.warn(

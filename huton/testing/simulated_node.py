@@ -181,6 +181,8 @@ class SimulatedBackend(InProcessBackend):
 
     def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
         core, call = self._simulated_core, current_call.get()
+        if call is not None and call.on_lease is not None:
+            call.on_lease(command.ttl / 1e9)
 
         def record_loss() -> None:
             if call is not None and lease.fence and not core.thread.terminating:

@@ -29,6 +29,7 @@ SLOW_CALL_NS: Final = 500 * MS
 
 MOMENT_TEXTS: Final = {
     "before": "just before {actor} calls {call}",
+    "sending": "while {actor} is sending the write {call}",
     "during": "after {actor} has sent the write {call}, and before the reply",
     "after": "just after {actor} has completed {call}, and before its next statement",
 }

@@ -48,6 +48,15 @@ def timeout_taken_for_failure(cluster: SyncCluster, is_fixed: bool) -> None:
     assert answer != "refused" or cluster.bucket("orders").get("7") is None
 
 
+def unknown_outcome_taken_for_success(cluster: SyncCluster, is_fixed: bool) -> None:
+    def save(node: huton.sync.Node) -> None:
+        with suppress(() if is_fixed else huton.OutcomeUnknown):
+            node.bucket("notes").set("first", b"hello")
+
+    cluster.start(save, on="n1").wait()
+    assert cluster.bucket("notes").get("first") == b"hello"
+
+
 def crash_between_two_writes(cluster: SyncCluster, is_fixed: bool) -> None:
     def register(node: huton.sync.Node) -> None:
         users = node.bucket("users", codec="pickle")
@@ -107,6 +116,7 @@ Example = Callable[[SyncCluster, bool], None]
 EXAMPLES: list[Example] = [
     retry_after_unknown_outcome,
     timeout_taken_for_failure,
+    unknown_outcome_taken_for_success,
     crash_between_two_writes,
     pause_beyond_a_long_ttl,
     stale_local_read,

@@ -308,10 +308,11 @@ function fillCalls() {
   for (const call of data.calls) {
     const row = table.tBodies[0].insertRow();
     add(row, "th", "", `${(call.at / 1e9).toFixed(3)}s`);
-    const cells = (call.actor ? columns : [""]).map(() => row.insertCell());
-    const cell = cells[call.actor ? columns.indexOf(columnOf(call)) : 0];
-    cell.className = `row-${call.kind}`;
-    if (!call.actor) cell.colSpan = Math.max(1, columns.length);
+    // A cell starts in its member's column and extends to the right edge, which leaves room for long calls.
+    const column = call.actor ? columns.indexOf(columnOf(call)) : 0;
+    for (let skipped = 0; skipped < column; skipped++) row.insertCell();
+    const cell = add(row, "td", `row-${call.kind}`);
+    cell.colSpan = Math.max(1, columns.length - column);
     const line = add(cell, "div", "");
     add(line, call.stack.length ? "code" : "span", "", call.text);
     if (call.outcome) add(add(line, "strong", "", " → "), "code", "", call.outcome).style.fontWeight = "inherit";

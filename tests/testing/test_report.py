@@ -1,0 +1,277 @@
+"""What a simulated test tells its user: the timeline of a failure, its page, the statistics and the handles."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime as dt
+import inspect
+import pickle
+import re
+import sys
+import time
+from contextlib import suppress
+from itertools import combinations
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+import huton
+from huton.sim.explain import Recording
+from huton.testing import IneffectiveFaultsWarning, SyncCluster, TestFailed, open_cluster, progress, simulate
+from huton.testing.call_format import format_result
+from huton.testing.failure_report import format_timeline, write_failure_page
+from huton.testing.seed_search import FailedRun, SeedSearch
+from huton.testing.timeline import TimelineRow, build_timeline, select_rows
+from tests.server.http.chromium import CHROMIUM, Chromium
+from tests.testing.test_aimed_faults import search_for, stale_local_read, timeout_taken_for_failure
+
+
+def record(program: Any, *, loop: Any = None, cut_off: bool = False) -> FailedRun:
+    """Run *program* on n2 in a test that fails afterwards, and return the recorded run."""
+
+    def test(cluster: SyncCluster) -> None:
+        programs = cluster.start(program, on="n2", loop=loop)
+        if cut_off:
+            cluster.sleep(1)
+            cluster.partition("n2", seconds=7)
+        programs.wait()
+        raise TestFailed("as planned")
+
+    return record_failure(SeedSearch(test, (), 0, 3, "trio", 600), "as planned")
+
+
+def record_failure(search: SeedSearch, message: str = "") -> FailedRun:
+    failure = search.find_first_failure(range(1, 101))
+    assert failure is not None
+    assert message in str(failure.error), failure.error
+    recorded = search.rerun(failure, Recording())
+    assert recorded is not None
+    return recorded
+
+
+def report_of(failure: FailedRun) -> str:
+    return "\n".join(format_timeline(build_timeline(failure.event_log, failure.world.now)))
+
+
+async def on_trio(node: huton.Node) -> None:
+    await node.bucket("users", codec="msgpack").set("ada", {"born": 1815})
+    await node.bucket("users", codec="msgpack").get("ada")
+
+
+async def on_asyncio(node: huton.aio.Node) -> None:
+    assert inspect.iscoroutinefunction(node.bucket("users").get)
+    await asyncio.gather(node.bucket("users", codec="msgpack").set("ada", {"born": 1815}))
+    await node.bucket("users", codec="msgpack").get("ada")
+
+
+def blocking(node: huton.sync.Node) -> None:
+    node.bucket("users", codec="msgpack").set("ada", {"born": 1815})
+    node.bucket("users", codec="msgpack").get("ada")
+
+
+@pytest.mark.parametrize(("program", "loop"), [(on_trio, "trio"), (on_asyncio, "asyncio"), (blocking, None)])
+def test_each_call_is_shown_once_with_its_values_and_source_line(program: Any, loop: Any) -> None:
+    lines, first = inspect.getsourcelines(program)
+    last = first + len(lines) - 1
+
+    report = report_of(record(program, loop=loop))
+
+    assert re.findall(r"on n2  test_report.py:(\d+)  (.*)", report.replace(", revision 1", "")) == [
+        (str(last - 1), "bucket('users').set('ada', {'born': 1815}) -> ok"),
+        (str(last), "bucket('users').get('ada') -> {'born': 1815}"),
+    ]
+    assert f"test_report.py:{last} in {program.__name__}: {lines[-1].strip()}" in report
+
+
+def test_locks_transactions_rate_limits_and_memoized_functions_are_shown() -> None:
+    def program(node: huton.sync.Node) -> None:
+        @node.bucket("cache", codec="json").memoize(ttl=5)
+        def double(number: int) -> int:
+            return 2 * number
+
+        with node.lock("job"), node.transaction() as transaction:
+            transaction.bucket("sums").increment("n", double(4))
+        node.rate_limit("ada", limit=5, per=60)
+
+    report = report_of(record(program))
+
+    for wanted in (
+        "enter lock('job') -> ok, fencing token",
+        "memoized('double')(4) -> 8",
+        "transaction.bucket('sums').increment('n', 8) -> 8",
+        "exit transaction -> ok",
+        "node.rate_limit('ada', limit=5, per=60) -> RateLimitResult(allowed=True",
+    ):
+        assert wanted in report
+
+
+def test_nothing_stays_patched() -> None:
+    before = dict(vars(huton.sync.Bucket))
+    record(blocking)
+
+    assert vars(huton.sync.Bucket) == before
+
+
+def test_committed_write_without_a_reply_is_pointed_out() -> None:
+    report = report_of(record_failure(search_for(timeout_taken_for_failure, kinds=("one_way",))))
+
+    assert re.search(r"!!! fault f1: .*\n.*after order on n2 has sent the write bucket\('orders'\).set", report)
+    assert re.search(r"-> cancelled\n *\(the write WAS committed", report)
+
+
+def test_lost_write_is_not_confused_with_its_retry() -> None:
+    def program(node: huton.sync.Node) -> None:
+        node.bucket("sums").delete("n")
+        time.sleep(1.1)
+        with suppress(huton.OutcomeUnknown):
+            node.bucket("sums").increment("n")
+        time.sleep(3)
+        assert node.bucket("sums").increment("n") == 1
+
+    assert re.search(r"OutcomeUnknown.*\n *\(the write was NOT committed", report_of(record(program, cut_off=True)))
+
+
+def test_stale_local_read_is_pointed_out() -> None:
+    report = report_of(record_failure(search_for(stale_local_read, kinds=("isolate",))))
+
+    assert re.search(r"get_local\('ada'\) -> b'valid'\n *\(a local read that may be stale: n2 is at", report)
+
+
+def test_polling_loop_is_collapsed() -> None:
+    def program(node: huton.sync.Node) -> None:
+        for _ in range(50):
+            node.bucket("jobs").get("a")
+            node.bucket("jobs").get("b")
+
+    report = report_of(record(program))
+
+    assert report.count("-> None") == 4
+    assert report.count("(49 times, until") == 2
+
+
+def test_long_timeline_keeps_the_rows_around_a_fault_and_the_end() -> None:
+    rows = [TimelineRow(number, "fault" if number == 100 else "call", str(number)) for number in range(1000)]
+
+    assert [row.text for row in select_rows(rows, 5)] == [
+        *("(99 of 1000 omitted)", "99", "100", "101", "(896 of 1000 omitted)", "998", "999")
+    ]
+
+
+class Explosive:
+    """Unpickling an instance would exit the process."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (sys.exit, ("now",))
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        ("größe".encode(), "b'größe'"),
+        (b"\xff\x00", "<2 bytes #ef8d>"),
+        (b"x" * 10**6, f"b'{'x' * 100}...'"),
+        (pickle.dumps({"on": dt.date(2026, 1, 2)}), "pickle({'on': date(2026-01-02)})"),
+        (pickle.dumps(Explosive()), "pickle(exit('now'))"),
+        (msgspec.msgpack.encode([1, "a"]), "msgpack([1, 'a'])"),
+        (list(range(100)), "[0, 1, 2, 3, 4, 5, 6, 7, and 92 more]"),
+    ],
+    ids=["text", "binary", "long", "pickle", "pickled call", "msgpack", "list"],
+)
+def test_values_are_decoded_and_shortened(value: object, text: str) -> None:
+    assert format_result(None, "get", value) == text
+
+
+@pytest.mark.real_time
+@pytest.mark.slow
+@pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
+def test_page_shows_programs_first_and_no_raw_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def program(node: huton.sync.Node) -> None:
+        for number in range(4):
+            time.sleep(0.4)
+            with suppress(huton.RequestError):
+                node.bucket("users").set(f"<i>{number}", pickle.dumps({"born": 1815}))
+
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    failure = record(program, cut_off=True)
+    page = write_failure_page(failure, build_timeline(failure.event_log, failure.world.now), "test")
+    assert page is not None
+
+    with Chromium(tmp_path) as browser:
+        browser.open(page.as_uri())
+        text = browser.wait_until("document.body?.innerText ?? ''", lambda text: "bucket" in text)
+        browser.run("document.getElementById('cluster').open = true; drawAll()")
+        boxes = browser.run(
+            "[...document.querySelectorAll('#lanes text')].map((text) => {"
+            "const box = text.getBBox(); return [text.textContent, box.x, box.x + box.width, box.y]})"
+        )
+        assert browser.console_errors == []
+
+    assert "bucket('users').set('<i>0', pickle({'born': 1815})) → ok" in text
+    assert "the network is partitioned" in text
+    assert "Voted for" not in text
+    assert "\\\\x" not in page.read_text().partition('id="data">')[2].partition("</script>")[0]
+    assert len(boxes) > 10
+    for one, other in combinations(boxes, 2):
+        assert abs(one[3] - other[3]) > 10 or one[2] <= other[1] or other[2] <= one[1], (one, other)
+
+
+# ------------------------------------------------------------------ statistics and progress
+
+
+def test_passing_search_reports_its_statistics_and_progress(request, monkeypatch) -> None:
+    shown: list[str] = []
+    monkeypatch.setattr(progress, "PROGRESS_INTERVAL_S", 0)
+    monkeypatch.setattr(progress, "_show", shown.append)
+
+    @simulate(seeds=3, faults="crash")
+    def passes(cluster: SyncCluster) -> None:
+        cluster.start(blocking, on="n1").wait()
+
+    passes()
+
+    assert [line.partition(",")[0] for line in shown] == ["passes: 1 of 3 seeds passed", "passes: 2 of 3 seeds passed"]
+    assert request.node.user_properties.pop()[1].startswith("3 runs passed; faults affected a call in 3 (")
+
+
+def test_search_whose_faults_affect_no_call_warns() -> None:
+    @simulate(seeds=2, faults="all")
+    def does_not_wait(cluster: SyncCluster) -> None:
+        cluster.start(blocking)
+
+    with pytest.warns(IneffectiveFaultsWarning, match="does_not_wait passed, but in none of its 2 runs"):
+        does_not_wait()
+
+
+# ------------------------------------------------------------------ handles
+
+
+async def name_after(node: huton.Node, seconds: float) -> str:
+    await trio.sleep(seconds)
+    return node.name
+
+
+@simulate(seeds=1)
+async def test_handle_waits_for_its_own_programs_and_returns_their_results(cluster: huton.testing.Cluster) -> None:
+    slow, fast = cluster.start(name_after, 30, on="n1"), cluster.start(name_after, 1, on=("n3", "n1"))
+
+    assert await fast == {"n3": "n3", "n1": "n1"}
+    assert (fast.done, slow.done) == (True, False)
+    with pytest.raises(TestFailed, match="not finished within 2 virtual seconds"):
+        await slow.wait(within=2)
+
+
+def test_start_rejects_wrong_arguments_at_once() -> None:
+    with open_cluster() as cluster:
+        for arguments, message in (
+            ((name_after,), "missing a required argument: 'seconds'"),
+            ((name_after, 1, 2), "too many positional arguments"),
+            ((name_after(None, 1),), "pass name_after without calling it"),
+            (("name_after",), "expected a function, got str"),
+        ):
+            with pytest.raises(huton.InvalidRequest, match=message):
+                cluster.start(*arguments)
+        with pytest.raises(huton.InvalidRequest, match="expected a member name"):
+            cluster.start(name_after, 1, on=1)
