@@ -60,8 +60,8 @@ class AimedFault(Fault):
     """
 
     moment: Moment
-    site: object
-    visit: int
+    site: object = None
+    visit: int = 0
     chance: float
     other: int
 
@@ -164,19 +164,20 @@ def generate_aimed_faults(
     if pairs:
         pass_number, position = divmod(seed - 1, len(pairs))
         scenario, site = KeyedRandom(pass_number).shuffled(pairs, "pairs")[position]
-        faults.append(_generate_fault(rng, 0, scenario, kinds, site))
+        # The first pass prefers a site's first call, because more of the test runs after it.
+        is_first = rng.chance(0.2 if pass_number else 0.75, "first visit")
+        visit = 1 if is_first else rng.between(1, site.visits, "visit")
+        faults.append(attrs.evolve(_generate_fault(rng, 0, scenario, kinds), site=site.key, visit=visit))
         if pass_number == 0 and rng.chance(SINGLE_FAULT_PROBABILITY, "single"):
             return faults
     scenarios = [scenario for scenario in SCENARIOS + EXTRA_SCENARIOS if {*scenario.kinds} & {*kinds}]
     if scenarios:
         for number in range(len(faults), 1 + rng.choice(RANDOM_FAULT_COUNTS, "aimed")):
-            faults.append(_generate_fault(rng, number, rng.choice(scenarios, "aimed", number), kinds, None))
+            faults.append(_generate_fault(rng, number, rng.choice(scenarios, "aimed", number), kinds))
     return [*faults, *others]
 
 
-def _generate_fault(
-    rng: KeyedRandom, number: int, scenario: Scenario, kinds: Sequence[str], site: CallSite | None
-) -> AimedFault:
+def _generate_fault(rng: KeyedRandom, number: int, scenario: Scenario, kinds: Sequence[str]) -> AimedFault:
     key = ("aimed", number)
     kind = rng.choice([kind for kind in scenario.kinds if kind in kinds], *key, "kind")
     target = NODE if scenario.other is None else OTHER
@@ -190,9 +191,6 @@ def _generate_fault(
         for_ns=rng.choice(scenario.durations_ms, *key, "for") * MS,
         amount=AMOUNTS.get(kind, 0.0),
         moment=scenario.moment,
-        site=None if site is None else site.key,
-        # The first visit is preferred, because more of the program runs after it.
-        visit=1 if site is None or rng.chance(0.4, *key, "first") else rng.between(1, site.visits, *key, "visit"),
         chance=rng.choice(CHANCES, *key, "chance"),
         other=scenario.other or 0,
     )
