@@ -353,19 +353,19 @@ MISTAKES: Final = (
         increment_once,
         check_sum,
         "partition isolate",
-        5,
+        2,
     ),
     Mistake("check, then act", check_then_act, claim_atomically, check_no_duplicates, "crash"),
-    Mistake("lock without fencing", write_unfenced, write_fenced, check_no_lost_updates, "pause", 25),
-    Mistake("stale cache fill", fill_cache_blindly, fill_cache_if_unchanged, check_caches, "slow_disk", 5),
+    Mistake("lock without fencing", write_unfenced, write_fenced, check_no_lost_updates, "pause", 6),
+    Mistake("stale cache fill", fill_cache_blindly, fill_cache_if_unchanged, check_caches, "slow_disk", 23),
     Mistake("read-modify-write", read_modify_write, increment_atomically, check_no_lost_updates, "crash"),
     Mistake("decision on a stale read", sell_by_stale_read, sell_atomically, check_no_double_sale, "isolate"),
     Mistake("non-atomic writes", transfer_in_two_steps, transfer_atomically, check_total_balance, "crash partition"),
     Mistake(
-        "work after the lease expired", work_past_lease, work_within_lease, check_no_duplicates, "pause isolate", 5
+        "work after the lease expired", work_past_lease, work_within_lease, check_no_duplicates, "pause isolate", 4
     ),
-    Mistake("action before recording it", send_then_record, record_then_send, check_no_duplicates, "crash", 10),
-    Mistake("ignored errors", ignore_errors, retry_errors, check_all_written, "all", 5),
+    Mistake("action before recording it", send_then_record, record_then_send, check_no_duplicates, "crash", 5),
+    Mistake("ignored errors", ignore_errors, retry_errors, check_all_written, "all", 3),
 )
 
 

@@ -36,7 +36,7 @@ def test_tutorial_bug_is_found() -> None:
         await cluster.finished()
         assert len(paid) == len(set(paid))
 
-    found = SeedSearch(test, ("crash", "partition"), 10, 3, "trio", 600).find_first_failure(range(24, 201))
+    found = SeedSearch(test, ("crash", "partition"), 10, 3, "trio", 600).find_first_failure(range(1, 101))
 
     assert found is not None
     assert isinstance(found.error, AssertionError)
