@@ -154,7 +154,7 @@ class CooperativeThread:
             stack = "".join(traceback.format_stack(frame)[-3:]) if frame is not None else ""
             raise StuckProgram(
                 f"{self.name} has not yielded for {STUCK_TIMEOUT_S:g} real seconds; it is computing or "
-                f"blocked in a real call at\n{stack}"
+                f"blocked in a real call, such as on a lock that was created outside the simulation, at\n{stack}"
             )
 
     def start_in(self, os_thread: threading.Thread) -> None:

@@ -16,7 +16,8 @@ try:
 except ImportError:
     HAS_TIME_MACHINE = False
 else:
-    HAS_TIME_MACHINE = True
+    # Versions before 3.0 also patch time.monotonic, which would disturb the test's real threads.
+    HAS_TIME_MACHINE = not hasattr(time_machine.escape_hatch.time, "monotonic")
 
 __all__ = ["START_UNIX_TIME_S", "patch_datetime", "wall_ns"]
 

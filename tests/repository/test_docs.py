@@ -54,6 +54,7 @@ SLOW: Final = {
         "membership",
         "processes",
         "simulator-inside",
+        "testing-web-apps",
         "tutorial",
         "tutorial-cluster",
         "workers",
