@@ -59,7 +59,6 @@ PAUSE_NS: Final = 60 * MS
 """The maximum pause between two calls in a transaction or a view."""
 
 LOCK_LOST: Final = Failed("lock-lost")
-CONFLICT: Final = Failed("conflict")
 
 
 class AppClient:
@@ -151,7 +150,8 @@ class _Operation:
         call, fence = self._draw.call(Bucket, self._draw.choice(WRITES)), self._choose_fence()
 
         def effect(store: StoreModel, applied: Applied) -> object:
-            return call.on(BucketModel(store, call.bucket)) if applied.unmet is None else LOCK_LOST
+            # The fence is the first condition, and ``LockSafety`` checks the verdict on it.
+            return LOCK_LOST if fence and applied.unmet == 0 else call.on(BucketModel(store, call.bucket))
 
         self._process.effect = effect
         outcome = await _outcome(call.on(Bucket(self._backend, call.bucket), holding=fence))

@@ -124,9 +124,9 @@ class BucketState:
         keep_ttl: bool,
     ) -> int:
         """Set all *items* or, if one of them fails a precondition, none."""
-        for old in map(self.find, items):
-            if only_if == ("present" if old is None else "absent"):
-                raise CompareFailed("only_if")
+        for key in items:
+            self._check_presence(key, only_if)
+            old = self.find(key)
             if revision is not None and not (revision == 0 if old is None else 0 < old.modified == revision):
                 raise CompareFailed("expected_revision")
         for key, value in items.items():
@@ -135,6 +135,10 @@ class BucketState:
             else:
                 self.put(key, value, self.expiry_after(ttl))
         return self.store.revision if items else 0
+
+    def _check_presence(self, key: bytes, only_if: str | None) -> None:
+        if only_if == ("present" if self.find(key) is None else "absent"):
+            raise CompareFailed("only_if")
 
     def add(self, key: bytes, amount: int, ttl: int | None) -> int:
         """Add *amount* to a counter."""
@@ -200,7 +204,8 @@ class BucketModel(BucketState):
         count, self.store.buckets[self.name] = self.count(), {}
         return count
 
-    def increment(self, key: bytes, amount: int = 1, ttl: float | None = None) -> int:
+    def increment(self, key: bytes, amount: int = 1, ttl: float | None = None, only_if: str | None = None) -> int:
+        self._check_presence(key, only_if)
         return self.add(key, amount, _ns(ttl))
 
     def expire(self, key: bytes, ttl: float, when: str | None = None, expected_revision: int | None = None) -> bool:

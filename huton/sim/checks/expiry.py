@@ -5,7 +5,7 @@ The leader deletes expired keys from storage with a command that is called a swe
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from huton.kv.expiry import next_sweep_time
@@ -64,14 +64,22 @@ class ExpiredKeysSwept(Check):
     source = "huton/kv/expiry.py"
     liveness = True
 
+    def pending_work(self) -> str:
+        # A cleared bucket is due at time 0, so the run must go on until the last one is swept.
+        return next((f"a sweep at {name}" for name, _ in self._overdue()), "")
+
     def on_run_end(self, history: Sequence[Operation]) -> None:
+        for name, late_ns in self._overdue():
+            raise self.violation(f"{name} still stores a key that expired {late_ns / SECOND:.1f} s ago")
+
+    def _overdue(self) -> Iterator[tuple[str, int]]:
+        """Yield each member whose next sweep is overdue, and by how long."""
         for name in () if self.world.quorum_lost else self.world.serving_members():
             replica = self.world.members[name].replica
             if replica is not None:
                 since = next_sweep_time(replica.state)
                 if since is not None and since + SWEEP_DELAY_MAX_NS < replica.cluster_time:
-                    late = (replica.cluster_time - since) / SECOND
-                    raise self.violation(f"{name} still stores a key that expired {late:.1f} s ago")
+                    yield name, replica.cluster_time - since
 
 
 class SweptUnderLoad(Check):

@@ -11,8 +11,9 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from huton.api.changes import Batch
+from huton.kv.commands import ENCODED_SWEEP
 from huton.errors import CommandFailed
-from huton.kv.keyspace import list_buckets, record_revisions, record_value, scan_with_expired
+from huton.kv.keyspace import record_revisions, record_value, scan_with_expired
 from huton.kv.machine import KeyValueMachine
 from huton.raft.types import RecoveredState, Snapshot
 from huton.sim.checks.base import Check
@@ -20,8 +21,7 @@ from huton.sim.run_state import RunState
 from huton.sim.workloads.watch import WatchClient
 from huton.sim.workloads.watch_model import WatchModel
 from huton.statemachine import ApplyContext, StateReader
-from huton.storage.interface import Identity
-from huton.storage.memory import MemoryStorage
+from huton.storage.memory import MemoryState
 from huton.storage.overlay import Overlay
 
 if TYPE_CHECKING:
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 __all__ = ["WatchCompleteness"]
 
 Records = dict[bytes, bytes]
+
+Content = dict[bytes, tuple[bytes, int]]
+"""The value and the revision of each key."""
 
 RevisionChanges = list[tuple[int, dict[bytes, bytes | None]]]
 """A list of (revision, changed records) pairs in ascending order. None marks a deleted record."""
@@ -53,18 +56,19 @@ class WatchCompleteness(Check):
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         self._enabled = world.options.workload.watchers > 0
-        self._keeps_full_history = world.options.recent_bytes_max >= 1 << 20
+        options = world.options
+        self._keeps_full_history = options.recent_bytes_max >= 1 << 20 and not options.limits.command_changes_bytes
         self._commands: list[tuple[ApplyContext, bytes]] = []
         self._applied_count = 0
         self._machine = KeyValueMachine()
-        self._overlay = Overlay(MemoryStorage(Identity("watched", bytes(16))).state())
-        # Per bucket: the current records, and the changes that each command made.
+        self._overlay = Overlay(MemoryState(dict(run_state.initial_state)))
+        # Per watched bucket: the current records, and the changes that each command made.
         self._content: dict[bytes, Records] = {}
         self._changes: dict[bytes, RevisionChanges] = {}
         # Per bucket and prefix: the number of the bucket's changes scanned so far, and those that match the prefix.
         self._filtered: dict[tuple[bytes, bytes], tuple[int, RevisionChanges]] = {}
         # Per watcher, its revision and the contents that it should have at that revision.
-        self._expected: dict[str, tuple[int, dict[bytes, tuple[bytes, int]]]] = {}
+        self._expected: dict[str, tuple[int, Content]] = {}
         self._newest: dict[str, int] = {}
         # Per process, the revision at which its change history starts, as long as no old changes have been evicted.
         self._history_start: dict[str, int] = {}
@@ -85,6 +89,10 @@ class WatchCompleteness(Check):
 
     def _catch_up(self) -> None:
         """Replay the commands that were applied since the last call."""
+        if not self._content:
+            for client in self.world.workloads_of(WatchClient):
+                self._content[client.model.bucket] = {}
+            self._record_changes(1, list(self._content))
         while self._applied_count < len(self._commands):
             context, command = self._commands[self._applied_count]
             self._applied_count += 1
@@ -95,14 +103,19 @@ class WatchCompleteness(Check):
             except CommandFailed:
                 continue
             transaction.commit()
-            for bucket in sorted({*self._content, *list_buckets(self._overlay)}):
-                before, now = self._content.get(bucket, {}), dict(scan_with_expired(self._overlay, bucket, b""))
+            touched = [bucket for bucket in self._content if bucket in command or command == ENCODED_SWEEP]
+            self._record_changes(context.revision, touched)
+
+    def _record_changes(self, revision: int, buckets: list[bytes]) -> None:
+        """Record how the replayed state of *buckets* has changed at *revision*."""
+        for bucket in buckets:
+            before, now = self._content[bucket], dict(scan_with_expired(self._overlay, bucket, b""))
+            if before != now:
                 changed: dict[bytes, bytes | None] = {
                     key: now.get(key) for key in sorted({*before, *now}) if before.get(key) != now.get(key)
                 }
-                if changed:
-                    self._content[bucket] = now
-                    self._changes.setdefault(bucket, []).append((context.revision, changed))
+                self._content[bucket] = now
+                self._changes.setdefault(bucket, []).append((revision, changed))
 
     def _changes_after(self, watcher: WatchModel, revision: int, last: int = REVISION_MAX) -> RevisionChanges:
         """Return the changes to the keys that *watcher* follows, for the revisions after *revision* up to *last*.
@@ -157,26 +170,50 @@ class WatchCompleteness(Check):
                 f"{label}: revision {revision} arrives after revision {newest if batch.reset else previous_revision}"
             )
         self._newest[watcher.name] = max(newest, revision)
-        if revision < last:
+        if revision < last or 0 < previous_revision < last:
             # The watcher resumed from an earlier revision.
             last, content = 0, {}
         if previous_revision and not batch.reset:
             expected = [at for at, _ in self._changes_after(watcher, previous_revision, revision)]
             delivered = [revision] if batch.changes else []
-            # Every watcher is notified when a bucket is cleared, even if no key matched its prefix.
-            if expected != delivered and (expected or any(change.kind != "cleared" for change in batch.changes)):
+            # The changes of a batch can leave the keys as they were: a transaction may create a key and delete it, and
+            # every watcher is notified when a bucket is cleared. The comparison of the contents covers such batches.
+            if expected != delivered and expected:
                 raise self.violation(
                     f"{label}: expected the changes of revisions {expected} after revision {previous_revision}, "
                     f"but the batch delivers those of revisions {delivered}"
                 )
-        for _, changed in self._changes_after(watcher, last, revision):
-            for key, record in changed.items():
-                if record is None:
-                    del content[key]
-                else:
-                    content[key] = (record_value(record), record_revisions(record)[1])
+            self._advance(watcher, content, last, previous_revision)
+            last = previous_revision
+            self._check_changes(label, batch, dict(content), with_previous=watcher.with_previous)
+        self._advance(watcher, content, last, revision)
         self._expected[watcher.name] = (revision, content)
         if watcher.known != content:
             raise self.violation(
                 f"{label}: expected {content} at revision {revision}, but the delivered changes give {watcher.known}"
             )
+
+    def _advance(self, watcher: WatchModel, content: Content, revision: int, last: int) -> None:
+        """Update *content*, the keys that *watcher* follows, from *revision* to the revision *last*."""
+        for _, changed in self._changes_after(watcher, revision, last):
+            for key, record in changed.items():
+                if record is None:
+                    del content[key]
+                else:
+                    content[key] = (record_value(record), record_revisions(record)[1])
+
+    def _check_changes(self, label: str, batch: Batch[bytes], content: Content, *, with_previous: bool) -> None:
+        """Check the kind, the revision and the previous value of each change, given the *content* before *batch*."""
+        for change in batch.changes:
+            old = content.pop(change.key, None)
+            if change.kind == "cleared":
+                content.clear()
+                continue
+            if change.value is not None:
+                content[change.key] = (change.value, change.mod_revision)
+            if change.kind == "set":
+                is_right = change.value is not None and change.mod_revision == batch.revision
+            else:
+                is_right = old is not None and content.get(change.key) == (old if change.kind == "ttl" else None)
+            if not is_right or change.previous != (old[0] if old is not None and with_previous else None):
+                raise self.violation(f"{label}: revision {batch.revision} delivers {change}, but the key was {old}")

@@ -16,6 +16,7 @@ from huton.api.watch_cursor import WatchCursor
 from huton.errors import RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.replica.watchers import Watcher
+from huton.sim.app.model import BUCKETS
 from huton.sim.options import MS
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.workloads.bank import BANKS
@@ -34,6 +35,9 @@ KV_PREFIXES: Final = ((BUCKET, b""), (BUCKET, b""), (BUCKET, b"k1"))
 TTL_PREFIXES: Final = ((TTL_BUCKET, b""), (TTL_BUCKET, b"e1"))
 BANK_PREFIXES: Final = ((BANKS[0], b""),)
 """Additional (bucket, key prefix) pairs that a watcher may watch if the run also has bank-transfer clients."""
+
+APP_PREFIXES: Final = ((BUCKETS[0], b""), (BUCKETS[0], b""), (BUCKETS[0], b"a"), (BUCKETS[1], b"b\xff"))
+"""Additional (bucket, key prefix) pairs for runs with app clients, whose commands change several keys at once."""
 
 POLL_TIMEOUT_NS: Final = 500 * MS
 """How long a watcher waits before it checks that its member's process is still running."""
@@ -66,6 +70,7 @@ class WatchClient:
         prefixes: list[tuple[bytes, bytes]] = [*KV_PREFIXES]
         prefixes += TTL_PREFIXES if workload.ttl_ns else ()
         prefixes += BANK_PREFIXES if workload.traders else ()
+        prefixes += APP_PREFIXES if workload.apps else ()
         self._world = world
         self.name: Final = f"w{number}"
         self.model: Final = WatchModel(self.name, *world.rng.choice(prefixes, "watched", self.name))
@@ -77,7 +82,7 @@ class WatchClient:
         world = self._world
         while True:
             self._count += 1
-            which, pause, batches, slow, keys, restart, *_ = world.rng.numbers("watch", self.name, self._count)
+            which, pause, batches, slow, keys, restart, previous, *_ = world.rng.numbers("watch", self.name, self._count)
             await self._pause(POLL_TIMEOUT_NS * pause // UINT32_RANGE // 4)
             names = world.serving_members()
             member = world.members[names[which * len(names) // UINT32_RANGE]]
@@ -88,7 +93,7 @@ class WatchClient:
             elif restart % 3 == 1:
                 # Resume at the start of the member's change history, where an off-by-one error would lose a change.
                 self.model.rewind(member.replica.history.compacted_revision)
-            called_at = world.now
+            called_at, self.model.with_previous = world.now, previous % 2 == 0
             try:
                 # Some watches stay open. Others close after a few batches of changes, and resume after the last batch.
                 await self._watch(member, batches % 10 if batches % 4 else 0, PAUSE_NS * (slow % 2), 1 + keys % 2)
@@ -99,7 +104,7 @@ class WatchClient:
 
     async def _watch(self, member: SimMember, batches: int, pause_ns: int, page_keys: int) -> None:
         world, backend, model = self._world, _SimWatchBackend(self._world, member, self.name), self.model
-        cursor = WatchCursor(backend, model.bucket, model.prefix, model.revision)
+        cursor = WatchCursor(backend, model.bucket, model.prefix, model.revision, previous=model.with_previous)
         cursor.page_keys = page_keys
         await cursor.open()
         self._trace_observation(member, model.revision)

@@ -24,6 +24,7 @@ class WatchModel:
         known: the value and revision of each key, as received.
         revision: the revision from which the watch resumes.
         complete: whether ``known`` is complete at that revision.
+        with_previous: whether the current watch has requested the previous values.
     """
 
     name: str
@@ -32,6 +33,7 @@ class WatchModel:
     known: dict[bytes, tuple[bytes, int]] = attr.Factory(dict)
     revision: int = 0
     complete: bool = False
+    with_previous: bool = False
     _history: list[tuple[int, dict[bytes, tuple[bytes, int]]]] = attr.Factory(list)
 
     def reset(self) -> None:
