@@ -211,7 +211,7 @@ class Options:
             progress is not required.
         election_timeout_ns, request_timeout_ns, append_bytes_max, inflight_messages_max, inflight_bytes_max,
             window_bytes_max, uncommitted_bytes_max, requests_max, requests_bytes_max, log_entries_kept, log_bytes_kept,
-            compact_entries, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and ``ReplicaConfig``.
+            compact_entries, results_bytes_max, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and ``ReplicaConfig``.
         patience: how long followers wait for a silent leader before an election, as a fraction of the election timeout.
         thrifty: whether to delay sending entries that no request is waiting for, as real nodes do. See
             ``huton.replica.outbox.outbox``.
@@ -258,6 +258,7 @@ class Options:
     uncommitted_bytes_max: int = 64 << 20
     requests_max: int = min_field(1, 65_536)
     requests_bytes_max: int = 256 << 20
+    results_bytes_max: int = 1 << 20
     log_entries_kept: int = 50_000
     log_bytes_kept: int = 64 << 20
     compact_entries: int = 512
@@ -298,7 +299,7 @@ class Options:
         """
         workload = self.workload
         others = PIPELINE_MAX * self.redis + self.programs + 4 * self.redis_guarantees
-        return self.requests_max <= workload.writes_max + workload.watchers + workload.apps + workload.traders + others
+        return self.requests_max <= workload.writes_max + workload.watchers + 3 * workload.apps + workload.traders + others
 
     @property
     def may_overload(self) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar, get_args
 import attrs
 import msgspec
 
-from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, ExpireCondition
+from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX, ExpireCondition
 from huton.kv.ttl import pack_time
 from huton.sim.app.commands import packed_expiry
 from huton.sim.app.model import BUCKETS, KEYS, NEVER, BucketModel, Stored, StoreModel
@@ -23,8 +23,16 @@ T = TypeVar("T")
 
 VALUES: Final = (b"", b"0", b"7", b"-3", b"07", b"1.50", b"%d" % INTEGER_MAX, b"%d" % (INTEGER_MAX + 1), b"x" * 60)
 TTLS_NS: Final = (1, 20 * MS, 100 * MS, 300 * MS, SECOND, 3 * SECOND, 3600 * SECOND)
-LONG_TTLS: Final = (pack_time(200 * 365 * 86_400 * SECOND), pack_time(1_000 * 365 * 86_400 * SECOND))
+LONG_TTLS: Final = tuple(pack_time(years * 365 * 86_400 * SECOND) for years in (200, 1_000, 200_000_000))
+"""TTLs that exceed the limit of the Python API, the range of nanoseconds, and the limit of all commands."""
+
 BOUNDS: Final = (*KEYS, b"", b"aa", b"c", b"\xff\xff")
+
+
+class _Blob(bytes):
+    """A subclass of ``bytes``, which the API accepts and converts."""
+
+    __slots__ = ()
 
 
 @attrs.frozen
@@ -104,7 +112,7 @@ class Draw:
 
     def key_count(self) -> int:
         """Return a number that is usually the number of keys in the operation's bucket."""
-        return len(self._store.live(self.bucket)) if self.below(3) else self.below(3)
+        return len(self._store.live(self.bucket)) if self.below(3) else self.choice((0, 1, 2, 3, 4, KEYS_MAX + 1))
 
     def ttl(self) -> int:
         """Return a TTL in nanoseconds."""
@@ -121,6 +129,18 @@ class Draw:
             elif parameter.default is Parameter.empty or self.below(5) < 2:
                 kwargs[parameter.name] = draw(self)
         return Call(self.any_bucket(), method, args, kwargs)
+
+    def invalid_call(self, kind: type, method: str) -> Call | None:
+        """Return a call of *method* with one invalid argument, or None if the method has no argument to spoil."""
+        call = self.call(kind, method)
+        names = [parameter.name for parameter in _parameters(kind, method) if parameter.name in INVALID]
+        if not names or call.kwargs.get("items") == {}:
+            return None
+        name = self.choice(names)
+        value = self.choice(INVALID[name])
+        if name == "keys" and name not in call.kwargs:
+            return attrs.evolve(call, args=value)
+        return attrs.evolve(call, kwargs={**call.kwargs, name: value})
 
     def struct(self, kind: type[T]) -> T:
         """Return a command or a condition of the class *kind*."""
@@ -153,6 +173,7 @@ _COMMON: Final[Mapping[str, Callable[[Draw], Any]]] = {
 
 ARGUMENTS: Final[Mapping[str, Callable[[Draw], Any]]] = {
     **_COMMON,
+    "set.value": lambda draw: draw.choice((bytes, _Blob))(draw.value()),
     "keys": lambda draw: draw.some_keys(0),
     "items": lambda draw: {key: draw.value() for key in draw.some_keys(0)},
     # A member that still knows data version 1, which has no TTLs, sends a plain write instead of "keep".
@@ -166,6 +187,21 @@ ARGUMENTS: Final[Mapping[str, Callable[[Draw], Any]]] = {
     "reverse": lambda draw: True,
 }
 """How to draw each parameter of a bucket method. An entry for ``method.name`` takes precedence."""
+
+INVALID: Final[Mapping[str, Sequence[Any]]] = {
+    "key": (b"", bytes(KEY_BYTES_MAX + 1), 7, None),
+    "keys": ((b"a", b""), (b"a",) * (KEYS_MAX + 1)),
+    "value": ("text", bytes(VALUE_BYTES_MAX + 1), None),
+    "items": ({b"a": 7}, {b"%d" % number: b"" for number in range(KEYS_MAX + 1)}),
+    "amount": (1.5, INTEGER_MAX + 1, 1 << 200),
+    "ttl": (-1, "soon", b"1", [1]),
+    "only_if": ("maybe", True),
+    "when": ("never",),
+    "expected_revision": (-1, "1"),
+    "start": (bytes(KEY_BYTES_MAX + 2), 7),
+    "limit": (-1, 1.5),
+}
+"""Values that a parameter of a bucket method must refuse with ``InvalidRequest``."""
 
 FIELDS: Final[Mapping[str, Callable[[Draw], Any]]] = {
     **_COMMON,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -39,6 +39,7 @@ class AppProcess(ProcessBackend):
         points: the states that the operation has read so far.
         effect: what the operation's write does to the model. The client sets it before the call.
         write: the submitted write, if any.
+        remote: if set, sends the write over RPC instead of submitting it in the member's process.
     """
 
     effect: Callable[[StoreModel, Applied], object]
@@ -48,6 +49,7 @@ class AppProcess(ProcessBackend):
         self._history = world.checks.run_state.app_history
         self.points: list[Point] = []
         self.write: Write | None = None
+        self.remote: Callable[[bytes], Awaitable[bytes]] | None = None
 
     def state(self) -> StateReader:
         replica = self._check_alive()
@@ -66,9 +68,9 @@ class AppProcess(ProcessBackend):
         if data in history.pending:
             raise AmbiguousWrite
         write = self.write = history.pending[data] = Write(self.effect)
-        history.submitted[data] = None
+        history.submitted[data] = True
         try:
-            return await self.send(data)
+            return await (self.remote or self._send)(data)
         except (CommandFailed, OutcomeUnknown):
             raise
         except RequestError as error:
@@ -79,8 +81,7 @@ class AppProcess(ProcessBackend):
             del history.pending[data]
             raise
 
-    async def send(self, data: bytes) -> bytes:
-        """Submit the command *data* to the member, and return its result."""
+    async def _send(self, data: bytes) -> bytes:
         outcome: Any = await self._request(lambda on_done: self._member.submit(data, on_done))
         result: bytes | Exception = outcome.result
         if isinstance(result, Exception):

@@ -17,19 +17,19 @@ from huton.api.transaction_buffer import TransactionBuffer
 from huton.errors import CommandFailed, Conflict, InvalidRequest, LockLost, NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv import commands
-from huton.kv.commands import KEYS_MAX, TransactionCommand, decode_result, encode_command
+from huton.kv.commands import ENCODED_SWEEP, KEYS_MAX, VALUE_BYTES_MAX, TransactionCommand, decode_result, encode_command
 from huton.kv.conditions import LockHeld
 from huton.kv.keyspace import KeyValue
 from huton.kv.locks import get_lock, is_abandoned
 from huton.kv.queries import BucketsQuery, TurnsQuery
 from huton.kv.results import FailureResult, TransactionResult
 from huton.kv.turns import turn_lock_name
-from huton.replica.sessions.table import RESULT_CACHE_FULL
 from huton.sim.app.arguments import Call, Draw
 from huton.sim.app.backend import AmbiguousWrite, AppProcess, EncodingBackend
 from huton.sim.app.commands import CONDITIONS, OPERATIONS, execute
 from huton.sim.app.history import Applied, Failed, Point
 from huton.sim.app.model import BUCKETS, BucketModel, StoreModel, TransactionModel
+from huton.sim.app.remote import RemoteWriter
 from huton.sim.option_types import MS, SECOND
 from huton.sim.violation import Violation
 from huton.sim.workloads.process import ProcessBackend, ProcessDied
@@ -58,6 +58,9 @@ LOCKS: Final = tuple(sorted(turn_lock_name((bucket, b"")) for bucket in BUCKETS)
 PAUSE_NS: Final = 60 * MS
 """The maximum pause between two calls in a transaction or a view."""
 
+SESSIONS_MIN: Final = 1_000
+"""A limit on sessions that no run reaches."""
+
 LOCK_LOST: Final = Failed("lock-lost")
 
 
@@ -74,6 +77,7 @@ class AppClient:
         self.name = f"a{number}"
         self._count = 0
         self.open = 0
+        self._writer = RemoteWriter(world)
         self._schedule_next()
 
     def _schedule_next(self) -> None:
@@ -97,7 +101,8 @@ class AppClient:
         """Start an operation on *member*; see ``ScriptedClient.perform``."""
         self._world.script.record_call(self.name, draw_key, number, member)
         self.open += 1
-        start_coroutine(_Operation(self._world, member, self.name, number).run(), lambda _: self._on_done())
+        operation = _Operation(self._world, member, self.name, number, self._writer)
+        start_coroutine(operation.run(), lambda _: self._on_done())
 
     def _on_done(self) -> None:
         self.open -= 1
@@ -107,7 +112,7 @@ class AppClient:
 class _Operation:
     """The operation with this *number* of the client called *client*."""
 
-    def __init__(self, world: BaseWorld, member: SimMember, client: str, number: int) -> None:
+    def __init__(self, world: BaseWorld, member: SimMember, client: str, number: int, writer: RemoteWriter) -> None:
         self._world = world
         self._member = member
         self._client = client
@@ -116,6 +121,9 @@ class _Operation:
         self._process = AppProcess(world, member, client)
         self._draw = Draw(world.rng, ("app", client, number), self._history.states[-1], self._process.data_version)
         self._backend = (EncodingBackend if self._draw.below(2) else ReplicaBackend)(self._process)
+        # In tier "wire", further sessions would evict those of the clients whose progress is checked.
+        if self._draw.below(3) == 0 and (world.options.tier == "core" or world.options.sessions_max >= SESSIONS_MIN):
+            self._process.remote = partial(writer.write, self._draw, member)
 
     async def run(self) -> None:
         """Run an operation of a random kind."""
@@ -125,7 +133,7 @@ class _Operation:
             *(self._transaction, self._transaction, self._command, self._command, self._command, self._lock_command),
         )
         try:
-            await self._draw.choice(kinds)()
+            await (self._draw.choice(kinds) if self._draw.below(20) else self._invalid_call)()
         except (ProcessDied, AmbiguousWrite, NotUpgraded):
             pass
         except InvalidRequest:
@@ -133,7 +141,8 @@ class _Operation:
                 raise
         except RequestError as error:
             is_write = self._process.write is not None
-            world.report_unserved(self._client, called_at, type(error).__name__, is_write=is_write)
+            if not (is_write and self._process.remote):  # A remote write is cancelled and delayed at random.
+                world.report_unserved(self._client, called_at, type(error).__name__, is_write=is_write)
 
     def _fail(self, evidence: str) -> Violation:
         return Violation("app-model", f"{self._client} at {self._member.name}: {evidence}")
@@ -171,8 +180,7 @@ class _Operation:
         if limits.cached_results_bytes:
             # The checks take a command for applied once it has a result, even if the session cannot cache that
             # result. So only a command that writes nothing may have a long result.
-            if draw.below(2):
-                command = commands.Get(draw.bucket, (draw.key,) * (20 + draw.below(20)))
+            self._fill_result_cache()
         elif draw.below(3):
             then, otherwise = some(tuple(OPERATIONS), (0, 1, 2, 3)), some(tuple(OPERATIONS), (0, 0, 1, 2))
             conditions = some(tuple(CONDITIONS), (0, 0, 1, 1, 2))
@@ -184,14 +192,41 @@ class _Operation:
         outcome = await _outcome(self._process.submit(encode_command(command)))
         self._check_write(command, _without_messages(decode_result(outcome)) if isinstance(outcome, bytes) else outcome)
 
+    def _fill_result_cache(self) -> None:
+        """Submit several reads with long results at once, without waiting for them."""
+        draw = self._draw
+        for count in range(40, 40 + draw.below(5)) if draw.version >= commands.Get.since else ():
+            command = encode_command(commands.Get(draw.bucket, (draw.key,) * count, values=False))
+            self._history.submitted[command] = False
+            self._member.submit(command, lambda outcome: None)
+
+    async def _invalid_call(self) -> None:
+        """Make a call with an invalid argument, or send a command that the RPC server must refuse."""
+        draw, process = self._draw, self._process
+        call: object
+        if process.remote is not None:
+            too_long = commands.Append(draw.bucket, draw.key, b"", VALUE_BYTES_MAX + 1)
+            call = draw.choice((b"not a command", ENCODED_SWEEP, encode_command(too_long)))
+            outcome = process.remote(call)
+        else:
+            call = draw.invalid_call(Bucket, draw.choice([name for name in METHODS if name not in ITERATORS]))
+            if call is None:
+                return
+            outcome = call.on(Bucket(self._backend, call.bucket))
+        try:
+            await outcome
+        except RequestError as error:
+            if process.remote is not None or (isinstance(error, InvalidRequest) and process.write is None):
+                return
+        raise self._fail(f"{str(call)[:200]} is not refused as invalid")
+
     def _check_write(self, call: object, outcome: object) -> None:
         """Check the *outcome* that the client has received for its write."""
         write = self._process.write
         assert write is not None
         if write.point is None:
             raise self._fail(f"{call} returns {outcome!r}, but was not applied")
-        is_cache_full = outcome == Failed(RESULT_CACHE_FULL) and self._world.options.limits.cached_results_bytes
-        if outcome != write.expected and not is_cache_full:
+        if outcome != write.expected:
             revision = write.point.revision
             raise self._fail(f"{call} returns {outcome!r} at revision {revision}, expected {write.expected!r}")
         self._history.acknowledged = max(self._history.acknowledged, write.point.revision)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv import commands, conditions, results
-from huton.kv.commands import TTL_NS_MAX, Operation, TransactionCommand
+from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, Operation, TransactionCommand
 from huton.kv.results import BAD_COMMAND, NOT_A_NUMBER, VALUE_TOO_LONG
 from huton.kv.ttl import LONG_TTL_SINCE, pack_time, unpack_time
 from huton.sim.app.model import NEVER, BucketModel, StoreModel
@@ -160,6 +160,8 @@ def execute(store: StoreModel, command: Operation | TransactionCommand, version:
         return OPERATIONS[type(command)](BucketModel(store, command.bucket), command)
     for part in (*command.conditions, *command.then, *command.otherwise):
         _check_version(part, version)
+    if sum(getattr(condition, "count", 0) for condition in command.conditions) > KEYS_MAX:
+        raise CommandFailed(BAD_COMMAND, "")
     holds = [_holds(store, condition, expired_keys_max) for condition in command.conditions]
     outcomes = []
     for operation in command.then if all(holds) else command.otherwise:

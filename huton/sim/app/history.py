@@ -73,13 +73,13 @@ class AppHistory:
     Attributes:
         states: the model's initial state, and its state after each command that changed it.
         pending: the writes that may still be applied, by command. Clients never have two equal commands pending.
-        submitted: all commands that the clients have submitted. The same command may be submitted again later.
+        submitted: whether the model follows each command that the clients have submitted. Commands may repeat.
         acknowledged: the highest revision of a write whose result has reached its client.
     """
 
     states: list[StoreModel] = attrs.Factory(lambda: [StoreModel()])
     pending: dict[bytes, Write] = attrs.Factory(dict)
-    submitted: dict[bytes, None] = attrs.Factory(dict)
+    submitted: dict[bytes, bool] = attrs.Factory(dict)
     acknowledged: int = 0
 
     def position(self, revision: int) -> int:

@@ -13,10 +13,11 @@ from typing import Final
 
 import attrs
 
-from huton.errors import CompareFailed, NotAnInteger
+from huton.errors import CommandFailed, CompareFailed, NotAnInteger
 from huton.kv.absence_marks import get_mark, mark_key
 from huton.kv.keyspace import KeyValue, record_expiry, record_revisions, record_value, scan_with_expired
-from huton.kv.ttl import unpack_time
+from huton.kv.results import BAD_COMMAND
+from huton.kv.ttl import LONG_TTL_NS_MAX, unpack_time
 from huton.sim.option_types import MS, SECOND
 from huton.statemachine import StateReader
 
@@ -111,6 +112,8 @@ class BucketState:
 
     def expiry_after(self, ttl: int | None) -> int:
         """Return when a key expires that gets *ttl* now. Times that exceed 63 bits are kept in milliseconds."""
+        if ttl is not None and ttl > LONG_TTL_NS_MAX:
+            raise CommandFailed(BAD_COMMAND, "ttl")
         expiry = NEVER if ttl is None else self.store.time + ttl
         return expiry // MS * MS if INTEGERS.stop <= expiry < NEVER else expiry
 
@@ -129,11 +132,12 @@ class BucketState:
             old = self.find(key)
             if revision is not None and not (revision == 0 if old is None else 0 < old.modified == revision):
                 raise CompareFailed("expected_revision")
+        expiry = self.expiry_after(ttl)
         for key, value in items.items():
             if keep_ttl:
                 self.update(key, value, ttl)
             else:
-                self.put(key, value, self.expiry_after(ttl))
+                self.put(key, value, expiry)
         return self.store.revision if items else 0
 
     def _check_presence(self, key: bytes, only_if: str | None) -> None:
@@ -153,10 +157,10 @@ class BucketState:
 
     def set_ttl(self, key: bytes, ttl: int | None, when: str | None, revision: int | None) -> bool:
         """Change the TTL of *key*. A *ttl* of 0 deletes the key, and None removes its TTL."""
-        old, expiry = self.find(key), self.expiry_after(ttl)
+        old = self.find(key)
         if old is None or (revision is not None and not 0 < old.modified == revision):
             return False
-        has_ttl = old.expiry != NEVER
+        has_ttl, expiry = old.expiry != NEVER, self.expiry_after(ttl)
         match when:
             case "no-ttl" | "endless":
                 allowed = not has_ttl

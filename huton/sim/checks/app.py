@@ -51,7 +51,7 @@ class AppModelCheck(Check):
         if context.revision <= self._last_revision:
             return
         self._last_revision = context.revision
-        if command != ENCODED_SWEEP and command not in history.submitted:
+        if command != ENCODED_SWEEP and not history.submitted.get(command):
             return
         point = Point(context.revision, context.cluster_time, context.cluster_time)
         before, store = history.at(point), history.at(point)

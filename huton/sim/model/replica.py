@@ -90,6 +90,7 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
             overlay_bytes_max=options.disk.overlay_bytes_max,
             requests_max=options.requests_max,
             requests_bytes_max=options.requests_bytes_max,
+            results_bytes_max=options.results_bytes_max,
             session_idle_ns=options.session_idle_ns,
             sessions_max=options.sessions_max,
             clients_idle_ns=options.session_idle_ns,
