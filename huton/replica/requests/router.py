@@ -18,7 +18,7 @@ from huton.replica.requests.forwarded import ForwardedRequests, is_forwarded
 from huton.replica.requests.read_your_writes import ReadYourWrites
 from huton.replica.requests.reads import PendingReads
 from huton.replica.requests.writes import UNLIMITED_BYTES, Leadership, PendingWrites
-from huton.replica.sessions.encoding import pack_outcomes
+from huton.replica.sessions.encoding import REGISTER_SESSION, pack_outcomes
 from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers, WriteOutcome
 
 __all__ = ["FORWARDING_MESSAGES", "RequestRouter"]
@@ -250,7 +250,8 @@ class RequestRouter:
         This node proposed the entry, with the proposal id *id*.
         """
         if is_forwarded(id):
-            send_all = self._applied.revisions.version < OMITTED_RESULTS_SINCE
+            # The sender can look up an omitted result only in a session, so it must receive the id of a new session.
+            send_all = self._applied.revisions.version < OMITTED_RESULTS_SINCE or entry.data == REGISTER_SESSION
             self.forwarded.reply_applied(
                 id, pack_outcomes(entry.data, outcomes), (index, entry.term), send_all=send_all
             )
