@@ -14,7 +14,7 @@ __all__ = ["DEFAULT_PROFILES", "MIX", "fresh_schedule", "fresh_settings"]
 
 DEFAULT_PROFILES: Final = (
     *("contest", "locks", "swarm", "members", "flaky-net", "disk", "churn", "tiny-queues", "comebacks", "long-tails"),
-    *("elections", "retries", "locks", "reconfigurations", "mixtures", "moments", "leader-hunt", "catch-ups"),
+    *("elections", "retries", "apps", "reconfigurations", "mixtures", "moments", "leader-hunt", "catch-ups"),
     *("full-disks", "laggards", "restarts", "recoveries", "versions", "tails"),
     *("big-snapshots", "clocks", "programs", "caches", "partitions"),
 )
@@ -45,9 +45,16 @@ SHORT_CORE: Final = Rotation(
         *("elections", "reconfigurations", "catch-ups", "moments", "recoveries", "versions", "caches"),
     ),
 )
+SHORT_API: Final = Rotation(
+    "core", 5 * SECOND, ("apps", "leases", "sessions", "apps", "leases", "sessions", "limiters")
+)
+SHORT_REMOTE: Final = Rotation("wire", 5 * SECOND, ("remote-clients",))
 SHORT_WIRE: Final = Rotation("wire", 5 * SECOND, ("reconnects", "moments", "reconnects", "full-disks", "reconnects"))
 
-MIX: Final = (*(SHORT_CORE,) * 3, CORE, *(SHORT_CORE,) * 2, SHORT_WIRE, CORE, *(SHORT_CORE,) * 3, SHORT_WIRE, WIRE)
+MIX: Final = (
+    *(SHORT_CORE, SHORT_CORE, SHORT_API, SHORT_CORE, CORE, SHORT_CORE, SHORT_API, SHORT_CORE, SHORT_WIRE),
+    *(CORE, SHORT_CORE, SHORT_API, SHORT_CORE, SHORT_REMOTE, SHORT_CORE, SHORT_WIRE, WIRE),
+)
 """Consecutive seeds use these rotations in turn. A short run costs about a quarter of the events of a long one."""
 
 

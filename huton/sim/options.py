@@ -299,7 +299,9 @@ class Options:
         """
         workload = self.workload
         others = PIPELINE_MAX * self.redis + self.programs + 4 * self.redis_guarantees
-        return self.requests_max <= workload.writes_max + workload.watchers + 3 * workload.apps + workload.traders + others
+        return (
+            self.requests_max <= workload.writes_max + workload.watchers + 3 * workload.apps + workload.traders + others
+        )
 
     @property
     def may_overload(self) -> bool:

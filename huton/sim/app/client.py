@@ -17,7 +17,14 @@ from huton.api.transaction_buffer import TransactionBuffer
 from huton.errors import CommandFailed, Conflict, InvalidRequest, LockLost, NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv import commands
-from huton.kv.commands import ENCODED_SWEEP, KEYS_MAX, VALUE_BYTES_MAX, TransactionCommand, decode_result, encode_command
+from huton.kv.commands import (
+    ENCODED_SWEEP,
+    KEYS_MAX,
+    VALUE_BYTES_MAX,
+    TransactionCommand,
+    decode_result,
+    encode_command,
+)
 from huton.kv.conditions import LockHeld
 from huton.kv.keyspace import KeyValue
 from huton.kv.locks import get_lock, is_abandoned

@@ -11,8 +11,8 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from huton.api.changes import Batch
-from huton.kv.commands import ENCODED_SWEEP
 from huton.errors import CommandFailed
+from huton.kv.commands import ENCODED_SWEEP
 from huton.kv.keyspace import record_revisions, record_value, scan_with_expired
 from huton.kv.machine import KeyValueMachine
 from huton.raft.types import RecoveredState, Snapshot

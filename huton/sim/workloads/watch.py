@@ -82,7 +82,9 @@ class WatchClient:
         world = self._world
         while True:
             self._count += 1
-            which, pause, batches, slow, keys, restart, previous, *_ = world.rng.numbers("watch", self.name, self._count)
+            which, pause, batches, slow, keys, restart, previous, *_ = world.rng.numbers(
+                "watch", self.name, self._count
+            )
             await self._pause(POLL_TIMEOUT_NS * pause // UINT32_RANGE // 4)
             names = world.serving_members()
             member = world.members[names[which * len(names) // UINT32_RANGE]]
