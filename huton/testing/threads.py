@@ -13,16 +13,13 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 import outcome
 import trio
 
-from huton.api.simulation_hook import simulated_process
+from huton.api.simulation_hook import SimulationHook, simulated_process
 from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
-
-if TYPE_CHECKING:
-    from huton.testing.simulation import UserProcess
 
 __all__ = ["THREAD_FUNCTIONS", "THREAD_METHODS", "SimulatedLock"]
 
@@ -70,11 +67,19 @@ class SimulatedLock:
         self.release()
 
 
-def _calling_process() -> UserProcess:
+class _Process(SimulationHook, Protocol):
+    """The part of ``UserProcess`` that this module uses."""
+
+    def start_thread(
+        self, function: Callable[[], object], os_thread: threading.Thread | None = None
+    ) -> CooperativeThread: ...
+
+
+def _calling_process() -> _Process:
     process = simulated_process.get()
     if process is None:
         raise NotSimulated("a simulated program cannot start a thread from an empty contextvars.Context")
-    return cast("UserProcess", process)
+    return cast("_Process", process)
 
 
 # ------------------------------------------------------------------ trio's worker threads
