@@ -91,7 +91,8 @@ def kill_node(data_dir: Path) -> None:
     """Kill the node process of *data_dir* and its standby, which have a process group of their own."""
     with suppress(FileNotFoundError, ProcessLookupError, ValueError):
         pid = node_pid(data_dir)
-        if Path(f"/proc/{pid}/cmdline").read_bytes().find(b"huton") >= 0:
+        # The node may have exited, and another process may have its pid by now.
+        if any(data_dir.resolve() in fd.resolve().parents for fd in Path(f"/proc/{pid}/fd").iterdir()):
             kill_group(os.getpgid(pid))
 
 
