@@ -43,6 +43,7 @@ PARALLEL = ("--numprocesses", str(3 * int(JOBS)), "--dist", "worksteal")
 NOT_SLOW = ("-m", "not slow and not long")
 
 VERSION_SENSITIVE_TESTS = (
+    *("tests/contrib/django/test_cache.py", "tests/contrib/django/test_checks.py"),
     *("tests/cli/test_signals.py", "tests/cli/test_streams.py", "tests/base/test_tls.py", "tests/api/test_config.py"),
     *("tests/bridge/test_aio.py", "tests/bridge/test_processes.py", "tests/bridge/test_sync.py"),
     *("tests/server/http/test_server.py", "tests/server/test_authentication.py", "tests/node/test_tls.py"),
@@ -408,6 +409,25 @@ def django(session: nox.Session) -> None:
     """Run Django's own Redis cache and session tests against an agent. Arguments go to Django's test runner."""
     session.install("-e", ".", "pip", "redis", "django")
     session.run("python", "-m", "tests.libraries.suites", "django", session.create_tmp(), *session.posargs)
+
+
+@nox.session(name="django-backend")
+def django_backend(session: nox.Session) -> None:
+    """Run Django's own cache and session tests against ``huton.contrib.django``, and use it in real servers and Celery.
+
+    Arguments go to Django's test runner instead.
+    """
+    session.install("-e", ".[django]", "pip", "celery", *group("quick"), *group("examples"))
+    session.run("python", "-m", "tests.contrib.django.suite", session.create_tmp(), *session.posargs)
+    if not session.posargs:
+        session.run("pytest", "tests/contrib/django/test_servers.py", "tests/contrib/django/celery_check.py")
+
+
+@nox.session(name="django-failover")
+def django_failover(session: nox.Session) -> None:
+    """Kill the leader under a Django site with three members and twelve workers. Pass the number of kills."""
+    session.install("-e", ".[django]", "gunicorn>=22")
+    session.run("python", "-m", "tests.contrib.django.failover", *session.posargs)
 
 
 def define_wheel_session(version: str) -> None:
