@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from huton.errors import CommandFailed, RemoteError, RequestError
-from huton.kv import commands, conditions, results
+from huton.kv import commands, conditions, rate_limits, results, semaphores
 from huton.kv.commands import decode_command
 from huton.kv.keyspace import record_expiry, record_value
 from huton.kv.locks import FREED
@@ -229,6 +229,16 @@ COMMAND_FORMATTERS: Final[Mapping[type, Callable[[Any], str]]] = {
     ),
     commands.Renew: lambda cmd: f"renew lock {format_value(cmd.name)}",
     commands.Release: lambda cmd: f"release lock {format_value(cmd.name)}",
+    semaphores.AcquirePermit: lambda cmd: (
+        f"{'acquire' if cmd.waits else 'try to acquire'} 1 of {cmd.permits} permits of {format_value(cmd.name)}"
+        f"{_format_ttl(cmd.ttl)}"
+    ),
+    semaphores.RenewPermit: lambda cmd: f"renew a permit of {format_value(cmd.name)}",
+    semaphores.ReleasePermit: lambda cmd: f"release a permit of {format_value(cmd.name)}",
+    rate_limits.Hit: lambda cmd: (
+        f"hit rate limit {format_value(cmd.name)} ({cmd.limit} per {_format_rounded_duration(cmd.period)}) "
+        f"with cost {cmd.cost}"
+    ),
 }
 
 
@@ -293,9 +303,16 @@ def format_outcome(result: Answer | LocalReadReady | ChangeFinished | None) -> s
     if isinstance(result.result, RequestError):
         return str(result.result) or type(result.result).__name__
     try:
-        return _format_command_result(results.decode_result(result.result))
+        decoded = results.decode_result(result.result)
     except RemoteError:
         return format_value(result.result)
+    return _format_hit_result(decoded) if isinstance(decoded, results.HitResult) else _format_command_result(decoded)
+
+
+def _format_hit_result(result: results.HitResult) -> str:
+    if result.retry_after:
+        return f"denied, retry after {_format_rounded_duration(result.retry_after)}"
+    return f"allowed, {result.remaining} remaining"
 
 
 def _format_command_result(result: results.CommandResult) -> str:
