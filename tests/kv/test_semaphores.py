@@ -132,11 +132,13 @@ def test_commands_match_the_model(steps: list[tuple[str, str, int, int]], permit
             promised, result = permit_available_at(world.state, NAME, token), world.apply(command)
             assert isinstance(result, LockResult)
             was_queued = token in [waiter.token for waiter in model.queue]
+            assert result.fence or model.is_available_from(command, result.until)
             assert result.fence == model.acquire(command, world.index)
             assert not was_queued or bool(result.fence) == (promised <= world.now)
             fences[client] = result.fence or fence
         assert all(len(model.holders) <= holder.request.permits for holder in model.holders)
         assert is_held(world, fence) == (model.holder(fence) is not None)
+        model.advance(world.now)  # The command may have left a queue that has missed its turn.
         stored = [record.as_of(world.now) for _, record in scan_semaphores(world.state)]
         assert [waiter.token for record in stored for waiter in record.queue] == [each.token for each in model.queue]
     world.advance_time(SWEEP_INTERVAL_NS_MAX)

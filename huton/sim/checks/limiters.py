@@ -63,11 +63,16 @@ class SemaphoreSafety(Check):
         elif isinstance(decoded, AcquirePermit):
             if isinstance(outcome, LockResult) and outcome.fence == context.revision:
                 self._check_grant(decoded, model)
+            elif isinstance(outcome, LockResult) and not outcome.fence:
+                self._check_refusal(decoded, outcome, model)
             matches = _is_lease(outcome, model, model.acquire(decoded, context.revision))
         elif isinstance(decoded, RenewPermit):
             matches = _is_lease(outcome, model, model.renew(decoded.token, decoded.fence))
         elif isinstance(decoded, ReleasePermit):
+            was_blocked = model.turn_at is None
             matches = outcome == ChangeResult(model.release(decoded.token))
+            if was_blocked and model.turn_at is not None and model.queue and not _wakes_waiters(context):
+                raise self.violation(f"{decoded!r} frees a permit, but does not wake the waiters of {model!r}")
         else:
             holder = model.holder(decoded.fence)
             matches = outcome == ChangeResult(holder is not None and model.release(holder.request.token))
@@ -90,6 +95,11 @@ class SemaphoreSafety(Check):
                 f"{request.label} acquires a permit of {request.name!r} {waited_ns / SECOND:g} s after it became free, "
                 f"but the first waiter in a healthy cluster must get it well within its claim window: {model!r}"
             )
+
+    def _check_refusal(self, request: AcquirePermit, outcome: LockResult, model: SemaphoreModel) -> None:
+        """Check the time until which *request* is refused. Waiters sleep until that time."""
+        if not model.is_available_from(request, outcome.until):
+            raise self.violation(f"{request!r} is refused until time {outcome.until}, but the model has {model!r}")
 
     def _check_guarded_write(self, command: TransactionCommand, outcome: TransactionResult) -> None:
         condition = command.conditions[0]
@@ -117,6 +127,11 @@ class SemaphoreSafety(Check):
                     raise self.violation(
                         f"{request.label} no longer wants a permit of {name!r}, but the model still has {model!r}"
                     )
+
+
+def _wakes_waiters(context: ApplyContext) -> bool:
+    """Return whether the command that was just applied has recorded a change for watchers."""
+    return len(context.changes) > 0 and context.changes.get(len(context.changes) - 1).revision == context.revision
 
 
 def _is_lease(outcome: object, model: SemaphoreModel, fence: int) -> bool:

@@ -74,6 +74,15 @@ class SemaphoreModel:
             self._change(self.holders, [*self.queue, request])
         return 0
 
+    def is_available_from(self, request: AcquirePermit, time: int) -> bool:
+        """Return whether *time* is the earliest time at which *request*, which holds no permit, would get one."""
+        granted = []
+        for now in (time - 1, time):
+            future = attr.evolve(self)
+            future.advance(max(now, self.now))
+            granted.append(future.acquire(request, 1) != 0)
+        return granted == [False, True]
+
     def renew(self, token: bytes, fence: int) -> int:
         """Renew a permit, and return its fencing token, or 0 if it is not held."""
         for holder in self.holders:

@@ -82,7 +82,12 @@ class LimiterClient(LockClient):
             )
             if lease.fence and again % 4 == 0:
                 await lease.acquire()  # Retry, as if the reply had been lost.
-            if lease.fence:
+            if lease.fence and again % 4 == 1 and command.ttl < PAUSE_MAX_NS:
+                # The holder stalls until its permit has expired, and then continues as if it still held the permit.
+                await sleeper.wake_at(sleeper.now() + command.ttl)
+                await submit(backend, RenewPermit(name, token, lease.fence), LockResult)
+                await self._guarded_write(backend, LockHeld(name, lease.fence), LATE_WRITE_NUMBER)
+            elif lease.fence:
                 self._held = lease, name, member, incarnation
                 run_in_background(self._keep_alive(lease))
                 run_in_background(lease.wait_for_expiry())
@@ -103,7 +108,7 @@ class LimiterClient(LockClient):
             if not (isinstance(error, Overloaded) and world.options.limits.lock_waiters):
                 world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)
         lease.end()
-        if abandon % 8 == 0 and not world.healed:
+        if abandon % (8 if lease.fence else 2) == 0 and not world.healed:
             self.abandoned_tokens[token] = None
         else:
             await lease.release()
