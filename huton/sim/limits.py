@@ -81,7 +81,6 @@ class LimitOptions:
     redis_flush_bytes: int = _limit("FLUSH_BYTES", "server.redis.connection")
     redis_batch_keys: int = _limit("BATCH_KEYS_MAX", "server.redis.write_batching", "server.redis.pipeline")
     redis_batch_bytes: int = _limit("BATCH_BYTES_MAX", "server.redis.write_batching")
-    redis_yield_keys: int = _limit("YIELD_THRESHOLD_KEYS", "server.redis.pipeline")
     redis_fast_path_bytes: int = _limit("SINGLE_COMMAND_BYTES_MAX", "server.redis.resp", "server.redis.fast_path")
 
 

@@ -211,7 +211,8 @@ class Options:
             progress is not required.
         election_timeout_ns, request_timeout_ns, append_bytes_max, inflight_messages_max, inflight_bytes_max,
             window_bytes_max, uncommitted_bytes_max, requests_max, requests_bytes_max, log_entries_kept, log_bytes_kept,
-            compact_entries, results_bytes_max, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and ``ReplicaConfig``.
+            compact_entries, results_bytes_max, session_idle_ns, sessions_max, recent_bytes_max: see ``RaftConfig`` and
+            ``ReplicaConfig``.
         patience: how long followers wait for a silent leader before an election, as a fraction of the election timeout.
         thrifty: whether to delay sending entries that no request is waiting for, as real nodes do. See
             ``huton.replica.outbox.outbox``.

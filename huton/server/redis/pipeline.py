@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import Final
 
 from huton.api.backend import linearizable_state, read_entries
 from huton.errors import InvalidRequest, RequestError
@@ -21,7 +22,7 @@ from huton.server.redis.write_batching import BATCH_KEYS_MAX, WriteBatch, batch_
 
 __all__ = ["OrderedRunner", "execute_run"]
 
-YIELD_THRESHOLD_KEYS: int = 32
+YIELD_THRESHOLD_KEYS: Final = 32
 """A command that reads more keys than this first yields to the event loop, so that other clients are not starved."""
 
 OrderedRunner = Callable[[Sequence[Callable[[], Awaitable[None]]]], Awaitable[None]]

@@ -39,6 +39,7 @@ class AppProcess(ProcessBackend):
         points: the states that the operation has read so far.
         effect: what the operation's write does to the model. The client sets it before the call.
         write: the submitted write, if any.
+        error: the last error that a request has raised, other than the failure of an applied command.
         remote: if set, sends the write over RPC instead of submitting it in the member's process.
     """
 
@@ -49,6 +50,7 @@ class AppProcess(ProcessBackend):
         self._history = world.checks.run_state.app_history
         self.points: list[Point] = []
         self.write: Write | None = None
+        self.error: RequestError | None = None
         self.remote: Callable[[bytes], Awaitable[bytes]] | None = None
 
     def state(self) -> StateReader:
@@ -71,14 +73,24 @@ class AppProcess(ProcessBackend):
         history.submitted[data] = True
         try:
             return await (self.remote or self._send)(data)
-        except (CommandFailed, OutcomeUnknown):
+        except CommandFailed:
             raise
         except RequestError as error:
+            self.error = error
+            if isinstance(error, OutcomeUnknown):
+                raise
             if write.point is not None:
                 raise Violation(
                     "nothing-written", f"{data!r} was applied at revision {write.point.revision}, but got {error!r}"
                 ) from None
             del history.pending[data]
+            raise
+
+    async def confirm_read(self) -> None:
+        try:
+            await super().confirm_read()
+        except RequestError as error:
+            self.error = error
             raise
 
     async def _send(self, data: bytes) -> bytes:

@@ -30,12 +30,14 @@ from huton.kv.keyspace import KeyValue
 from huton.kv.locks import get_lock, is_abandoned
 from huton.kv.queries import BucketsQuery, TurnsQuery
 from huton.kv.results import FailureResult, TransactionResult
+from huton.kv.ttl import LONG_TTL_SINCE
 from huton.kv.turns import turn_lock_name
 from huton.sim.app.arguments import Call, Draw
 from huton.sim.app.backend import AmbiguousWrite, AppProcess, EncodingBackend
 from huton.sim.app.commands import CONDITIONS, OPERATIONS, execute
-from huton.sim.app.history import Applied, Failed, Point
+from huton.sim.app.history import Applied, Failed, Point, outcome_of
 from huton.sim.app.model import BUCKETS, BucketModel, StoreModel, TransactionModel
+from huton.sim.app.redis import comparable, draw_redis_calls, execute_redis
 from huton.sim.app.remote import RemoteWriter
 from huton.sim.option_types import MS, SECOND
 from huton.sim.violation import Violation
@@ -136,7 +138,7 @@ class _Operation:
         """Run an operation of a random kind."""
         world, called_at, limits = self._world, self._world.now, self._world.options.limits
         kinds = (
-            *(self._write, self._write, self._write, self._read, self._read, self._view),
+            *(self._write, self._write, self._write, self._read, self._read, self._view, self._redis, self._redis),
             *(self._transaction, self._transaction, self._command, self._command, self._command, self._lock_command),
         )
         try:
@@ -198,6 +200,31 @@ class _Operation:
         self._process.effect = lambda store, applied: execute(store, command, applied.version, expired_keys_max)
         outcome = await _outcome(self._process.submit(encode_command(command)))
         self._check_write(command, _without_messages(decode_result(outcome)) if isinstance(outcome, bytes) else outcome)
+
+    async def _redis(self) -> None:
+        """Execute a Redis command, or several commands between MULTI and EXEC."""
+        draw, process, limits = self._draw, self._process, self._world.options.limits
+        if draw.version < LONG_TTL_SINCE or limits.result_bytes or limits.cached_results_bytes:
+            return  # The model does not know how commands fall back, or how large their results are.
+        calls = draw_redis_calls(draw)
+        pipeline = [call.arguments for call in calls]
+
+        def predict(store: StoreModel, applied: Applied | None = None) -> object:
+            replies = [outcome_of(partial(call.model, BucketModel(store, draw.bucket))) for call in calls]
+            return comparable(replies if len(calls) > 1 else replies[0])
+
+        process.effect = predict
+        reply = comparable(await execute_redis(process, draw.bucket, pipeline))
+        if process.error is not None:
+            raise process.error
+        if process.write is not None:
+            self._check_write(pipeline, reply)
+            return
+        self._check_fresh(pipeline)
+        point = process.points[-1]
+        store = self._history.at(point)
+        if reply != (expected := predict(store)) or store != self._history.at(point):
+            raise self._fail(f"{pipeline} returns {reply!r} without writing at revision {point.revision}: {expected!r}")
 
     def _fill_result_cache(self) -> None:
         """Submit several reads with long results at once, without waiting for them."""
