@@ -62,6 +62,7 @@ class Call:
         text: the receiver, the method and the arguments.
         outcome: the result or the error, or None while the call is in progress.
         is_disturbed: whether the call failed, timed out or was interrupted in a way that indicates a fault.
+        has_crashed: whether the program crashed during the call.
         remarks: facts that the program could not see, such as that its member was behind.
         open_requests: the number of the call's requests to its member that have no reply yet.
         has_requests, has_writes: whether the call sent any request, and any write.
@@ -82,6 +83,7 @@ class Call:
     ended_at: int | None = None
     outcome: str | None = None
     is_disturbed: bool = False
+    has_crashed: bool = False
     remarks: list[str] = attrs.Factory(list)
     open_requests: int = 0
     has_requests: bool = False

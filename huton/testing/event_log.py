@@ -14,7 +14,7 @@ from huton.sim.explain import Recording
 from huton.sim.faults.kinds import Fault
 from huton.sim.trace import Trace
 from huton.testing.calls import Call
-from huton.wire import ForwardWrites
+from huton.wire import ForwardWrites, WriteOutcome
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
@@ -54,6 +54,7 @@ class ProgramEventLog(Trace):
         entries: the events, in chronological order.
         disturbances: those of ``DISTURBANCES`` that have occurred.
         fault_targets: the moment and the call at which each aimed fault started, by the fault's id.
+        outcomes: the outcome of each applied write, by session and sequence number. Filled only with a *recording*.
     """
 
     def __init__(self, recording: Recording | None = None) -> None:
@@ -62,6 +63,8 @@ class ProgramEventLog(Trace):
         self.entries: Final[list[EventRecord]] = []
         self.disturbances: Final[set[str]] = set()
         self.fault_targets: Final[dict[str, tuple[str, Call]]] = {}
+        self.outcomes: Final[dict[tuple[int, int], WriteOutcome]] = {}
+        self._members: dict[str, SimMember] = {}
         self._open_calls: dict[Call, None] = {}
         self._calls_by_request: dict[tuple[str, RequestId], Call] = {}
         self._log_waiters: list[tuple[bytes, Sequence[str], Callable[[], object]]] = []
@@ -110,11 +113,13 @@ class ProgramEventLog(Trace):
             self.record(now, event, name)
         if event == "crashed":
             for call in [call for call in self._open_calls if call.member == name]:
+                call.has_crashed = True
                 self.end_call(now, call, "never returns, because the process crashed", "interrupted")
         if self.recording is not None:
             self.recording.on_event(now, event, name)
 
     def on_start(self, member: SimMember) -> None:
+        self._members[member.name] = member
         if self.recording is not None:
             self.recording.on_start(member)
 
@@ -124,6 +129,10 @@ class ProgramEventLog(Trace):
         if self.recording is None:
             return
         self.recording.on_step(now, name, event, effects, state)
+        if (replica := self._members[name].replica) is not None:
+            # A session soon discards its outcomes, so copy them now.
+            for number, session in replica.sessions.member_sessions.items():
+                self.outcomes.update({(number, sequence): outcome for sequence, outcome in session.results.items()})
         if isinstance(event, Submit):
             for (id, _), request in zip(event.requests, self.recording.steps[-1].started_requests, strict=True):
                 if (call := self._calls_by_request.pop((name, id), None)) is not None:

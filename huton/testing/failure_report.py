@@ -60,7 +60,7 @@ def explain_failure(
             ),
             *format_timeline(select_rows(rows, ROWS_MAX)),
             check_reproducible(failure, test_id, {seed_variable: seed_setting}, event_log_variable),
-            *([f"timeline: {page}"] if page is not None else []),
+            *([f"to see it: {page}"] if page is not None else []),
             f"to reproduce: {seed_variable}={seed_setting} python -m pytest '{test_id}'",
         )
     )

@@ -11,16 +11,18 @@ import attrs
 
 from huton.errors import OutcomeUnknown
 from huton.kv.bucket_writer import EXPIRED
+from huton.raft.types import RequestId
 from huton.replica import Answer
 from huton.sim.explain import Recording
-from huton.sim.explain.format_commands import format_value
+from huton.sim.explain.format_commands import format_outcome, format_value
 from huton.sim.explain.format_steps import format_fault
 from huton.sim.explain.recording import RecordedRequest
 from huton.sim.faults.kinds import Fault
 from huton.sim.options import MS, SECOND
-from huton.sim.viewer.data import commit_times
+from huton.sim.viewer.data import find_commits
 from huton.testing.calls import Call, SourceLine
 from huton.testing.event_log import ProgramEventLog
+from huton.wire import OutcomeStatus, WriteOutcome
 
 __all__ = ["TimelineRow", "build_timeline", "select_rows"]
 
@@ -61,18 +63,21 @@ class TimelineRow:
 def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
     """Return the rows for a run that ended at *end_ns*, in chronological order.
 
-    If *log* has a ``Recording``, the rows also show which unanswered writes were committed, and which keys expired.
+    If *log* has a ``Recording``, the rows also show which unanswered writes were applied, and which keys expired.
     """
-    recording, commits = log.recording, None
+    recording, fates = log.recording, None
     rows: list[TimelineRow] = []
     if recording is not None:
-        commits = {recording.requests[number]: at for number, at in commit_times(recording).items()}
+        fates = {
+            recording.requests[number]: _describe_commit(commit.at, log.outcomes.get((commit.session, commit.sequence)))
+            for number, commit in find_commits(recording).items()
+        }
         rows += _expiry_rows(recording)
     split_calls = _split_calls(log)
     for at, kind, actor, detail in log.entries:
         if isinstance(detail, Call):
             if kind == "call" or detail in split_calls:
-                rows.append(_call_row(at, detail, commits, is_start=kind == "call", is_split=detail in split_calls))
+                rows.append(_call_row(at, detail, fates, is_start=kind == "call", is_split=detail in split_calls))
         elif isinstance(detail, Fault):
             rows += _fault_rows(at, detail, log, end_ns)
         elif kind in ("crashed", "restarted"):
@@ -103,7 +108,7 @@ def _split_calls(log: ProgramEventLog) -> set[Call]:
 
 
 def _call_row(
-    at: int, call: Call, commits: dict[RecordedRequest, int] | None, *, is_start: bool, is_split: bool
+    at: int, call: Call, fates: dict[RecordedRequest, str] | None, *, is_start: bool, is_split: bool
 ) -> TimelineRow:
     row = TimelineRow(at, "call", call.text, call.actor, call.member, call.stack)
     if call.outcome is None:
@@ -118,22 +123,32 @@ def _call_row(
     row.remarks += call.remarks
     if call.request_errors and not any(name in row.outcome for name in call.request_errors):
         row.remarks.append(f"huton retried after {', '.join(dict.fromkeys(call.request_errors))}")
-    if commits is not None and call.writes and (call.is_disturbed or call.outcome is None):
-        row.remarks += _describe_write(call, call.writes[-1], commits.get(call.writes[-1]))
+    if fates is not None and _missed_reply(call):
+        row.remarks.append(fates.get(call.writes[-1], "the write was NOT applied before the run ended"))
     if call.is_disturbed or call.remarks:
         row.kind = "problem"
     return row
 
 
-def _describe_write(call: Call, write: RecordedRequest, committed_at: int | None) -> list[str]:
-    """Say what became of *write*, if *call* did not learn it."""
-    reply = write.result.result if isinstance(write.result, Answer) else None
-    is_in_time = write.completed_at is not None and call.ended_at is not None and write.completed_at <= call.ended_at
-    if is_in_time and not isinstance(reply, OutcomeUnknown) and "crashed" not in (call.outcome or ""):
-        return []
-    if committed_at is None:
-        return ["the write was NOT committed"]
-    return [f"the write WAS committed, at {committed_at / SECOND:.3f}s"]
+def _missed_reply(call: Call) -> bool:
+    """Return whether *call* did not learn what became of its last write."""
+    if not call.writes or (call.outcome is not None and not call.is_disturbed):
+        return False
+    write = call.writes[-1]
+    if not isinstance(write.result, Answer) or isinstance(write.result.result, OutcomeUnknown):
+        return True
+    return call.ended_at is None or (write.completed_at or 0) > call.ended_at or call.has_crashed
+
+
+def _describe_commit(at: int, outcome: WriteOutcome | None) -> str:
+    time = f"{at / SECOND:.3f}s"
+    if outcome is None:
+        return f"the write was committed at {time}"
+    if outcome.status is OutcomeStatus.DONE:
+        return f"the write WAS applied, at {time}: {format_outcome(Answer(RequestId(0), outcome.data))}"
+    return f"the write was NOT applied; the cluster rejected it at {time}" + (
+        outcome.message and f": {outcome.message}"
+    )
 
 
 def _fault_rows(at: int, fault: Fault, log: ProgramEventLog, end_ns: int) -> Iterator[TimelineRow]:

@@ -119,7 +119,7 @@ def test_committed_write_without_a_reply_is_pointed_out() -> None:
     report = report_of(record_failure(search_for(timeout_taken_for_failure, kinds=("one_way",))))
 
     assert re.search(r"!!! fault f1: .*\n.*after order on n2 has sent the write bucket\('orders'\).set", report)
-    assert re.search(r"-> cancelled\n *\(the write WAS committed", report)
+    assert re.search(r"-> cancelled\n *\(the write WAS applied, at .*: done", report)
 
 
 def test_lost_write_is_not_confused_with_its_retry() -> None:
@@ -131,7 +131,20 @@ def test_lost_write_is_not_confused_with_its_retry() -> None:
         time.sleep(3)
         assert node.bucket("sums").increment("n") == 1
 
-    assert re.search(r"OutcomeUnknown.*\n *\(the write was NOT committed", report_of(record(program, cut_off=True)))
+    assert re.search(r"OutcomeUnknown.*\n *\(the write was NOT applied", report_of(record(program, cut_off=True)))
+
+
+def test_rejected_write_without_a_reply_is_not_called_applied() -> None:
+    def program(node: huton.sync.Node) -> None:
+        with suppress(huton.CompareFailed):
+            node.bucket("jobs").set("a", b"mine", only_if="present", timeout=4)
+
+    def test(cluster: SyncCluster) -> None:
+        cluster.start(program, on="n2").wait()
+
+    report = report_of(record_failure(SeedSearch(test, ("one_way",), 10, 3, "trio", 600), "timed out"))
+
+    assert re.search(r"raises TimeoutError.*\n *\(the write was NOT applied; the cluster rejected it at", report)
 
 
 def test_stale_local_read_is_pointed_out() -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from huton.errors import CommandFailed, OutcomeUnknown, RequestError
 from huton.raft.effects import Persist
@@ -26,7 +26,7 @@ from huton.sim.viewer.marks import mark_rows, transfer_rows
 from huton.sim.world import World
 from huton.wire import ForwardWrites
 
-__all__ = ["commit_times", "page_data"]
+__all__ = ["Commit", "find_commits", "page_data"]
 
 STEPS_MAX: Final = 40_000
 """Maximum number of recorded steps that the HTML page includes, since the browser holds them all in memory.
@@ -210,7 +210,7 @@ def _request_rows(recording: Recording, start_ns: int) -> Iterator[list[Any]]:
     The row holds the client, the member and the result. It also holds the times at which the request started, took
     effect and completed.
     """
-    effects = commit_times(recording)
+    effects = {number: commit.at for number, commit in find_commits(recording).items()}
     for number, request in enumerate(recording.requests):
         if request.at < start_ns:
             continue
@@ -223,8 +223,16 @@ def _request_rows(recording: Recording, start_ns: int) -> Iterator[list[Any]]:
         yield [*link, result_text, effect, request.crashed_at, int(refused)]
 
 
-def commit_times(recording: Recording) -> dict[int, int]:
-    """Return the time at which each write was first known to be committed.
+class Commit(NamedTuple):
+    """The time at which a write was first known to be committed, and the write's session and sequence number."""
+
+    at: int
+    session: int
+    sequence: int
+
+
+def find_commits(recording: Recording) -> dict[int, Commit]:
+    """Return the commit of each write that was committed.
 
     The keys of the result are the writes' positions in ``recording.requests``.
     """
@@ -237,7 +245,7 @@ def commit_times(recording: Recording) -> dict[int, int]:
     logs: dict[str, dict[int, bytes]] = {}
     # Two members may submit the same command. The session identifies the submitter.
     owners: dict[int, str] = {}
-    found: dict[int, int] = {}
+    found: dict[int, Commit] = {}
     committed = 0
     for step in recording.steps:
         log = logs.setdefault(step.name, {})
@@ -255,7 +263,8 @@ def commit_times(recording: Recording) -> dict[int, int]:
                 for sequence, command in commands:
                     pending = waiting.get((owners.get(session, ""), command), [])
                     if (session, sequence) not in seen:
-                        found |= dict.fromkeys(_take_committed(recording.requests, pending, step.at), step.at)
+                        for number in _take_committed(recording.requests, pending, step.at):
+                            found[number] = Commit(step.at, session, sequence)
                     seen.add((session, sequence))
         committed = max(committed, step.after.commit)
     return found

@@ -261,7 +261,8 @@ function drawRequests() {
     const kind = `call${completedAt === null ? " open" : ""}${matches(text) ? " match" : ""}`;
     const length = Math.max(4, rightOf(end) - x);
     explain(draw(lanes, "rect", {class: kind, x, y, width: length, height: ROW - 5}), startedAt, text);
-    if (selected.length < 100) label(`asks ${node}: ${truncate(summary, 70)} → ${truncate(answer, 50)}`, x, [y + 24, y + 36, y + 10]);
+    // The table of calls already describes the requests of the user's programs.
+    if (!data.programs && selected.length < 100) label(`asks ${node}: ${truncate(summary, 70)} → ${truncate(answer, 50)}`, x, [y + 24, y + 36, y + 10]);
     if (refused && inView(end, end)) draw(lanes, "path", {class: "cross", d: `M${rightOf(end) - 8} ${y + 3}l6 6m0-6l-6 6`});
     if (effect !== null && inView(effect, effect)) draw(lanes, "path", {class: "effect", d: `M${xOf(effect)} ${y + 1}l5 5-5 5-5-5z`});
   }
