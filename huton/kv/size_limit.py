@@ -45,6 +45,7 @@ __all__ = [
     "LimitedBucket",
     "SizeAccount",
     "account_key",
+    "all_fit",
     "entry_size",
     "has_backlog",
     "limited_buckets",
@@ -287,6 +288,15 @@ def read_account(reader: StateReader, bucket: bytes) -> LimitedBucket | None:
     """Return the limit and the size of *bucket*, or None if it has no size limit."""
     record = reader.get(account_key(bucket))
     return None if record is None else _summarize(bucket, record)
+
+
+def all_fit(reader: StateReader, bucket: bytes, items: dict[bytes, bytes]) -> bool:
+    """Return whether no key in *items*, with its value, exceeds the size limit of *bucket*."""
+    record = reader.get_cached(account_key(bucket))
+    if record is None:
+        return True
+    limit = _summarize(bucket, record)[1]
+    return max([len(key) + len(value) for key, value in items.items()]) + KEY_OVERHEAD_BYTES <= limit
 
 
 def limited_buckets(reader: StateReader) -> Iterator[LimitedBucket]:

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 
 import attrs
 
-from huton.api.backend import put, submit
-from huton.errors import InvalidRequest, RequestError
+from huton.api.backend import ReadWriteBackend, put, submit
+from huton.errors import InvalidRequest, NoLeader, RequestError
 from huton.kv.commands import RevisionResult, Set, check_key, check_value
+from huton.kv.size_limit import all_fit
 from huton.server.redis.command_spec import CommandKind, LocalCommand, SetCommand, WriteCommand
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
@@ -58,8 +59,11 @@ class WriteBatch:
     validation_error: InvalidRequest | None = None
     started: bool = False
 
-    async def submit(self, session: RedisSession) -> None:
-        """Submit the write and wait for its result. Submission happens before this coroutine first suspends."""
+    async def submit(self, session: RedisSession, reader: ReadWriteBackend | None = None) -> None:
+        """Submit the write and wait for its result. Submission happens before this coroutine first suspends.
+
+        *reader* is the backend that knows the bucket's size limit, if the session's own backend cannot read.
+        """
         self.started = True
         if len(self.commands) == 1:
             [(action, command)] = self.commands
@@ -74,12 +78,27 @@ class WriteBatch:
             for key, value in action.items(command)
         }
         try:
+            _check_size_limit(reader or session.backend, session.bucket, changes)
             await put(session.backend, session.bucket, changes)
             self.reply = OK
         except RequestError as error:
             self.reply = session.server.error_reply(error)
             if isinstance(error, InvalidRequest):
                 self.validation_error = error
+
+
+def _check_size_limit(backend: ReadWriteBackend, bucket: bytes, changes: dict[bytes, bytes]) -> None:
+    """Check a merged write against the bucket's size limit, as far as this node knows the limit.
+
+    Raises:
+        InvalidRequest: a value is too large. The cluster would refuse all the merged commands because of that value.
+    """
+    try:
+        state = backend.state()
+    except NoLeader:
+        return  # The node is not in a cluster yet.
+    if not all_fit(state, bucket, changes):
+        raise InvalidRequest("a value exceeds the bucket's size limit")
 
 
 def batch_writes(run: Sequence[tuple[CommandKind | LocalCommand, Command]]) -> Sequence[WriteBatch]:

@@ -154,7 +154,7 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
     for batch in batch_writes(queued):
         parts = slice(position, position + len(batch.commands))
         if len(batch.commands) > 1:
-            start_coroutine(batch.submit(session), partial(_set_batch_replies, replies, parts, batch))
+            start_coroutine(batch.submit(session, backend), partial(_set_batch_replies, replies, parts, batch))
         if len(batch.commands) == 1 or batch.validation_error is not None:
             for number, (action, command) in enumerate(batch.commands, position):
                 start_coroutine(_execute_queued(session, action, command), partial(replies.__setitem__, number))
