@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from huton.errors import CorruptRecord, FormatTooNew
 from huton.kv.backup import BackupReader, backup_blocks, restored_records
-from huton.kv.commands import Clear, Command, Delete, Set, SetWithOptions, Sweep, encode_command
+from huton.kv.buckets import BucketUsage, bucket_usage
+from huton.kv.commands import Clear, Command, Delete, Set, SetSizeLimit, SetWithOptions, Sweep, encode_command
 from huton.kv.keyspace import KeyValue, count_keys, list_buckets, scan
 from huton.kv.machine import KeyValueMachine
 from huton.kv.ttl import pack_time
@@ -56,7 +57,7 @@ def back_up(state: StateReader, now: int = 0) -> bytes:
 
 
 def restore(backup: bytes) -> DictState:
-    records = list(restored_records(BackupReader(io.BytesIO(backup)).chunks(), DATA_VERSION))
+    records = list(restored_records(BackupReader(io.BytesIO(backup)).records(), DATA_VERSION))
     assert len(dict(records)) == len(records)
     return DictState(dict(records))
 
@@ -115,6 +116,21 @@ def test_any_flipped_byte_or_truncation_is_detected() -> None:
                 BackupReader(io.BytesIO(broken)).check()
     with pytest.raises(CorruptRecord, match=f"after the end .* byte {len(whole)}"):
         BackupReader(io.BytesIO(whole + b"\n")).check()
+
+
+def test_size_limits_are_restored() -> None:
+    """The restored bucket evicts in the original order. An empty bucket keeps its limit too."""
+    empty = [SetSizeLimit(b"empty%03d" % number, 1) for number in range(300)]
+    backup = back_up(apply_commands([*empty, SetSizeLimit(b"c", 260), Set(b"c", b"z", b"1"), Set(b"c", b"a", b"2")]))
+
+    state = Overlay(restore(backup))
+    state.change_count = 10_000  # ``apply_commands`` derives revisions from this count.
+    apply_commands([Sweep(), Set(b"c", b"m", b"3")], state=state)
+
+    assert backup.startswith(b"huton-backup 2\n")
+    assert [entry.key for entry in scan(state, b"c")] == [b"a", b"m"]
+    assert bucket_usage(state, b"c") == BucketUsage(2, 260, 260)
+    assert bucket_usage(state, b"empty299").size_limit == 1
 
 
 def test_missing_or_reordered_blocks_are_detected() -> None:
