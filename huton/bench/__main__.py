@@ -26,6 +26,7 @@ from huton.bench.growth import measure_growth
 from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases, plot_timeline
 from huton.bench.rpc import measure_rpc_clients
 from huton.bench.set_many import measure_set_many
+from huton.bench.size_limit import format_size_limit, measure_size_limit
 from huton.bench.soak import run_soak
 from huton.bench.transactions import measure_transactions
 from huton.bench.watch import measure_watches
@@ -193,6 +194,23 @@ def set_many_(rounds: int, seconds: float, etcd: str, directory: Path | None, js
         cases = measure_set_many(work_dir, rounds, seconds, etcd=etcd)
     click.echo("\n".join(format_cases(cases)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
+@main.command("size-limit", epilog="\b\nExample:\n  python -m huton.bench size-limit --rounds 1 --limit-mib 4")
+@rounds_option(default=3)
+@click.option("--limit-mib", type=click.FloatRange(0.01), default=16.0, show_default=True, help="The size limit.")
+@directory_option
+@json_option
+def size_limit_(rounds: int, limit_mib: float, directory: Path | None, json_file: Path | None) -> None:
+    """Compare a bucket that has a size limit with one that has none.
+
+    64 tasks write new keys with 100-byte values to an embedded node, until they have written ten times the limit.
+    Reports the write rate, and the disk and memory use along the way.
+    """
+    with _work_directory(directory) as work_dir:
+        cases = measure_size_limit(work_dir, rounds, int(limit_mib * (1 << 20)))
+    click.echo("\n".join(format_size_limit(cases)))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "limit_mib": limit_mib, "cases": cases})
 
 
 @main.command(

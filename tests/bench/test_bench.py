@@ -283,6 +283,12 @@ def test_generator_drives_etcd(tmp_path: Path) -> None:
 
 @pytest.mark.real_time
 @pytest.mark.slow
+def test_size_limit_end_to_end() -> None:
+    printed = bench("size-limit", "--rounds", "1", "--limit-mib", "0.01")
+    assert printed.count("of the write rate without a limit") == 3
+
+
+@pytest.mark.slow
 @needs_go
 @pytest.mark.skipif(not HAS_ETCD, reason="needs etcd-server and golang-etcd-server-dev")
 def test_set_many_end_to_end(tmp_path: Path) -> None:
