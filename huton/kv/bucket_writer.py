@@ -166,7 +166,7 @@ class BucketWriter:
             ValueTooLarge: see ``check_fits``. Nothing was written.
         """
         self.check_fits(items)
-        always_put = self._data_version == 1 or self.account is not None
+        account = self.account
         get, put = self._state.get, self._state.put
         prefix, name, revision, changes, size = self._prefix, self.name, self.revision, self._changes, HEADER.size
         new_key_header = HEADER.pack(size, STRING_KIND, revision, revision, 1)
@@ -174,7 +174,7 @@ class BucketWriter:
         for key, value in items.items():
             state_key = prefix + key
             old = get(state_key)
-            if (old is not None and old[0] != size) or always_put:
+            if (old is not None and old[0] != size) or self._data_version == 1:
                 self.put(key, self.get(key), value)
                 continue
             if old is None:
@@ -186,6 +186,8 @@ class BucketWriter:
                 record = next_header(old, revision) + value
             put(state_key, record)
             changes.record(revision, SET, name, key, new=record, old=old)
+            if account is not None:
+                account.replace(key, old, record)
 
     def expire(self, key: bytes, record: bytes, value: bytes, expiry: int) -> None:
         """Make *key* expire at *expiry*; 0 means never. *record* and *value* are the key's current record and value."""

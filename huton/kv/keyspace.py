@@ -15,7 +15,7 @@ Data version 1 has no bucket numbers. Its bucket records contain only the count,
 
 Existing buckets and keys keep their format until they are rewritten. Integers are big-endian. A bucket's keys are
 contiguous and in byte order. The "b" records list the buckets in byte order with their key counts, which are never 0: a
-bucket exists only while it has a key. The longest state key is 1 + 8 + 2 + 64 + 400 = 475 bytes.
+bucket exists only while it has a key. The longest of these state keys is 1 + 8 + 2 + 64 + 400 = 475 bytes.
 """
 
 from __future__ import annotations

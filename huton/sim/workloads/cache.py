@@ -35,15 +35,18 @@ LIMITS: Final = (500, 1_000, 2_000, 4_000, 12_000)
 """The size limits to choose from. Only the last one is large enough for a write to evict more keys than it must."""
 
 VALUE_BYTES: Final = (0, 0, 0, 10, 10, 100, 300, 900)
-TTLS_NS: Final = (1, 50 * MS, 300 * MS, 30_000 * MS)
+TTLS_NS: Final = (1, 1, 300 * MS, 30_000 * MS)
 """With the shortest TTL, the next write often finds expired keys before ``Sweep`` has removed them."""
 
 KEY_COUNTS: Final = (4, 16, 200)
 """A command draws its keys from one of these ranges, so that some keys are overwritten often."""
 
+FOLLOW_UP_NS: Final = 2 * MS
+"""The pause after the first command of an operation. The other commands then get a later log entry and timestamp."""
+
 
 def draw_cache_commands(numbers: Sequence[int], unique: int, *, has_limit: bool) -> list[Command]:
-    """Return random commands for the cache, to be submitted together.
+    """Return random commands for the cache, to be submitted without waiting for each other's results.
 
     Args:
         numbers: at least 12 random numbers.
@@ -59,13 +62,17 @@ def draw_cache_commands(numbers: Sequence[int], unique: int, *, has_limit: bool)
     ttl_ns = TTLS_NS[ttl % len(TTLS_NS)] + unique
     delete = Delete(CACHE_BUCKET, (keys[-1], b"%d" % unique))
     kind %= 40
+    sets = [Set(CACHE_BUCKET, key, value) for key, value in items]
     commands: list[Command]
-    if kind < (3 if has_limit else 12):
-        commands = [SetSizeLimit(CACHE_BUCKET, None if limit % 7 == 0 else LIMITS[limit % len(LIMITS)])]
-    elif kind < 14:
-        commands = [SetWithOptions(CACHE_BUCKET, items, ttl_ns)]
+    if kind < (5 if has_limit else 16):
+        # A bucket whose limit was removed has to be measured again, while the writes arrive.
+        size = LIMITS[limit % len(LIMITS)]
+        limits: Sequence[int | None] = ([None], [None, size], [None, size], [size], [size])[ttl % 5]
+        commands = [*(SetSizeLimit(CACHE_BUCKET, each) for each in limits), *sets]
+    elif kind < 18:
+        commands = [SetWithOptions(CACHE_BUCKET, items[:2], ttl_ns), *sets[2:]]
     elif kind < 24:
-        commands = [Set(CACHE_BUCKET, key, value) for key, value in items]
+        commands = [*sets]
     elif kind < 28:
         first = draws[0] % 150
         commands = [SetMany(CACHE_BUCKET, tuple((b"c%d" % key, b"%d" % unique) for key in range(first, first + 30)))]
@@ -131,8 +138,21 @@ class CacheClient:
             has_limit=read_account(replica.state, CACHE_BUCKET) is not None,
         )
         self.open += len(commands)
-        for command in commands:
-            self._submit(member, command)
+        self._submit(member, commands[0])
+
+        def follow_up() -> None:
+            for command in commands[1:]:
+                if member.replica is replica:
+                    self._submit(member, command)
+                else:
+                    self._on_done()
+
+        world.call_later(FOLLOW_UP_NS, follow_up)
+
+    def _on_done(self) -> None:
+        self.open -= 1
+        if not self.open:
+            self._schedule_next()
 
     def _submit(self, member: SimMember, command: Command) -> None:
         data, called_at = encode_command(command), self._world.now
@@ -145,8 +165,6 @@ class CacheClient:
                     self._world.checks.on_write_acknowledged(member, data)
             elif result is not None:
                 self._world.report_unserved(self.name, called_at, type(result).__name__, is_write=True)
-            self.open -= 1
-            if not self.open:
-                self._schedule_next()
+            self._on_done()
 
         member.submit(data, finish)
