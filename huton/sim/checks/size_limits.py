@@ -58,6 +58,8 @@ class CacheObserver:
                 self._watched[change.key] = None
         account = read_account(before, CACHE_BUCKET)
         is_measured = account is not None and account[2] is not None
+        if account is not None and (account[2] is None or account[2] > account[1]) and not has_backlog(before):
+            raise BrokenRule("has no background work scheduled for a bucket that is unmeasured or above its limit")
         model.evict(command, context.revision, self._watched, is_measured=is_measured)
         if len(self._watched) != len(model.keys):
             raise BrokenRule(f"told watchers of the keys {sorted(self._watched)}, expected {sorted(model.keys)}")
