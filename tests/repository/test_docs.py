@@ -99,7 +99,15 @@ NOT_RUN: Final = {
 AGENT: Final = "huton agent --name one --data-dir data/one --bind 127.0.0.1:0 --bootstrap --log-level warning &"
 
 SETUP: Final = dict.fromkeys(
-    ("docs/http.md", "docs/import-export.md", "docs/locks.md", "docs/redis.md", "docs/transactions.md"), AGENT
+    (
+        "docs/caching.md",
+        "docs/http.md",
+        "docs/import-export.md",
+        "docs/locks.md",
+        "docs/redis.md",
+        "docs/transactions.md",
+    ),
+    AGENT,
 )
 """Commands that run before the first block of pages that assume a running agent."""
 
