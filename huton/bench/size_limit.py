@@ -71,6 +71,7 @@ async def _overfill(directory: Path, case: str, limit: int, is_limited: bool) ->
                 else:
                     await bucket.set_many({_make_key(number * batch + offset): VALUE for offset in range(batch)})
 
+        started_at = cpu_before = 0.0
         for fill in range(FILLS):
             if fill == 1:
                 started_at, cpu_before = perf_counter(), process_time()
