@@ -5,12 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from huton.kv.keyspace import KeyValue, list_buckets, scan
-from huton.kv.size_limit import limited_buckets
 from huton.raft.types import Index
 from huton.replica.revisions import revision_record
 from huton.sim.checks.base import Check
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
-from huton.sim.workloads.cache import CACHE_BUCKET
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
 from huton.storage.interface import ClusterInfo
 from huton.storage.memory import DurableContents, MemoryState
@@ -83,7 +81,7 @@ class DisasterRecovery(Check):
         Args:
             cluster_time: the time from which remaining TTLs are measured.
             tail: the encoded commands of the log entries after *index*. A key is not compared if one of these commands
-                mentions it or clears its bucket, or may have evicted it.
+                mentions it or clears its bucket.
             since: keys that expire by this time count as expired. Defaults to *cluster_time*.
         """
         replay = self.world.checks.find(SnapshotEqualsReplay)
@@ -91,12 +89,7 @@ class DisasterRecovery(Check):
             state = dict(replay.replay.state_at(index))
             expected = _contents(MemoryState(state, cluster_time if since is None else since), cluster_time)
             found = _contents(MemoryState(records), 0)
-            limits = [[entry[:2] for entry in limited_buckets(MemoryState(each))] for each in (state, records)]
-            if limits[0] != limits[1] and not tail:
-                raise self.violation(f"{member.name} had the size limits {limits[0]}, but the new cluster {limits[1]}")
             for bucket_key in (*expected, *found):
-                if tail and bucket_key[0] == CACHE_BUCKET:
-                    continue
                 had, has = expected.get(bucket_key), found.get(bucket_key)
                 if had != has and not any(
                     bucket_key[1] in data or (bucket_key[0] == TTL_BUCKET and CLEAR_COMMAND in data) for data in tail
