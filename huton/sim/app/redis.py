@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from huton.api.connection_stats import ConnectionStats
+from huton.api.status import NodeStatus
 from huton.errors import CompareFailed
 from huton.eventloop.coroutines import gather_in_order
 from huton.kv import commands
@@ -64,7 +65,8 @@ async def execute_redis(backend: WatchBackend, bucket: bytes, pipeline: Sequence
     """Execute the only command of *pipeline*, or several commands between MULTI and EXEC, and return the reply."""
     clock = SimpleNamespace(utc=lambda: UNIX_TIME_NS, now=lambda: 0)
     env: Any = SimpleNamespace(clock=clock, random=SimpleNamespace(getrandbits=None))
-    server = ServerState(backend, cast("Any", None), env, ConnectionStats(), ReplyBudget(), version="simulated")
+    status = NodeStatus("", "", 0, None, 0, 0, None, ())
+    server = ServerState(backend, lambda: status, env, ConnectionStats(), ReplyBudget(), version="simulated")
     session, command = RedisSession(server, 1), pipeline[0]
     session.select(bucket)
     if len(pipeline) > 1:
