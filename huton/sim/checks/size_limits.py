@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from huton.kv.commands import decode_command
 from huton.kv.keyspace import HAS_CLEARED_KEY, record_expiry, record_revisions, record_value, scan_with_expired
-from huton.kv.size_limit import has_backlog, read_account
+from huton.kv.size_limit import has_backlog, read_account, scan_backlog
 from huton.sim.checks.base import Check
 from huton.sim.checks.reference_cache import BrokenRule, CachedKey, ReferenceCache
 from huton.sim.options import Options
@@ -58,7 +58,8 @@ class CacheObserver:
                 self._watched[change.key] = None
         account = read_account(before, CACHE_BUCKET)
         is_measured = account is not None and account[2] is not None
-        if account is not None and (account[2] is None or account[2] > account[1]) and not has_backlog(before):
+        needs_work = account is not None and (account[2] is None or account[2] > account[1])
+        if needs_work and not (has_backlog(before) and CACHE_BUCKET in scan_backlog(before)):
             raise BrokenRule("has no background work scheduled for a bucket that is unmeasured or above its limit")
         model.evict(command, context.revision, self._watched, is_measured=is_measured)
         if len(self._watched) != len(model.keys):
