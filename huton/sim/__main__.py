@@ -56,7 +56,7 @@ main.add_command(exhaust_mutants)
 def profiles() -> None:
     """List the available profiles (kinds of run)."""
     for name in PROFILE_NAMES:
-        click.echo(f"{name:<14} {load_profile(name).about}")
+        click.echo(f"{name:<16} {load_profile(name).about}")
 
 
 @main.command(epilog=EPILOG)

@@ -17,7 +17,8 @@ whichever comes first ends it:
 Lines can also describe individual operations and messages; see ``huton/sim/scripted_events.py``.
 
 Placeholders can replace node names: "$node" is the node where the ``when`` event occurred, and "$leader" is the current
-leader. As a ``node``, "*" means all nodes. In ``groups``, "$rest" means all nodes that no group names.
+leader. "$follower" is another node, drawn each time the fault starts. As a ``node``, "*" means all nodes. In
+``groups``, "$rest" means all nodes that no group names.
 """
 
 from __future__ import annotations

@@ -9,6 +9,7 @@ from huton.raft.types import Index
 from huton.replica.revisions import revision_record
 from huton.sim.checks.base import Check
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
+from huton.sim.workloads.kv import BUCKET as KV_BUCKET
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
 from huton.storage.interface import ClusterInfo
 from huton.storage.memory import DurableContents, MemoryState
@@ -81,7 +82,7 @@ class DisasterRecovery(Check):
         Args:
             cluster_time: the time from which remaining TTLs are measured.
             tail: the encoded commands of the log entries after *index*. A key is not compared if one of these commands
-                mentions it or clears its bucket.
+                may change it.
             since: keys that expire by this time count as expired. Defaults to *cluster_time*.
         """
         replay = self.world.checks.find(SnapshotEqualsReplay)
@@ -91,9 +92,7 @@ class DisasterRecovery(Check):
             found = _contents(MemoryState(records), 0)
             for bucket_key in (*expected, *found):
                 had, has = expected.get(bucket_key), found.get(bucket_key)
-                if had != has and not any(
-                    bucket_key[1] in data or (bucket_key[0] == TTL_BUCKET and CLEAR_COMMAND in data) for data in tail
-                ):
+                if had != has and not any(_may_change(data, *bucket_key) for data in tail):
                     raise self.violation(
                         f"{member.name} had {had} for {bucket_key} at index {index}, but the new cluster has {has}"
                     )
@@ -106,6 +105,14 @@ class DisasterRecovery(Check):
             raise self.violation(
                 f"the new cluster starts at revision {first}, too close to the old cluster's last revision {last}"
             )
+
+
+def _may_change(data: bytes, bucket: bytes, key: bytes) -> bool:
+    """Return whether the log entry *data* may change *key* in *bucket*."""
+    if bucket not in (KV_BUCKET, TTL_BUCKET):
+        # The other workloads also change keys that their commands do not name, for example by eviction.
+        return bool(data)
+    return key in data or (bucket == TTL_BUCKET and CLEAR_COMMAND in data)
 
 
 def _contents(state: MemoryState, now: int) -> Contents:
