@@ -53,7 +53,7 @@ SHORT_WIRE: Final = Rotation("wire", 5 * SECOND, ("reconnects", "moments", "reco
 
 MIX: Final = (
     *(SHORT_CORE, SHORT_CORE, SHORT_API, SHORT_CORE, CORE, SHORT_CORE, SHORT_API, SHORT_CORE, SHORT_WIRE),
-    *(CORE, SHORT_CORE, SHORT_API, SHORT_CORE, SHORT_REMOTE, SHORT_CORE, SHORT_WIRE, WIRE),
+    *(SHORT_CORE, SHORT_CORE, SHORT_API, SHORT_CORE, SHORT_REMOTE, SHORT_CORE, SHORT_WIRE, WIRE),
 )
 """Consecutive seeds use these rotations in turn. A short run costs about a quarter of the events of a long one."""
 

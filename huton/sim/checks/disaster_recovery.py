@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from huton.kv.keyspace import KeyValue, list_buckets, scan
+from huton.kv.size_limit import limited_buckets
 from huton.raft.types import Index
 from huton.replica.revisions import revision_record
 from huton.sim.checks.base import Check
@@ -90,6 +91,9 @@ class DisasterRecovery(Check):
             state = dict(replay.replay.state_at(index))
             expected = _contents(MemoryState(state, cluster_time if since is None else since), cluster_time)
             found = _contents(MemoryState(records), 0)
+            limits = [[entry[:2] for entry in limited_buckets(MemoryState(each))] for each in (state, records)]
+            if limits[0] != limits[1] and not tail:
+                raise self.violation(f"{member.name} had the size limits {limits[0]}, but the new cluster {limits[1]}")
             for bucket_key in (*expected, *found):
                 had, has = expected.get(bucket_key), found.get(bucket_key)
                 if had != has and not any(_may_change(data, *bucket_key) for data in tail):

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from huton.raft.effects import Persist
+from huton.raft.effects import Persist, SendSnapshot
 from huton.raft.events import ChangeMembers, PeerRestarted, Persisted, SnapshotSent, Timeout
 from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVote, RequestVoteReply
 from huton.raft.state import RaftState, ReadRound
@@ -26,7 +26,7 @@ from huton.storage.layout import (
     encode_base,
     encode_hard_state,
 )
-from huton.wire import PeerMessage
+from huton.wire import ForwardReads, PeerMessage, ReadAnswers
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -197,7 +197,7 @@ class ReadConfirmed(Check):
 
     name = "read-confirmed"
     source = "Raft thesis §6.4"
-    received_types = (AppendEntriesReply,)
+    received_types = (AppendEntriesReply, ForwardReads)
     event_types = (SnapshotSent, PeerRestarted, ChangeMembers, Timeout)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
@@ -229,8 +229,26 @@ class ReadConfirmed(Check):
                 (member.name, state.current_term, at) for at in (progress.snapshot_round, progress.restart_round)
             }
 
+    def _check_answer_without_round(
+        self, member: SimMember, state: RaftState, sender: NodeId, request: ForwardReads
+    ) -> None:
+        """Check that the leader answers *request* at once only if it forms a quorum with *sender*."""
+        sent = [effect.message for effect in self.run_state.effects if type(effect) is Send and effect.to == sender]
+        answered = any(
+            index is not None and id in request.requests
+            for message in sent
+            if type(message) is ReadAnswers and message.epoch == request.epoch
+            for id, index in message.answers
+        )
+        confirming = [state.id, sender] if request.term == state.current_term else [state.id]
+        if answered and not is_quorum(state.configuration, confirming):
+            raise self.violation(f"{member.name} confirms a read without a round, but {confirming} are not a quorum")
+
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         reply = event.message
+        if isinstance(reply, ForwardReads):
+            self._check_answer_without_round(member, state, event.sender, reply)
+            return
         assert isinstance(reply, AppendEntriesReply)
         if state.role is not LEADER or reply.term != state.current_term:
             return
@@ -354,6 +372,16 @@ class SingleSnapshotTransfer(Check):
                 f"{member.name} learns that a snapshot transfer from term {event.term} has ended, and wrongly "
                 f"treats its transfer from term {sending} as finished"
             )
+        restarted = any(type(effect) is SendSnapshot and effect.to == event.peer for effect in self.run_state.effects)
+        is_over = state.role is LEADER and event.term == state.current_term and not restarted
+        if is_over and event.peer in state.snapshot_targets:
+            raise self.violation(f"{member.name} keeps waiting for a snapshot transfer that has ended")
+
+    def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
+        if any(entry.kind is EntryKind.CONFIGURATION for entry in persist.entries):
+            for peer, id in self.world.ids.items():
+                if member.transfer_term(peer) == state.current_term and id not in state.snapshot_targets:
+                    raise self.violation(f"{member.name} loses track of its snapshot transfer to {peer}")
 
     def on_snapshot_overlap(self, member: SimMember, peer: str, term: Term, previous_term: Term) -> None:
         if term == previous_term:
