@@ -102,7 +102,7 @@ class BucketState:
         """Give *key* a new value."""
         old, revision = self.find(key), self.store.revision
         created, version = (revision, 1) if old is None else (old.created, old.version + 1)
-        self.store.buckets[self.name][key] = Stored(value, created, revision, version, expiry)
+        self.store.buckets[self.name][key] = Stored(bytes(value), created, revision, version, expiry)
         self.store.marks.pop((self.name, key), None)
 
     def update(self, key: bytes, value: bytes, new_key_ttl: int | None = None) -> None:
