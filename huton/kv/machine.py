@@ -32,7 +32,7 @@ __all__ = ["KeyValue", "KeyValueMachine"]
 _SET_PREFIX: Final = encode_command(Set(b"", b"", b""))[:2]
 """The first bytes of every encoded ``Set``."""
 
-EVICTIONS_MAX: Final = 16
+EVICTIONS_MAX: int = 16
 """A batch ends after this many of its commands have evicted keys. Each has to scan all the batch's earlier changes."""
 
 # Module-level aliases for the write path: compiled code looks up imported names on every use.

@@ -64,7 +64,7 @@ KEY_OVERHEAD_BYTES: Final = 128
 EVICTED_KEYS_MAX: Final = KEYS_MAX
 """The maximum number of keys that one write evicts. ``Sweep`` commands and later writes evict the rest."""
 
-BATCH_KEYS: Final = 64
+BATCH_KEYS: int = 64
 BATCH_SHARE: Final = 64
 """A write that must evict makes room for later writes too, so that several writes share the cost of one scan.
 
@@ -72,7 +72,7 @@ It evicts up to ``BATCH_KEYS`` keys, as long as at most ``1 / BATCH_SHARE`` of t
 """
 
 STEP_KEYS_MAX: int = 256
-STEP_BYTES_MAX: Final = 1 << 20
+STEP_BYTES_MAX: int = 1 << 20
 """One step of background work ends once it has measured or evicted this many keys, or this many bytes."""
 
 HAS_BACKLOG_KEY: Final = b"n"

@@ -32,6 +32,9 @@ class LimitOptions:
     # The state machine
     sweep_keys: int = _limit("SWEEP_KEYS_MAX", "kv.expiry")
     size_limit_step_keys: int = _limit("STEP_KEYS_MAX", "kv.size_limit")
+    size_limit_step_bytes: int = _limit("STEP_BYTES_MAX", "kv.size_limit")
+    eviction_batch_keys: int = _limit("BATCH_KEYS", "kv.size_limit")
+    batch_evictions: int = _limit("EVICTIONS_MAX", "kv.machine")
     lock_waiters: int = _limit("WAITERS_MAX", "kv.locks")
     result_bytes: int = _limit("RESULT_BYTES_MAX", "kv.results")
     range_expired_keys: int = _limit("EXPIRED_KEYS_MAX", "kv.transactions")

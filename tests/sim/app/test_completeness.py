@@ -1,0 +1,119 @@
+"""Tests that the simulator's default mix uses the whole API, so that no new command or option stays unsimulated."""
+
+from __future__ import annotations
+
+from inspect import signature
+from typing import Any, Final, get_args
+
+import msgspec
+import pytest
+
+from huton.api.bucket import Bucket
+from huton.api.bucket_view import BucketView
+from huton.api.transaction_bucket import TransactionBucket
+from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
+from huton.kv.conditions import Condition
+from huton.kv.queries import Query
+from huton.server.redis.command_table import listed_commands
+from huton.sim.app.arguments import ARGUMENTS, FIELDS
+from huton.sim.app.client import METHODS
+from huton.sim.app.commands import CONDITIONS, OPERATIONS
+from huton.sim.app.model import BucketModel
+from huton.sim.app.redis import REDIS_COMMANDS
+from huton.sim.mix import MIX, fresh_schedule
+from huton.sim.options import WorkloadOptions
+from huton.sim.world import World
+
+OTHER_METHODS: Final = {
+    "name": "not an operation",
+    "watch": "huton/sim/workloads/watch.py",
+    "mirror": "needs trio; it is built on watch",
+    "memoize": "needs trio; it is built on get, set and locks",
+    "set_size_limit": "huton/sim/workloads/cache.py",
+    "usage": "huton/sim/workloads/cache.py",
+}
+"""The public methods of buckets that the reference model lacks, with the workload that covers them or the reason."""
+
+CLIENT_PARAMETERS: Final = ("self", "holding", "min_revision")
+"""The parameters that the app client sets by itself."""
+
+REDIS_NOT_SIMULATED: Final = (
+    *("COPY", "MOVE", "RENAME", "RENAMENX", "EXPIRETIME", "PEXPIRETIME"),
+    *("KEYS", "SCAN", "RANDOMKEY", "DBSIZE", "FLUSHALL", "EVAL", "EVALSHA"),
+)
+"""The Redis commands on data that the reference model lacks. docs/simulator-workloads.md lists them too."""
+
+
+@pytest.mark.parametrize("kind", [Bucket, BucketView, TransactionBucket])
+def test_model_has_every_method_and_parameter(kind: type) -> None:
+    """App clients call only what the model has, so the model must keep up with the API."""
+    missing = []
+    for name in dir(kind):
+        method = name.removesuffix("_local")
+        if name.startswith("_") or name in OTHER_METHODS:
+            continue
+        if method not in METHODS:
+            missing.append(name)
+            continue
+        modelled = signature(getattr(BucketModel, method)).parameters
+        for parameter in signature(getattr(kind, name)).parameters:
+            is_drawn = parameter in modelled and (parameter in ARGUMENTS or f"{method}.{parameter}" in ARGUMENTS)
+            if not is_drawn and parameter not in CLIENT_PARAMETERS:
+                missing.append(f"{name}({parameter}=)")
+
+    assert missing == []
+
+
+def test_every_field_of_the_modelled_commands_is_drawn() -> None:
+    """A field without a generator would fail only in the runs that happen to draw it."""
+    missing = [
+        f"{kind.__name__}.{field.name}"
+        for kind in (*OPERATIONS, *CONDITIONS)
+        for field in msgspec.structs.fields(kind)
+        if field.name not in FIELDS and f"{kind.__name__}.{field.name}" not in FIELDS
+    ]
+
+    assert missing == []
+
+
+def test_every_redis_command_on_data_is_simulated_or_listed() -> None:
+    """A new Redis command needs an entry in ``REDIS_COMMANDS``."""
+    on_data = [name for name, spec in listed_commands().items() if {"write", "readonly"} & set(spec.flags)]
+
+    assert sorted(name.decode() for name in on_data if name not in REDIS_COMMANDS) == sorted(REDIS_NOT_SIMULATED)
+
+
+def client_kinds(workload: WorkloadOptions) -> set[str]:
+    """Return the names of the options that add clients to a run."""
+    return {name for name in dir(workload) if name.endswith(("ers", "apps")) and getattr(workload, name)}
+
+
+@pytest.mark.slow
+def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fresh seeds apply each declared command and condition, and evaluate each declared query."""
+    queries = Query.__subclasses__()
+    unused: set[type] = {*COMMAND_SINCE, *get_args(Condition), *queries}
+
+    def spy_on(kind: Any) -> None:
+        evaluate = kind.evaluate
+        monkeypatch.setattr(kind, "evaluate", lambda *args: unused.discard(kind) or evaluate(*args))  # type: ignore[func-returns-value]
+
+    for query in queries:
+        spy_on(query)
+    runs: dict[str, int] = {}
+    for seed in range(20 * len(MIX)):
+        schedule = fresh_schedule(seed)
+        kinds = client_kinds(schedule.options.workload)
+        # To save time, run each kind of client only a few times, and only where all commands are available.
+        is_newest = schedule.options.build_version >= max(COMMAND_SINCE.values())
+        if not unused or not is_newest or all(runs.get(kind, 0) >= 6 for kind in kinds):
+            continue
+        runs |= {kind: runs.get(kind, 0) + 1 for kind in kinds}
+        world = World(schedule)
+        world.run(4_000)
+        for _, _, data in world.checks.run_state.commands:
+            command = decode_command(data)
+            parts = (*command.conditions, *command.then) if isinstance(command, TransactionCommand) else ()
+            unused -= {type(part) for part in (command, *parts)}
+
+    assert sorted(kind.__name__ for kind in unused) == []

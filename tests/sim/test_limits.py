@@ -1,0 +1,71 @@
+"""Tests for the size limits that a run can lower."""
+
+from __future__ import annotations
+
+import re
+from importlib import import_module
+from pathlib import Path
+from typing import Final
+
+import attrs
+import pytest
+
+import huton
+from huton.kv import expiry
+from huton.sim.limits import CONSTANTS, LimitOptions, lowered_limits
+from huton.sim.profile import load_profile
+
+PACKAGE: Final = Path(huton.__file__).parent
+
+LIMIT: Final = re.compile(r"^([A-Z][A-Z_]*(?<!_NS)_MAX): (?:Final|int)\b", re.MULTILINE)
+
+NOT_LOWERED: Final = {
+    # Limits on arguments and on decoded input. App clients exceed most of them with invalid calls.
+    *("BUCKET_NAME_BYTES_MAX", "KEY_BYTES_MAX", "LOCK_NAME_BYTES_MAX", "LABEL_CHARACTERS_MAX", "VALUE_BYTES_MAX"),
+    *("KEYS_MAX", "COMMAND_BYTES_MAX", "INTEGER_MAX", "FLOAT_BYTES_MAX", "EXPONENT_MAX", "PERMITS_MAX"),
+    *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX"),
+    # Limits on plausible numbers in messages, which the fault "corrupt" exceeds.
+    *("COUNTER_STEP_MAX", "ENTRIES_MISSED_MAX", "CLUSTER_TIME_MAX", "CLUSTER_TIME_STEP_MAX"),
+    # Runs reach this limit without lowering it.
+    "SHORT_RESULT_BYTES_MAX",
+    # A leader refuses further processes until its term ends, which the checks of liveness would report.
+    "SENDERS_MAX",
+    # Beyond this limit, a write may leave a bucket above its size limit, which the check "size-limits" would report.
+    "EVICTED_KEYS_MAX",
+}
+
+
+def test_lowered_limits_are_restored_after_a_failure() -> None:
+    """A failed run must not change the limits of the next run, and a nested run has its own limits."""
+    production = expiry.SWEEP_KEYS_MAX
+
+    with pytest.raises(KeyError), lowered_limits(LimitOptions(sweep_keys=2)):
+        with lowered_limits(LimitOptions(sweep_keys=1)):
+            assert expiry.SWEEP_KEYS_MAX == 1
+        assert expiry.SWEEP_KEYS_MAX == 2
+        raise KeyError
+
+    assert production == expiry.SWEEP_KEYS_MAX
+
+
+def test_lowered_constants_exist_and_are_not_final() -> None:
+    """mypyc copies a ``Final`` constant into the code, so a compiled run would differ from a pure Python run."""
+    for _, module, constant in CONSTANTS:
+        loaded = import_module(module)
+        assert type(getattr(loaded, constant)) is int
+        assert f"\n{constant}: Final" not in (PACKAGE.parent / f"{module.replace('.', '/')}.py").read_text()
+
+
+def test_every_size_limit_can_be_lowered() -> None:
+    """A new limit in the core, the replica or the state machine needs an option or a reason."""
+    paths = [path for name in ("raft", "replica", "kv", "statemachine") for path in (PACKAGE / name).rglob("*.py")]
+    limits = {name for path in paths for name in LIMIT.findall(path.read_text())}
+
+    assert sorted(limits - {constant for _, _, constant in CONSTANTS} - NOT_LOWERED) == []
+
+
+def test_profile_lowers_every_limit() -> None:
+    """An option that no profile sets tests nothing."""
+    [feature] = load_profile("tiny-limits").features
+
+    assert [field.name for field in attrs.fields(LimitOptions) if ("limits", field.name) not in feature.options] == []
