@@ -53,7 +53,15 @@ METHODS: Final = tuple(name for name in vars(BucketModel) if not name.startswith
 """The bucket methods that the clients call."""
 
 READS: Final = tuple(name for name in METHODS if hasattr(BucketView, name))
-WRITES: Final = (*(name for name in METHODS if name not in READS), "set", "set_many", "set_many", "expire", "increment")
+BUCKET_READS: Final = (*READS, "usage")
+WRITES: Final = (
+    *(name for name in METHODS if name not in BUCKET_READS),
+    "set",
+    "set_many",
+    "set_many",
+    "expire",
+    "increment",
+)
 """The methods that write. Those that create keys or give them a TTL are listed again, so that buckets fill up."""
 
 ITERATORS: Final = ("keys", "values", "items")
@@ -321,7 +329,7 @@ class _Operation:
     async def _read(self) -> None:
         """Call a method of ``Bucket`` that reads: linearizably, locally, or at a minimum revision."""
         draw = self._draw
-        call = draw.call(Bucket, draw.choice(READS))
+        call = draw.call(Bucket, draw.choice(BUCKET_READS))
         bucket, has_local = Bucket(self._backend, call.bucket), hasattr(Bucket, f"{call.method}_local")
         if has_local and draw.below(4) == 0:
             self._check_read(call, call.on(bucket, "_local"))
@@ -329,7 +337,8 @@ class _Operation:
         if call.method in ITERATORS:
             self._check_iteration(call, [item async for item in call.on(bucket)])
         else:
-            weaker = {"min_revision": self._acknowledged} if call.method != "ttl" and draw.below(3) == 0 else {}
+            has_minimum = call.method not in ("ttl", "usage") and draw.below(3) == 0
+            weaker = {"min_revision": self._acknowledged} if has_minimum else {}
             self._check_read(call, await call.on(bucket, "", **weaker))
         self._check_fresh(call)
 

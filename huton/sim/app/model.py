@@ -15,6 +15,7 @@ import attrs
 
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger
 from huton.kv.absence_marks import get_mark, mark_key
+from huton.kv.buckets import BucketUsage
 from huton.kv.keyspace import KeyValue, record_expiry, record_revisions, record_value, scan_with_expired
 from huton.kv.results import BAD_COMMAND
 from huton.kv.ttl import LONG_TTL_NS_MAX, unpack_time
@@ -254,6 +255,9 @@ class BucketModel(BucketState):
 
     def count(self) -> int:
         return len(self.store.buckets[self.name])
+
+    def usage(self) -> BucketUsage:
+        return BucketUsage(self.count(), None, None)
 
     def items(
         self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False

@@ -30,7 +30,6 @@ OTHER_METHODS: Final = {
     "mirror": "needs trio; it is built on watch",
     "memoize": "needs trio; it is built on get, set and locks",
     "set_size_limit": "huton/sim/workloads/cache.py",
-    "usage": "huton/sim/workloads/cache.py",
 }
 """The public methods of buckets that the reference model lacks, with the workload that covers them or the reason."""
 
