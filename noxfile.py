@@ -241,6 +241,13 @@ def sim(session: nox.Session) -> None:
         compare_traces(session, "1")
 
 
+@nox.session(name="sim-coverage")
+def sim_coverage(session: nox.Session) -> None:
+    """Report the branch coverage of fresh simulator runs. Arguments are options, such as ``--missing raft``."""
+    session.install("-e", ".", *group("tests"))
+    session.run("python", "-m", "tools.sim_coverage", *session.posargs)
+
+
 @nox.session
 def mutants(session: nox.Session) -> None:
     """Check that the simulator catches every mutant. Arguments are name prefixes or options."""
@@ -375,9 +382,17 @@ def workers(session: nox.Session) -> None:
 
 @nox.session
 def dask(session: nox.Session) -> None:
-    """Run the Dask example against three agents, and kill a Dask worker and the leader."""
-    session.install("-e", ".", *group("quick"), *group("dask"))
-    session.run("pytest", "-s", "tests/examples/dask_check.py", *session.posargs)
+    """Run the Dask example and a simulator campaign on Dask clusters, and kill workers."""
+    session.install("-e", ".[dask]", *group("quick"))
+    session.run("pytest", "-s", "tests/examples/dask_check.py", "tests/sim/dask_check.py", *session.posargs)
+
+
+@nox.session(name="dask-lowest")
+def dask_lowest(session: nox.Session) -> None:
+    """Run a simulator campaign on the lowest supported version of Dask."""
+    (requirement,) = PROJECT["project"]["optional-dependencies"]["dask"]
+    session.install("-e", ".", requirement.replace(">=", "=="), *group("quick"))
+    session.run("pytest", "tests/sim/dask_check.py", *session.posargs)
 
 
 @nox.session
