@@ -212,14 +212,21 @@ async def _set_expired(session: RedisSession, command: Command, *, only_if: Only
     """Execute a SET whose expiry is in the past by deleting the key, so that the new value is never visible."""
     key = command[1]
     if only_if == "absent":
-        entry = await read_entry(session, key)
-        if get:
-            return None if entry is None else entry.value
-        return OK if entry is None else None
+        value = await _read_value(session, key)
+        return value if get else OK if value is None else None
     if get:
         return await get_and_delete(session, command)
     deleted = (await submit(session.backend, Delete(session.bucket, (check_key(key),)), DeleteResult)).count
     return OK if deleted or only_if is None else None
+
+
+async def _read_value(session: RedisSession, key: bytes) -> bytes | None:
+    """Return the value of *key*. Read it with a log command if possible, because MULTI can queue only those."""
+    if await supports_transactions(session.backend):
+        [found] = (await submit(session.backend, Get(session.bucket, (check_key(key),)), GetResult)).found
+        return None if found is None else found.value
+    entry = await read_entry(session, key)
+    return None if entry is None else entry.value
 
 
 # ---------------------------------------------------------- reading and writing
