@@ -433,13 +433,13 @@ async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None
     await serve_unix_socket(core, node, directory, SOCKET_FILE, rpc_clients_max())
 
 
-async def serve_shared_stream(node: Node, stream: trio.abc.Stream) -> None:
-    """Serve the RPC client on *stream* until the connection ends; see ``serve_rpc_client``."""
-    from huton.api.remote.handlers import serve_rpc_client
+async def serve_shared_stream(node: Node, connection: trio.socket.SocketType, stream: trio.abc.Stream) -> None:
+    """Serve a client of the shared directory's socket until the connection ends; see ``serve_local_client``."""
+    from huton.api.remote.handlers import serve_local_client
 
     core = _local_backend(node).core
     core.direct_reads.publish_in(core.config.data_dir)
-    await serve_rpc_client(core, node, stream)
+    await serve_local_client(core, node, connection, stream)
 
 
 def _local_backend(node: Node) -> LocalBackend:

@@ -17,7 +17,7 @@ import click
 
 from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls, open_chunks
-from huton.cli.http_client import HttpClient
+from huton.cli.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType
 from huton.cli.requests import client_options
 from huton.cli.streams import open_binary, write_stdout
@@ -50,7 +50,7 @@ Exit code 3: the agent did not respond, or the transfer was interrupted.""",
 @click.option("--verify", is_flag=True, help="Check that FILE is a complete backup; needs no agent.")
 @click.option("--local", is_flag=True, help="Back up the agent's local copy, which may be stale; needs no quorum.")
 @client_options
-def backup(client: HttpClient, *, file: Path, verify: bool, local: bool) -> None:
+def backup(client: NodeClient, *, file: Path, verify: bool, local: bool) -> None:
     """Back up the cluster's data to FILE; '-' is standard output."""
     if verify:
         click.echo(_verify_and_summarize(file))
@@ -82,7 +82,7 @@ def _is_replaceable(file: Path) -> bool:
     return not file.exists() or Path(os.path.realpath(file)).is_file()
 
 
-def _download(client: HttpClient, local: bool, consequence: str) -> Iterator[bytes]:
+def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[bytes]:
     """Yield the bytes of a backup.
 
     If the transfer is interrupted, print an error and exit. The error includes *consequence*, a phrase such as "the

@@ -38,7 +38,7 @@ from huton.errors import (
     StorageFull,
 )
 
-__all__ = ["HttpClient", "KeyValuePair", "Unreachable", "decode_bytes_field"]
+__all__ = ["HttpClient", "KeyValuePair", "NodeClient", "NotSent", "Unreachable", "decode_bytes_field"]
 
 PAGE_KEYS: Final = 1_000
 """Number of keys that ``scan`` requests per page."""
@@ -65,6 +65,10 @@ class Unreachable(HutonError):
     """The request did not reach an agent, or the reply to a read was lost. Nothing was written."""
 
 
+class NotSent(Unreachable):
+    """The server did not receive the whole request, so even a write may be sent again."""
+
+
 @attrs.frozen
 class KeyValuePair:
     """A key and its value.
@@ -89,40 +93,43 @@ def _read_response(response: http.client.HTTPResponse) -> _Response:
     return _Response(response.status, response.headers, response.read())
 
 
-@attrs.frozen
-class HttpClient:
-    """A client for the agent at one address, which may be any member of the cluster.
+@attrs.frozen(kw_only=True)
+class NodeClient:
+    """The calls of the HTTP API. A subclass decides how to reach a node, which may be any member of the cluster.
 
     Every call may raise ``Unreachable`` (also if the server is not a huton agent), or the ``RequestError`` that the
-    agent reports.
+    node reports.
 
     Attributes:
-        address: the agent's HTTP address.
-        tls: the TLS context, or None for plain HTTP. The agent's certificate must match the host in *address*.
-        token: the bearer token, if the agent requires one.
         timeout: seconds to wait for a response. It exceeds the agent's request timeout, so that the agent can
             report the outcome.
-        insecure: allow sending the token to another machine without *tls*.
         retry_timeout: seconds to keep retrying after ``NoLeader`` or ``Overloaded``. Both mean that nothing was
             written.
-
-    Raises:
-        ConfigError: the token would be sent unencrypted to another machine, and *insecure* is not set.
     """
 
-    address: Address
-    tls: ssl.SSLContext | None = None
-    token: str | None = None
     timeout: float = 15.0
-    insecure: bool = False
     retry_timeout: float = 0.0
 
-    def __attrs_post_init__(self) -> None:
-        if self.token is not None and self.tls is None and not self.insecure and not _is_local(self.address):
-            raise ConfigError(
-                f"refusing to send the token unencrypted to {self.address}: pass --tls-ca, or --insecure on a "
-                "trusted network"
-            )
+    @property
+    def target(self) -> str:
+        """The node that this client talks to, for messages."""
+        raise NotImplementedError
+
+    def _connect(self) -> http.client.HTTPConnection:
+        """Return a new connection to the node.
+
+        Raises:
+            NotSent: the node cannot be reached.
+        """
+        raise NotImplementedError
+
+    def _headers(self) -> dict[str, bytes]:
+        """Return the headers that every request has."""
+        return {}
+
+    def _hang_up_hint(self) -> str:
+        """Return advice to append to the error message if the server closes the connection without a response."""
+        return ""
 
     def status(self) -> dict[str, Any]:
         """Return the status of the agent and its cluster, from ``/v1/status``."""
@@ -215,7 +222,7 @@ class HttpClient:
             if not since or cluster_id in (None, agent_cluster_id):
                 for batch in self._read_batches(response, since):
                     yield {**batch, "cluster_id": agent_cluster_id}
-                raise Unreachable(f"{self.address} closed the watch: it has stopped or lost contact with its cluster")
+                raise Unreachable(f"{self.target} closed the watch: it has stopped or lost contact with its cluster")
         yield from self.watch(bucket, prefix)
 
     def _read_batches(self, response: http.client.HTTPResponse, since: int) -> Iterator[dict[str, Any]]:
@@ -330,7 +337,7 @@ class HttpClient:
         return int(revision)
 
     def _protocol_error(self, reason: str = "unexpected response") -> Unreachable:
-        return Unreachable(f"the server at {self.address} is not a huton agent: {reason}")
+        return Unreachable(f"the server at {self.target} is not a huton agent: {reason}")
 
     def _request(self, method: str, target: str, body: bytes | None = None) -> _Response:
         """Send a request, with retries, and return the response, which is either a success or a "not found" reply."""
@@ -357,16 +364,11 @@ class HttpClient:
         Args:
             read_timeout: replaces ``timeout`` while the body is read.
         """
-        connection = self._new_connection()
-        headers = {} if self.token is None else {"Authorization": f"Bearer {self.token}".encode()}
+        connection = self._connect()
         send_error: OSError | None = None
         try:
             try:
-                connection.connect()
-            except OSError as error:
-                raise Unreachable(f"cannot connect to {self.address}: {error.strerror or error}") from error
-            try:
-                connection.request(method, target, body, headers)
+                connection.request(method, target, body, self._headers())
             except OSError as error:
                 # The server may reject a request and close before it is fully sent. Its response says why.
                 send_error = error
@@ -381,12 +383,10 @@ class HttpClient:
                     raise self._protocol_error("it does not speak HTTP; is this the Redis or peer port?") from error
                 if send_error is not None:
                     # The agent does not execute an incomplete request.
-                    raise Unreachable(
-                        f"could not send the whole request to {self.address}: {send_error}"
-                    ) from send_error
-                message = f"lost the response from {self.address}: {type(error).__name__}: {error}"
-                if self.tls is None and isinstance(error, http.client.RemoteDisconnected):
-                    message += "; if the agent uses TLS, pass --tls-ca"
+                    raise NotSent(f"could not send the whole request to {self.target}: {send_error}") from send_error
+                message = f"lost the response from {self.target}: {type(error).__name__}: {error}"
+                if isinstance(error, http.client.RemoteDisconnected):
+                    message += self._hang_up_hint()
                 raise (Unreachable(message) if method == "GET" else OutcomeUnknown(message)) from error
         finally:
             connection.close()
@@ -406,13 +406,57 @@ class HttpClient:
             raise InvalidRequest(message)
         raise _ERROR_TYPES.get(code, RequestError)(message)
 
-    def _new_connection(self) -> http.client.HTTPConnection:
+
+@attrs.frozen
+class HttpClient(NodeClient):
+    """A client for the agent at one address.
+
+    Attributes:
+        address: the agent's HTTP address.
+        tls: the TLS context, or None for plain HTTP. The agent's certificate must match the host in *address*.
+        token: the bearer token, if the agent requires one.
+        insecure: allow sending the token to another machine without *tls*.
+
+    Raises:
+        ConfigError: the token would be sent unencrypted to another machine, and *insecure* is not set.
+    """
+
+    address: Address
+    tls: ssl.SSLContext | None = None
+    token: str | None = None
+    insecure: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        if self.token is not None and self.tls is None and not self.insecure and not _is_local(self.address):
+            raise ConfigError(
+                f"refusing to send the token unencrypted to {self.address}: pass --tls-ca, or --insecure on a "
+                "trusted network"
+            )
+
+    @property
+    def target(self) -> str:
+        return str(self.address)
+
+    def _headers(self) -> dict[str, bytes]:
+        return {} if self.token is None else {"Authorization": f"Bearer {self.token}".encode()}
+
+    def _hang_up_hint(self) -> str:
+        return "; if the agent uses TLS, pass --tls-ca" if self.tls is None else ""
+
+    def _connect(self) -> http.client.HTTPConnection:
         # Certificates never list a wildcard address such as 0.0.0.0. Connect to loopback instead, so that users can
         # pass the agent's listen address.
         host, port = _LOOPBACK.get(self.address.host, self.address.host), self.address.port
         if self.tls is None:
-            return http.client.HTTPConnection(host, port, timeout=self.timeout)
-        return http.client.HTTPSConnection(host, port, timeout=self.timeout, context=self.tls)
+            connection = http.client.HTTPConnection(host, port, timeout=self.timeout)
+        else:
+            connection = http.client.HTTPSConnection(host, port, timeout=self.timeout, context=self.tls)
+        try:
+            connection.connect()
+        except OSError as error:
+            connection.close()
+            raise NotSent(f"cannot connect to {self.address}: {error.strerror or error}") from error
+        return connection
 
 
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # nothing is bound here

@@ -15,7 +15,7 @@ import click
 from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls, quote_bytes
 from huton.cli.dash_arguments import DashArgumentsCommand
-from huton.cli.http_client import HttpClient, KeyValuePair
+from huton.cli.http_client import KeyValuePair, NodeClient
 from huton.cli.options import EXIT_USAGE, PathType
 from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import open_text, write_stdout
@@ -105,7 +105,7 @@ Keys written during the export may be missing; all other keys are included.""",
 @bucket_option
 @client_options
 def export(
-    client: HttpClient,
+    client: NodeClient,
     *,
     prefix: str,
     format: OutputFormat,
@@ -191,7 +191,7 @@ line and says how many rows were written. Use --dry-run to check a file first.""
 @bucket_option
 @client_options
 def import_(
-    client: HttpClient,
+    client: NodeClient,
     *,
     file: Path,
     dry_run: bool,
@@ -308,7 +308,7 @@ def _format_excerpt(data: bytes) -> str:
 class _BatchWriter:
     """Writes rows to the agent in batches, and counts the rows written."""
 
-    def __init__(self, client: HttpClient, bucket: str) -> None:
+    def __init__(self, client: NodeClient, bucket: str) -> None:
         self._client = client
         self._bucket = bucket
         self._rows: list[tuple[int, KeyValuePair]] = []

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING
 
 import click
 
 from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
 from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
-from huton.cli.http_client import HttpClient
+from huton.cli.http_client import NodeClient
 from huton.cli.options import EXIT_FAILED, DurationType
-from huton.cli.requests import bucket_option, client_options, client_or_data_dir_options
+from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import read_stdin, write_stdout
-
-if TYPE_CHECKING:
-    from huton.cli.local_node import LocalNodeClient
 
 __all__ = ["delete", "get", "scan", "set_"]
 
@@ -37,8 +33,8 @@ If the key does not exist, the command prints an error and exits with code 1."""
 )
 @click.argument("key")
 @bucket_option
-@client_or_data_dir_options
-def get(client: HttpClient | LocalNodeClient, key: str, bucket: str) -> None:
+@client_options
+def get(client: NodeClient, key: str, bucket: str) -> None:
     """Print the value of KEY."""
     value = client.get(bucket, os.fsencode(key))
     if value is None:
@@ -74,7 +70,7 @@ Prints the revision of the write. The revision increases with every write to the
 )
 @click.option(TEXT_FLAG, is_flag=True, help="Take the KEY and VALUE that follow literally.")
 @client_options
-def set_(client: HttpClient, *, key: str, value: str, bucket: str, ttl: float | None, text: bool) -> None:
+def set_(client: NodeClient, *, key: str, value: str, bucket: str, ttl: float | None, text: bool) -> None:
     """Set KEY to VALUE, or to all of standard input if VALUE is '-'."""
     if value == "-" and not text:
         data = read_stdin()
@@ -98,7 +94,7 @@ If the key does not exist, the command prints an error and exits with code 1."""
 @click.argument("key")
 @bucket_option
 @client_options
-def delete(client: HttpClient, key: str, bucket: str) -> None:
+def delete(client: NodeClient, key: str, bucket: str) -> None:
     """Delete KEY."""
     if not client.delete(bucket, os.fsencode(key)):
         exit_with_error(EXIT_FAILED, f"no key {key!r} in bucket {bucket!r}")
@@ -121,8 +117,8 @@ Use 'huton get' for the exact bytes.""",
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N keys.")
 @click.option("--keys", is_flag=True, help="Print only the keys.")
 @bucket_option
-@client_or_data_dir_options
-def scan(client: HttpClient | LocalNodeClient, prefix: str, limit: int | None, keys: bool, bucket: str) -> None:
+@client_options
+def scan(client: NodeClient, prefix: str, limit: int | None, keys: bool, bucket: str) -> None:
     """Print the keys that begin with PREFIX, and their values."""
     for pair in client.scan(bucket, os.fsencode(prefix), limit=limit):
         click.echo(escape_bytes(pair.key) if keys else f"{escape_bytes(pair.key)}\t{escape_bytes(pair.value)}")

@@ -8,7 +8,7 @@ import click
 
 from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
-from huton.cli.http_client import HttpClient
+from huton.cli.http_client import NodeClient
 from huton.cli.members import LIST_COMMAND, DefaultListGroup
 from huton.cli.requests import client_options
 
@@ -29,7 +29,7 @@ def locks() -> None:
 
 @locks.command(name=LIST_COMMAND, epilog="'huton locks' without a subcommand does the same.")
 @client_options
-def list_(client: HttpClient) -> None:
+def list_(client: NodeClient) -> None:
     """List the locks that have a holder or waiters, and the held permits of semaphores."""
     for lock in client.locks():
         state = f"{_format_permit(lock)}{_format_state(lock)}{_format_waiters(lock['waiting'])}"
@@ -78,7 +78,7 @@ lock of a crashed holder: it is released when its TTL expires."""
     help="Release only the lock or permit with this fencing token. Required for a permit.",
 )
 @client_options
-def free(client: HttpClient, name: str, fence: int | None) -> None:
+def free(client: NodeClient, name: str, fence: int | None) -> None:
     """Force-release the lock NAME, or one permit of the semaphore NAME."""
     if client.free_lock(name, fence):
         click.echo(escape_controls(f"{name} is free" if fence is None else f"released {name} with the fence {fence}"))

@@ -7,7 +7,7 @@ from typing import Any, Final
 import click
 
 from huton.base.text import escape_controls
-from huton.cli.http_client import HttpClient
+from huton.cli.http_client import NodeClient
 from huton.cli.options import AddressType
 from huton.cli.requests import client_options
 from huton.config import Address
@@ -54,7 +54,7 @@ def members() -> None:
 
 @members.command(name=LIST_COMMAND, epilog="'huton members' without a subcommand does the same.")
 @client_options
-def list_(client: HttpClient) -> None:
+def list_(client: NodeClient) -> None:
     """List the members."""
     rows = [(member["name"], member["address"], member["part"], _format_state(member)) for member in client.members()]
     widths = [max((len(row[column]) for row in rows), default=0) for column in range(3)]
@@ -91,7 +91,7 @@ cannot reach a member; otherwise it joins by itself."""
 @click.argument("where", metavar="HOST:PORT", type=AddressType())
 @click.option("--learner", is_flag=True, help="Add the node as a non-voting member.")
 @client_options
-def add(client: HttpClient, where: Address, learner: bool) -> None:
+def add(client: NodeClient, where: Address, learner: bool) -> None:
     """Add the node whose peer address is HOST:PORT."""
     name = client.add_member(where, learner=learner)
     click.echo(
@@ -110,7 +110,7 @@ machine out of service temporarily, just stop its agent."""
 )
 @click.argument("name")
 @client_options
-def remove(client: HttpClient, name: str) -> None:
+def remove(client: NodeClient, name: str) -> None:
     """Remove the member NAME permanently."""
     client.remove_member(name)
     click.echo(escape_controls(f"removed {name} from the cluster"))
@@ -126,7 +126,7 @@ Examples:
 @click.argument("name")
 @click.argument("by")
 @client_options
-def replace(client: HttpClient, name: str, by: str) -> None:
+def replace(client: NodeClient, name: str, by: str) -> None:
     """Remove the member NAME and make BY a voter in its place."""
     client.remove_member(name, replacement=by)
     click.echo(escape_controls(f"removed {name} from the cluster; {by} replaces it as a voter"))
@@ -139,7 +139,7 @@ Examples:
 )
 @click.argument("name")
 @client_options
-def promote(client: HttpClient, name: str) -> None:
+def promote(client: NodeClient, name: str) -> None:
     """Promote the learner NAME to a voter once it has caught up."""
     client.promote_member(name)
     click.echo(escape_controls(f"{name} becomes a voter once it has caught up"))
@@ -157,7 +157,7 @@ A leader that receives SIGTERM transfers leadership automatically.""",
 )
 @click.argument("to", metavar="[NAME]", required=False)
 @client_options
-def transfer(client: HttpClient, to: str | None) -> None:
+def transfer(client: NodeClient, to: str | None) -> None:
     """Transfer leadership to NAME (default: the most up-to-date member)."""
     client.transfer_leadership(to)
     click.echo(escape_controls(f"the leader is {client.status()['leader']}"))

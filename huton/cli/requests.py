@@ -1,4 +1,4 @@
-"""Options and error handling shared by the commands that talk to a running agent."""
+"""Options and error handling shared by the commands that talk to a running node."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from huton.cli.options import (
 from huton.config import Address, load_client_tls
 from huton.errors import ConfigError, HutonError, InvalidRequest, OutcomeUnknown
 
-__all__ = ["BUCKET_DEFAULT", "bucket_option", "client_options", "client_or_data_dir_options"]
+__all__ = ["BUCKET_DEFAULT", "bucket_option", "client_options"]
 
 BUCKET_DEFAULT: Final = "0"
 """The bucket that Redis clients see as database 0."""
 
 
 def client_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the connection options to *command*, which then receives an ``HttpClient`` built from those options."""
+    """Add the connection options to *command*, which then receives a ``NodeClient`` built from those options."""
 
     @env_option(
         "--address",
@@ -41,6 +41,11 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
         default=HTTP_DEFAULT,
         show_default=True,
         help="HTTP address of any agent in the cluster.",
+    )
+    @click.option(
+        "--data-dir",
+        type=PathType(directory=True),
+        help="Use the running node that has this data directory open, instead of --address. Needs no token.",
     )
     @env_option(
         "--tls-ca",
@@ -59,39 +64,25 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     )
     @functools.wraps(command)
     def with_client(
-        address: Address, tls_ca: Path | None, token_file: Path | None, insecure: bool, **kwargs: Any
+        *,
+        address: Address,
+        data_dir: Path | None,
+        tls_ca: Path | None,
+        token_file: Path | None,
+        insecure: bool,
+        **kwargs: Any,
     ) -> None:
         with _exit_on_error():
+            if data_dir is not None:
+                from huton.cli.local_node import LocalNodeClient  # slow to import
+
+                command(LocalNodeClient(data_dir), **kwargs)
+                return
             tls = None if tls_ca is None else load_client_tls(tls_ca)
             token = read_secret("--token-file", token_file)
             command(HttpClient(address, tls, token, insecure=insecure), **kwargs)
 
     return with_client
-
-
-def client_or_data_dir_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Like ``client_options``, but also add ``--data-dir`` to reach a node through its data directory."""
-    http_command = client_options(command)
-
-    @click.option(
-        "--data-dir",
-        type=PathType(directory=True),
-        help="Query the local node that has this data directory open, instead of using HTTP.",
-    )
-    @functools.wraps(http_command)
-    def with_client_or_data_dir(data_dir: Path | None, **kwargs: Any) -> None:
-        if data_dir is None:
-            http_command(**kwargs)
-            return
-        for option in ("address", "tls_ca", "token_file", "insecure"):
-            del kwargs[option]
-        # Imported here because it loads much of the node's code.
-        from huton.cli.local_node import LocalNodeClient
-
-        with _exit_on_error():
-            command(LocalNodeClient(data_dir), **kwargs)
-
-    return with_client_or_data_dir
 
 
 @contextmanager

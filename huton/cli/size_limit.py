@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from huton.cli.http_client import HttpClient
+from huton.cli.http_client import NodeClient
 from huton.cli.requests import bucket_option, client_options
 
 __all__ = ["size_limit"]
@@ -36,7 +36,7 @@ Do not limit a bucket that holds Redis locks or task queues: they would be evict
 @click.argument("size", required=False)
 @bucket_option
 @client_options
-def size_limit(client: HttpClient, size: str | None, bucket: str) -> None:
+def size_limit(client: NodeClient, size: str | None, bucket: str) -> None:
     """Limit a bucket to SIZE, such as 500MB or 2GiB, and print its usage. The SIZE 'none' removes the limit."""
     if size is not None:
         client.set_size_limit(bucket, _parse_size(size))

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 import click
 
 from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
-from huton.cli.http_client import HttpClient
+from huton.cli.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, DurationType
-from huton.cli.requests import BUCKET_DEFAULT, client_or_data_dir_options
+from huton.cli.requests import BUCKET_DEFAULT, client_options
 from huton.errors import HutonError, InvalidRequest
-
-if TYPE_CHECKING:
-    from huton.cli.local_node import LocalNodeClient
 
 __all__ = ["status"]
 
@@ -63,8 +60,8 @@ Exit code 3: the agent is unreachable, or --wait timed out.""",
     metavar="TIME",
     help="Timeout for --wait.",
 )
-@client_or_data_dir_options
-def status(client: HttpClient | LocalNodeClient, wait: bool, timeout: float) -> None:
+@client_options
+def status(client: NodeClient, wait: bool, timeout: float) -> None:
     """Show the status of a node and its cluster, including which members it can reach."""
     if wait:
         wait_until_ready(client, timeout)
@@ -85,7 +82,7 @@ def status(client: HttpClient | LocalNodeClient, wait: bool, timeout: float) -> 
         click.echo(escape_controls(f"{label:<10} {member['name']:<{width}}  {member['address']}{remark}"))
 
 
-def wait_until_ready(client: HttpClient | LocalNodeClient, timeout: float) -> None:
+def wait_until_ready(client: NodeClient, timeout: float) -> None:
     """Wait until the agent serves a linearizable read. Exit the process after *timeout* seconds."""
     deadline = time.monotonic() + timeout
     while True:
@@ -107,7 +104,7 @@ def wait_until_ready(client: HttpClient | LocalNodeClient, timeout: float) -> No
         time.sleep(POLL_INTERVAL_S)
 
 
-def _not_ready_reason(client: HttpClient | LocalNodeClient) -> str | None:
+def _not_ready_reason(client: NodeClient) -> str | None:
     """Return why the agent is not ready, or None if its status is unavailable or shows no problem."""
     try:
         node_status = attrs.evolve(client, timeout=DIAGNOSIS_TIMEOUT_S).status()

@@ -15,7 +15,7 @@ import click
 
 from huton.base.cli_output import EXIT_INTERRUPTED
 from huton.cli.dash_arguments import DashArgumentsCommand
-from huton.cli.http_client import HttpClient, Unreachable, decode_bytes_field
+from huton.cli.http_client import HttpClient, NodeClient, Unreachable, decode_bytes_field
 from huton.cli.keys import escape_bytes
 from huton.cli.options import AddressType
 from huton.cli.requests import client_options
@@ -57,9 +57,13 @@ error, keeps retrying, and resumes where it left off.""",
     help="Another agent, used if the current one is down or cut off from the majority. Can be given several times.",
 )
 @client_options
-def watch(client: HttpClient, bucket: str, prefix: str, since: int, also: tuple[Address, ...]) -> None:
+def watch(client: NodeClient, bucket: str, prefix: str, since: int, also: tuple[Address, ...]) -> None:
     """Print the changes in BUCKET as they happen."""
-    clients = [client, *[attrs.evolve(client, address=address) for address in also]]
+    clients = [client]
+    if isinstance(client, HttpClient):
+        clients += [attrs.evolve(client, address=address) for address in also]
+    elif also:
+        raise click.UsageError("--also and --data-dir are mutually exclusive")
     first = True
     try:
         for batch in _watch_with_failover(clients, bucket, os.fsencode(prefix), since):
@@ -81,7 +85,7 @@ def watch(client: HttpClient, bucket: str, prefix: str, since: int, also: tuple[
 
 
 def _watch_with_failover(
-    clients: Sequence[HttpClient], bucket: str, prefix: bytes, since: int
+    clients: Sequence[NodeClient], bucket: str, prefix: bytes, since: int
 ) -> Iterator[Mapping[str, Any]]:
     """Yield batches of changes from a watch. If the connection breaks, reconnect or switch to another agent.
 
@@ -97,7 +101,7 @@ def _watch_with_failover(
         try:
             for batch in client.watch(bucket, prefix, since=since, cluster_id=cluster_id):
                 if disconnected:
-                    click.echo(f"resumed at {client.address}", err=True)
+                    click.echo(f"resumed at {client.target}", err=True)
                 started, disconnected, since, cluster_id = True, False, batch["revision"], batch["cluster_id"]
                 yield batch
         except (Unreachable, NoLeader, Overloaded) as error:

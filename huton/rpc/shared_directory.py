@@ -35,7 +35,16 @@ from huton.rpc.child_reaper import reap_launched, reap_peer
 from huton.rpc.shared_config import encode_settings
 from huton.storage.permissions import SHARED_MARKER_FILE, inherit_access, set_mode
 
-__all__ = ["AGENT_FILE", "LOG_FILE", "RELEASE_FILE", "SOCKET_FILE", "SharedDirectory", "inspection_socket_location"]
+__all__ = [
+    "AGENT_FILE",
+    "HTTP_PREFACE",
+    "LOG_FILE",
+    "RELEASE_FILE",
+    "SOCKET_FILE",
+    "SharedDirectory",
+    "inspection_socket_location",
+    "inspection_socket_name",
+]
 
 SOCKET_FILE: Final = "shared.socket"
 RELEASE_FILE: Final = "shared.release"
@@ -43,6 +52,11 @@ OWNER_FILE: Final = SHARED_MARKER_FILE
 AGENT_FILE: Final = "shared.agent"
 STANDBY_FILE: Final = "shared.next"
 LOG_FILE: Final = "shared.log"
+
+HTTP_PREFACE: Final = bytes.fromhex(
+    "6875010900000032f9ba18fd0184a770726f6365737300a775706461746573c2ab76657273696f6e5f6d6178cd1f90ab76657273696f6e5f6d696ecd1f90"
+)
+"""The bytes with which a client of a node's Unix socket selects HTTP: a ``ClientHello`` frame for RPC version 8080."""
 
 LOG_BYTES_MAX: Final = 1 << 20
 """If the node processes' log file is larger than this, it is truncated when the next node process is launched."""
@@ -288,22 +302,24 @@ def inspection_socket_location(path: Path) -> tuple[SharedDirectory, str]:
         OSError: a disk or permission error.
     """
     data_stat = path.stat()
-    runtime_dir = Path(tempfile.gettempdir()) / f"huton-{data_stat.st_uid}"
-    # Only root or the data directory's owner may create this directory; the owner could not use another user's.
-    if os.geteuid() in (0, data_stat.st_uid):
-        with suppress(FileExistsError):
-            runtime_dir.mkdir(mode=0o700)
+    # Root acts for the directory's owner. Another user may run a node in a directory that its group can write to.
+    user = os.geteuid() or data_stat.st_uid
+    runtime_dir = Path(tempfile.gettempdir()) / f"huton-{user}"
+    with suppress(FileExistsError):
+        runtime_dir.mkdir(mode=0o700)
     runtime_stat = runtime_dir.lstat()
-    if (
-        not stat.S_ISDIR(runtime_stat.st_mode)
-        or runtime_stat.st_uid not in (0, data_stat.st_uid)
-        or runtime_stat.st_mode & 0o077
-    ):
-        raise StorageError(f"{runtime_dir} is not a private directory of the user who owns {path}")
-    if runtime_stat.st_uid != data_stat.st_uid:
+    if not stat.S_ISDIR(runtime_stat.st_mode) or runtime_stat.st_uid not in (0, user) or runtime_stat.st_mode & 0o077:
+        raise StorageError(f"{runtime_dir} is not a private directory of the user with id {user}")
+    if runtime_stat.st_uid != user:
         with suppress(OSError):
-            os.chown(runtime_dir, data_stat.st_uid, -1, follow_symlinks=False)
-    return SharedDirectory(runtime_dir), f"{data_stat.st_dev:x}-{data_stat.st_ino:x}"
+            os.chown(runtime_dir, user, -1, follow_symlinks=False)
+    return SharedDirectory(runtime_dir), inspection_socket_name(path)
+
+
+def inspection_socket_name(path: Path) -> str:
+    """Return the file name of the inspection socket for the data directory *path*, however that path is spelled."""
+    data_stat = path.stat()
+    return f"{data_stat.st_dev:x}-{data_stat.st_ino:x}"
 
 
 def _find_python() -> str:

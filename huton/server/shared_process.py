@@ -168,7 +168,7 @@ class _SharedNodeProcess:
                 )
             elif self._node is not None:
                 self._ensure_standby()  # A standby takes over if this process is killed.
-                await serve_shared_stream(self._node, stream)
+                await serve_shared_stream(self._node, connection, stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         except RemoteError as error:

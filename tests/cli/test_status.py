@@ -123,4 +123,7 @@ def test_data_dir_option_reaches_embedded_node(tmp_path: Path) -> None:
         assert len(said("scan", "--keys", "--bucket", "long")[1].split()) == 24
         # The directory must contain no socket, which many copy tools cannot handle.
         shutil.copytree(path, tmp_path / "copy")
-    assert said("get", "k007") == (3, f"Error: no running node has {path} open\n")
+    assert said("get", "k007") == (
+        3,
+        f"Error: no running node has {path} open: start the program or agent that uses it\n",
+    )

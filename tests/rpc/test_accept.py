@@ -42,7 +42,7 @@ def test_a_node_survives_a_failed_accept(
         wait_for((directory.path / name).exists)
         with huton.sync.connect(str(node.address), request_timeout=DEADLINE_S) as far:
             far.bucket("b").set("k", b"1")
-        assert LocalNodeClient(tmp_path, DEADLINE_S).get("b", b"k") == b"1"
+        assert LocalNodeClient(tmp_path, timeout=DEADLINE_S).get("b", b"k") == b"1"
 
     assert failed == {socket.AF_INET, socket.AF_UNIX}
     assert os.strerror(code) in caplog.text

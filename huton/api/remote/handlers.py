@@ -21,6 +21,7 @@ from huton.api.backend import linearizable_state
 from huton.api.changes import Batch
 from huton.api.lock_lease import wait_until_available
 from huton.api.lock_tasks import TaskSleeper
+from huton.api.remote.local_clients import serve_http_client, wants_http
 from huton.api.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
 from huton.api.server_context import NodeAdmin
 from huton.api.watch_cursor import KEEP_ALIVE_NS, WatchCursor
@@ -55,6 +56,7 @@ __all__ = [
     "RpcConnectionState",
     "install_rpc_handler",
     "serve_inspection_socket",
+    "serve_local_client",
     "serve_rpc_client",
     "serve_unix_socket",
 ]
@@ -367,22 +369,32 @@ async def serve_inspection_socket(core: NodeCore, admin: NodeAdmin) -> None:
         await serve_unix_socket(core, admin, directory, name, INSPECTION_CONNECTIONS_MAX)
 
 
+async def serve_local_client(
+    core: NodeCore, admin: NodeAdmin, connection: trio.socket.SocketType, stream: trio.abc.Stream
+) -> None:
+    """Serve a client of a Unix socket in the protocol that it chooses, RPC or HTTP. *stream* wraps *connection*."""
+    if await wants_http(connection):
+        await serve_http_client(core, admin, stream)
+    else:
+        await serve_rpc_client(core, admin, stream)
+
+
 async def serve_unix_socket(
     core: NodeCore, admin: NodeAdmin, directory: SharedDirectory, name: str, connections_max: int
 ) -> None:
-    """Serve up to *connections_max* RPC clients on the Unix socket *name* in *directory*."""
+    """Serve up to *connections_max* clients on the Unix socket *name* in *directory*."""
     count = 0
 
-    async def serve(stream: trio.abc.Stream) -> None:
+    async def serve(connection: trio.socket.SocketType, stream: trio.abc.Stream) -> None:
         nonlocal count
         count += 1
         try:
             if count <= connections_max:
-                await serve_rpc_client(core, admin, stream)
+                await serve_local_client(core, admin, connection, stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError, RemoteError):
             pass
         except Exception as error:
-            _error_log.report("serving a local RPC client", error)
+            _error_log.report("serving a local client", error)
         finally:
             count -= 1
             await trio.aclose_forcefully(stream)
@@ -397,7 +409,8 @@ async def serve_unix_socket(
         try:
             async with trio.open_nursery() as nursery:
                 while True:
-                    nursery.start_soon(serve, stream_from_socket(await accept_with_retry(accepting)))
+                    connection = await accept_with_retry(accepting)
+                    nursery.start_soon(serve, connection, stream_from_socket(connection))
         finally:
             # This node still holds the data directory, so the socket cannot belong to a successor.
             (directory.path / name).unlink(missing_ok=True)

@@ -21,6 +21,7 @@ from huton.api.server_context import ServerContext
 from huton.base.log_limiter import WRONG_TOKEN
 from huton.config import Address
 from huton.eventloop.env import Clock, Env
+from huton.peers.eviction import PendingConnections
 from huton.server.common.lingering_close import close_gracefully
 from huton.server.common.listener import RECEIVE_BYTES, SEND_TIMEOUT_S, ClientSlot, listen, send
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
@@ -34,7 +35,7 @@ from huton.server.http.routes import PROBE_PATHS, dispatch, find_route
 from huton.server.http.status_page import is_status_page_request, status_page_response
 from huton.server.http.watch import is_event_source, retry_later_response
 
-__all__ = ["serve_http"]
+__all__ = ["serve_http", "serve_trusted_stream"]
 
 PROTOCOL: Final = "http"
 """The name under which the HTTP server appears in the node's connection statistics."""
@@ -111,6 +112,19 @@ async def serve_http(
         background_tasks=(context.metrics_history.run,),
         task_status=task_status,
     )
+
+
+async def serve_trusted_stream(context: ServerContext, clock: Clock, stream: trio.abc.Stream) -> None:
+    """Serve one connection whose client may use every route without a token, such as a client of a Unix socket.
+
+    The connection does not count against the HTTP port's limit, so an operator can reach a node whose port is full.
+    """
+    context.connection_stats.setdefault(PROTOCOL, ConnectionStats(connections_max=CONNECTIONS_MAX))
+    slot = ClientSlot(
+        ConnectionStats(connections_max=1), PendingConnections(lambda: 1), trio.CancelScope(), lambda *_: None
+    )
+    slot.admit()
+    await _HttpConnection(context, clock, stream, AccessPolicy(None, None), slot).run()
 
 
 class _HttpConnection:
