@@ -305,6 +305,14 @@ class Options:
         )
 
     @property
+    def may_omit_all_results(self) -> bool:
+        """Whether ``results_bytes_max`` is so low that a leader may omit the outcome of every retry of a write.
+
+        The sender can look up only the writes that were applied. Any other write then times out.
+        """
+        return self.results_bytes_max < 1_000
+
+    @property
     def may_overload(self) -> bool:
         """Whether clients may offer more load than the cluster can serve in time, which would look like an outage."""
         others = PIPELINE_MAX * (self.redis + self.programs)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+from huton.kv.commands import ENCODED_SWEEP
 from huton.kv.expiry import next_sweep_time
 from huton.raft.state import RaftState
 from huton.raft.types import LEADER, Index
@@ -18,6 +19,7 @@ from huton.sim.options import MS, SECOND
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.scans import ScanObservation
 from huton.sim.workloads.ttl import TTL_BUCKET, ExpiryModel
+from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -96,6 +98,11 @@ class SweptUnderLoad(Check):
 
     def on_crash(self, member: SimMember) -> None:
         self._late.pop(member.name, None)
+
+    def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
+        # Sweeps of only a few keys may never catch up, so it is enough that they commit.
+        if self.world.options.limits.sweep_keys and command == ENCODED_SWEEP:
+            self._late.pop(member.name, None)
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         replica = member.replica
