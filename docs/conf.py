@@ -24,7 +24,7 @@ SECTIONS = {
     " ../CHANGELOG README",
     "Explanation": "guarantees architecture decisions raft disk direct-reads driver members verification"
     " ../specs/README exhaustive-search performance",
-    "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-inside ../SECURITY",
+    "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-workloads simulator-inside ../SECURITY",
 }
 """The table of contents: the pages of each section, relative to ``docs/``. A page that is not listed is an error."""
 
