@@ -84,6 +84,10 @@ def _convert_restore(value: str | bytes | os.PathLike[str] | None) -> Path | Non
     return None if value is None else _convert_path(value, "restore")
 
 
+def _convert_credentials_file(value: str | bytes | os.PathLike[str] | None) -> Path | None:
+    return None if value is None else _convert_path(value, "credentials_file")
+
+
 def _convert_data_dir(value: str | bytes | os.PathLike[str]) -> Path:
     path = _convert_path(value, "data_dir")
     if str(path).endswith("\r"):
@@ -160,6 +164,8 @@ _FIELD_TYPES: Final[dict[str, type | tuple[type, ...]]] = {
     "tls": (Tls, type(None)),
     "peer_secret": (str, type(None)),
     "client_token": (str, type(None)),
+    "credentials_file": (Path, type(None)),
+    "member_san": (str, type(None)),
 }
 """The types of the settings whose type cannot be inferred from their default."""
 
@@ -190,6 +196,10 @@ class Config:
         peer_secret: a shared secret with which members authenticate each other. It is never sent over the network.
         allow_members: the member names to accept besides this node's own; empty accepts any name. Names are not
             authenticated without ``tls`` or ``peer_secret``.
+        member_san: a DNS name that a member's certificate must contain besides the member's own name, such as
+            ``member.huton``. A certificate without it can be used by a client, but cannot join the cluster.
+        credentials_file: a TOML file of named credentials for clients, each with a role and optionally a list of
+            buckets; see docs/security.md. The node reloads the file when it changes.
         client_token: the token that remote clients need; see ``huton.connect``. Without it, the node accepts a remote
             client only if the client's credentials would also let it join as a member.
         insecure: allow listening for peers on a non-loopback address without TLS.
@@ -226,6 +236,8 @@ class Config:
     tls: Tls | None = None
     peer_secret: str | None = attrs.field(default=None, repr=False)
     allow_members: tuple[str, ...] = attrs.field(default=(), converter=_convert_allow_members)
+    member_san: str | None = None
+    credentials_file: Path | None = attrs.field(default=None, converter=_convert_credentials_file)
     client_token: str | None = attrs.field(default=None, repr=False)
     insecure: bool = False
     election_timeout: float = 1.0
@@ -265,6 +277,11 @@ class Config:
             if getattr(self, setting) == "":
                 raise ConfigError(f"{setting}: must not be empty")
             check_secret(setting, getattr(self, setting))
+        if self.member_san is not None:
+            if not re.fullmatch(r"[A-Za-z0-9._-]{1,253}", self.member_san):
+                raise ConfigError(f"member_san: expected a DNS name such as 'member.huton', got {self.member_san!r}")
+            if self.tls is None:
+                raise ConfigError("member_san: it names an entry in the members' certificates, so set tls too")
         if self.tls is None and not self.insecure and not self.bind.is_loopback:
             raise ConfigError(
                 f"bind: {self.bind} is reachable from other machines, which could read and change all data: "
@@ -325,6 +342,8 @@ class Settings(TypedDict, total=False):
     tls: Tls | None
     peer_secret: str | None
     allow_members: str | Iterable[str] | None
+    member_san: str | None
+    credentials_file: str | os.PathLike[str] | None
     client_token: str | None
     insecure: bool
     election_timeout: float

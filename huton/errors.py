@@ -8,6 +8,7 @@ HutonError
         Overloaded          a queue or resource limit was reached; nothing was written: retry later
         StorageFull         a disk or quota is full; nothing was written: free some space
         NotUpgraded         a member's version does not support the request: upgrade the remaining members
+        PermissionDenied    the client's credential does not allow the request; nothing was written
         AdminRequestRefused  a membership or leadership change was refused (older name: OrderRefused)
         ViewExpired         a view was open for too long: open a new one
         LockTaken           another caller holds the lock: wait longer, or continue without it
@@ -69,6 +70,7 @@ __all__ = [
     "OutcomeUnknown",
     "OutdatedCopy",
     "Overloaded",
+    "PermissionDenied",
     "RemoteError",
     "RequestError",
     "RunsElsewhere",
@@ -129,6 +131,10 @@ class NotUpgraded(RequestError):
 
     The request works once all members are upgraded.
     """
+
+
+class PermissionDenied(RequestError):
+    """The role or the buckets of the client's credential do not allow the request. Nothing was written."""
 
 
 class OrderRefused(RequestError):

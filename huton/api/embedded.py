@@ -22,6 +22,7 @@ from huton.errors import ConfigError, StorageError
 from huton.eventloop.env import Env
 from huton.node.adoption import check_stored_cluster, open_storage
 from huton.node.core import NodeCore
+from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_join
 from huton.node.restore import check_restore
 from huton.node.system import system_env
 from huton.node.transport.listener import listen, wrap_tls
@@ -37,6 +38,9 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
     if env is None:
         env = system_env(config)
     await env.offload.run_sync(partial(check_restore, config))
+    credentials_file = None
+    if config.credentials_file is not None:
+        credentials_file = await env.offload.run_sync(partial(CredentialsFile, config.credentials_file))
     try:
         storage = await env.offload.run_sync(partial(open_storage, config, env, env.random.randbytes(16)))
     except OSError as error:
@@ -50,12 +54,17 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
         try:
             port = env.network.bound_port(listeners[0]) if listeners else 0
             core = NodeCore(config, env, storage, config.advertise or Address(config.bind.host, port))
+            core.credentials = None if credentials_file is None else credentials_file.credentials
             backend = LocalBackend(core)
             allow_pickling(backend, config)
             node = Node(backend)
             install_rpc_handler(core, node, backend.warning_log)
             async with backend.run(wrap_tls(config, listeners)):
                 core.start_soon(serve_inspection_socket, core, node)
+                if credentials_file is not None:
+                    core.start_soon(credentials_file.reload_on_change, env)
+                if listeners:
+                    warn_if_clients_can_join(config)
                 yield node
         finally:
             for listener in listeners:

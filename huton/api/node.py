@@ -419,6 +419,7 @@ def make_server_context(node: Node) -> ServerContext:
         backend.connection_stats,
         MetricsHistory(backend.clock, backend.collect_metrics),
         ClientLockService(core, backend.replica).acquire,
+        core.credentials,
     )
 
 

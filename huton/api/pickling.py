@@ -126,17 +126,17 @@ def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHan
     cluster_id, addresses = _describe_cluster(backend, timeout_s)
     if isinstance(config, ClientConfig):
         # The members' own addresses may be unreachable from here, for example behind a proxy.
-        addresses, token = (*map(str, config.addresses), *addresses), config.token
+        addresses, needs_token = (*map(str, config.addresses), *addresses), config.token is not None
     elif config.shared:
         limits = tuple((name, getattr(config, name)) for name in LIMITS)
         return NodeHandle(cluster_id, timeout_s, directory=str(config.data_dir), limits=limits)
     else:
-        token = config.client_token
+        needs_token = config.client_token is not None or config.credentials_file is not None
     return NodeHandle(
         cluster_id,
         timeout_s,
         addresses=tuple(dict.fromkeys(addresses)),
-        needs_token=token is not None,
+        needs_token=needs_token,
         needs_tls=config.tls is not None,
     )
 

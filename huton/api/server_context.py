@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 import attrs
 
+from huton.access.credentials import Credentials
 from huton.api.backend import WatchBackend
 from huton.api.connection_stats import ConnectionStats
 from huton.api.metrics import Metrics
@@ -64,6 +65,7 @@ class ServerContext:
         connection_stats: each server's counters, by protocol name.
         metrics_history: recent metrics samples; updated only while a task runs it.
         acquire_lock: acquires a lock for a client; see ``ClientLockService.acquire``.
+        credentials: the named credentials, if the node has a credentials file.
     """
 
     admin: NodeAdmin
@@ -75,3 +77,4 @@ class ServerContext:
     connection_stats: dict[str, ConnectionStats]
     metrics_history: MetricsHistory
     acquire_lock: Callable[[Acquire, float, Callable[[], Awaitable[object]]], Awaitable[int]]
+    credentials: Credentials | None = None

@@ -216,6 +216,16 @@ On a trusted network, you can pass --insecure instead.""",
     help="Allow only these node names as members. Separate with commas, or repeat. Default: any name.",
 )
 @env_option(
+    "--member-san",
+    metavar="NAME",
+    help="Admit only members whose certificate also has this DNS name, so that a client's certificate cannot join.",
+)
+@env_option(
+    "--credentials-file",
+    type=PathType(),
+    help="TOML file of named credentials, each with a role and optionally a list of buckets. Reloaded on change.",
+)
+@env_option(
     "--password-file",
     type=PathType(),
     help="File with the password for Redis clients.",
@@ -268,6 +278,8 @@ def agent(
     plain: tuple[str, ...],
     peer_secret_file: Path | None,
     allow_member: tuple[str, ...],
+    member_san: str | None,
+    credentials_file: Path | None,
     password_file: Path | None,
     token_file: Path | None,
     admin_token_file: Path | None,
@@ -311,6 +323,8 @@ def agent(
             tls=tls,
             peer_secret=read_secret("--peer-secret-file", peer_secret_file),
             allow_members=allow_member,
+            member_san=member_san,
+            credentials_file=credentials_file,
             client_token=read_secret("--token-file", token_file),
             insecure=insecure,
         )
@@ -322,6 +336,7 @@ def agent(
             token=read_secret("--token-file", token_file),
             admin_token=read_secret("--admin-token-file", admin_token_file),
             insecure=insecure,
+            has_credentials=credentials_file is not None,
             http_hosts=tuple(clean_setting(name) for names in http_host for name in clean_setting(names).split(",")),
             plain=tuple(name.lower() for names in plain for name in re.split(r"[,\s]+", clean_setting(names)) if name),
         )

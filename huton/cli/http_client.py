@@ -34,6 +34,7 @@ from huton.errors import (
     OrderRefused,
     OutcomeUnknown,
     Overloaded,
+    PermissionDenied,
     RequestError,
     StorageFull,
 )
@@ -55,6 +56,7 @@ STREAM_TIMEOUT_S: Final = 8.0
 _ERROR_TYPES: Final = {
     "no-leader": NoLeader,
     "order-refused": OrderRefused,
+    "forbidden": PermissionDenied,
     "overloaded": Overloaded,
     "storage-full": StorageFull,
     "outcome-unknown": OutcomeUnknown,

@@ -54,6 +54,11 @@ class Operation(LogCommand, frozen=True):
     bucket: BucketName
 
     @property
+    def buckets(self) -> tuple[bytes, ...]:
+        """Every bucket that the operation reads or writes. The access policy checks each one."""
+        return (self.bucket,)
+
+    @property
     def key_count(self) -> int:
         """The number of keys that the operation counts towards a transaction's limit of ``KEYS_MAX``."""
         return 1

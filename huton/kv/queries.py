@@ -55,6 +55,7 @@ __all__ = [
     "TurnsQuery",
     "UsageQuery",
     "ValueQuery",
+    "decode_query",
     "encode_query",
     "evaluate_query",
 ]
@@ -390,6 +391,18 @@ def encode_query(query: Query[Any]) -> bytes:
     return _encoder.encode(query)
 
 
+def decode_query(data: bytes) -> Query[Any]:
+    """Decode the output of ``encode_query``.
+
+    Raises:
+        InvalidRequest: the query is invalid.
+    """
+    try:
+        return _query_decoder.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise InvalidRequest(f"invalid query, or one that this version of huton does not support: {error}") from None
+
+
 def evaluate_query(
     data: bytes,
     state: StateReader,
@@ -404,10 +417,7 @@ def evaluate_query(
     Raises:
         InvalidRequest: the query is invalid, or the query or its result is too large.
     """
-    try:
-        query = _query_decoder.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise InvalidRequest(f"invalid query, or one that this version of huton does not support: {error}") from None
+    query = decode_query(data)
     return query.encode_result(query.evaluate(ReadContext(state, now, revision, changed_keys, is_remote=True)))
 
 

@@ -9,6 +9,7 @@ from typing import Final, NoReturn, cast
 
 import trio
 
+from huton.access.credentials import Credentials
 from huton.config import Address, Config
 from huton.errors import (
     CorruptRecord,
@@ -65,6 +66,7 @@ class NodeCore:
         guard: rejects calls from outside the event loop in which the node was created.
         direct_reads: answers reads of single keys in the caller's thread or process.
         reactor: runs the connection handlers and the replica.
+        credentials: the clients' named credentials, if the node has a credentials file.
         serve_rpc_client: serves a remote client that connects to the peer port.
     """
 
@@ -76,6 +78,7 @@ class NodeCore:
         self.direct_reads: Final = DirectReads(self.guard)
         self.reactor: Final = Reactor(env.network.poller(), lambda: env.offload.may_run_inline)
         self.env: Final = env
+        self.credentials: Credentials | None = None
         self.serve_rpc_client: ServeRpcClient | None = None
         self._storage = storage
         self.driver: ReplicaDriver | None = None

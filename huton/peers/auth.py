@@ -42,14 +42,21 @@ class PeerAuth:
     Args:
         secret: the shared secret; None if none is required.
         allowed_names: the allowed member names; empty allows any name.
+        member_san: a DNS name that each peer's certificate must contain; None if none is required.
         randbytes: returns the given number of random bytes. They must be unique, but need not be secret.
     """
 
     def __init__(
-        self, secret: str | None = None, allowed_names: Iterable[str] = (), *, randbytes: Callable[[int], bytes] = bytes
+        self,
+        secret: str | None = None,
+        allowed_names: Iterable[str] = (),
+        *,
+        member_san: str | None = None,
+        randbytes: Callable[[int], bytes] = bytes,
     ) -> None:
         self._key: Final = None if secret is None else secret.encode()
         self._allowed_names: Final = frozenset(allowed_names)
+        self._member_san: Final = member_san
         self._randbytes = randbytes
 
     @property
@@ -69,6 +76,19 @@ class PeerAuth:
         """
         if not self.allows(node):
             raise NotCertified(f"{member_name(node)!r} is not an allowed member name (--allow-member)")
+
+    def check_member_san(self, connection: PeerConnection, node: NodeId) -> None:
+        """Check that the certificate that *node* presented on *connection* is one for members.
+
+        Raises:
+            NotCertified: the certificate lacks the DNS name that marks a member's certificate.
+        """
+        required = self._member_san
+        if required is not None and required.lower() not in map(str.lower, connection.certificate_names or ()):
+            raise NotCertified(
+                f"the certificate of {member_name(node)!r} is not for members: it lacks the DNS name {required} "
+                "(--member-san)"
+            )
 
     # ------------------------------------------------------------------ dialer
 

@@ -108,6 +108,7 @@ class IdentityCheck:
             NotCertified: the name is rejected.
         """
         connection.check_certificate(hello)
+        self.auth.check_member_san(connection, hello.node)
         self.auth.check_name(hello.node)
 
     def _check_durable_state(self, hello: Hello) -> None:

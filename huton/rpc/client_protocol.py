@@ -21,6 +21,7 @@ from huton.errors import (
     NotUpgraded,
     OutcomeUnknown,
     Overloaded,
+    PermissionDenied,
     RequestError,
     SessionExpired,
     StorageFull,
@@ -45,7 +46,7 @@ __all__ = ["NOT_UPGRADED_MESSAGE", "SESSION_IDLE_NS", "PendingCalls"]
 SESSION_IDLE_NS: Final = 600_000_000_000
 """How long a client session lasts without a write; see ``ReplicaConfig.clients_idle_ns``."""
 
-NOT_WRITTEN_ERRORS: Final = (NoLeader, Overloaded, StorageFull, InvalidRequest)
+NOT_WRITTEN_ERRORS: Final = (NoLeader, Overloaded, StorageFull, InvalidRequest, PermissionDenied)
 """The errors which prove that the node that returned them did not apply the write.
 
 If the client sent the same write to another node earlier, that attempt may still have succeeded.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
+from huton.access.policy import DATA_ACCESS, FULL_ACCESS, Permissions
 from huton.base.log_limiter import WRONG_TOKEN, RateLimitedLog
 from huton.errors import FrameError, HutonError, NoLeader, NotCertified, Overloaded, RemoteError, RequestError
 from huton.eventloop.coroutines import InTask
@@ -88,6 +89,8 @@ async def serve_connection(
     get_welcome: WelcomeFactory,
     call_node: NodeCallHandler,
     admitted: tuple[FrameReader, ClientHello] | None = None,
+    *,
+    permissions: Permissions = FULL_ACCESS,
 ) -> None:
     """Serve the RPC client on *stream* until the connection ends.
 
@@ -95,13 +98,14 @@ async def serve_connection(
         get_welcome: returns the node's current status message for clients (``ClientWelcome``).
         admitted: for a client that has passed ``authenticate_client``, its frame reader and its first message (the
             hello). None if the client has not sent its hello yet.
+        permissions: what the client may do.
 
     Raises:
         RemoteError: the client violated the protocol.
         BrokenResourceError, ClosedResourceError: the connection broke, or the node is closed.
     """
     with closing(core.reactor.open_stream(stream)) as polled_stream:
-        connection = _ServerConnection(core, polled_stream, get_welcome, call_node)
+        connection = _ServerConnection(core, polled_stream, get_welcome, call_node, permissions)
         async with trio.open_nursery() as nursery:
             connection.start_soon, connection.close = nursery.start_soon, nursery.cancel_scope.cancel
             nursery.start_soon(core.reactor.run_coroutine, connection.send_loop())
@@ -145,8 +149,8 @@ async def _announce(core: NodeCore, get_welcome: WelcomeFactory, connections: di
 
 async def authenticate_client(
     core: NodeCore, stream: trio.abc.Stream, reader: FrameReader, first_frame: Frame, warning_log: RateLimitedLog
-) -> ClientHello:
-    """Authenticate the client that sent *first_frame*, and return the ``ClientHello`` in that frame.
+) -> tuple[ClientHello, Permissions]:
+    """Authenticate the client that sent *first_frame*, and return the hello in that frame and its permissions.
 
     A wrong token is counted in *warning_log*.
 
@@ -157,11 +161,12 @@ async def authenticate_client(
     hello = decode_client_frame(first_frame.kind, first_frame.payload)
     if not isinstance(hello, ClientHello):
         raise FrameError("expected a handshake (ClientHello) as the client's first message")
-    config = core.config
-    if config.client_token is None:
+    token, credentials = core.config.client_token, core.credentials
+    if token is None and credentials is None:
         _check_access_without_token(core, stream)
-        return hello
-    nonce = hmac.digest(config.client_token.encode(), core.env.random.randbytes(16), "sha256")[:16]
+        return hello, DATA_ACCESS
+    nonce_key = (token or "").encode() + (b"" if credentials is None else credentials.nonce_key)
+    nonce = hmac.digest(nonce_key, core.env.random.randbytes(16), "sha256")[:16]
     await stream.send_all(encode_client_frame(ClientChallenge(nonce)))
     with trio.move_on_after(AUTH_TIMEOUT_S):
         while (frame := reader.next_frame()) is None:
@@ -170,17 +175,22 @@ async def authenticate_client(
                 raise trio.BrokenResourceError("the client closed the connection")
             reader.feed(data)
         proof = decode_client_frame(frame.kind, frame.payload)
-        if isinstance(proof, ClientProof) and hmac.compare_digest(proof.mac, compute_proof(config.client_token, nonce)):
-            return hello
+        if isinstance(proof, ClientProof):
+            if credentials is not None and (named := credentials.find_by_proof(nonce, proof.mac)) is not None:
+                return hello, named
+            if token is not None and hmac.compare_digest(proof.mac, compute_proof(token, nonce)):
+                return hello, DATA_ACCESS
         warning_log.add(core.env.clock.now(), WRONG_TOKEN, core.env.network.peer_host(stream))
-        raise NotCertified("wrong client token: expected the members' client_token")
+        alternative = "" if credentials is None else ", or the secret of a named credential"
+        raise NotCertified(f"wrong client token: expected the members' client_token{alternative}")
     raise RemoteError("timed out waiting for the client to authenticate with its token")
 
 
 def _check_access_without_token(core: NodeCore, stream: trio.abc.Stream) -> None:
     """Check that a client may connect without a token.
 
-    That is allowed only if the client's credentials would also let it join the cluster as a member.
+    That is allowed only if the client's credentials would also let it join the cluster as a member, apart from
+    ``Config.member_san``.
 
     Raises:
         NotCertified: a client token is required.
@@ -209,7 +219,12 @@ class _ServerConnection:
     """
 
     def __init__(
-        self, core: NodeCore, polled_stream: PolledStream, get_welcome: WelcomeFactory, call_node: NodeCallHandler
+        self,
+        core: NodeCore,
+        polled_stream: PolledStream,
+        get_welcome: WelcomeFactory,
+        call_node: NodeCallHandler,
+        permissions: Permissions,
     ) -> None:
         self.start_soon: Callable[..., object]
         self.close: Callable[[], object]
@@ -219,6 +234,7 @@ class _ServerConnection:
         self._welcome = get_welcome()
         self._is_remote = False
         self._call_node = call_node
+        self._permissions = permissions
         self._handler: RpcRequestHandler | None = None
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
@@ -345,7 +361,7 @@ class _ServerConnection:
             self._send(encode_client_frame(error_reply(getattr(message, "id", 0), error, 0)))
             return
         if self._handler is None:
-            self._handler = RpcRequestHandler(driver, self._send, self._core.config.max_value_bytes)
+            self._handler = RpcRequestHandler(driver, self._send, self._core.config.max_value_bytes, self._permissions)
         self._handler.handle(message)
 
     async def _run_long_poll(self, request: NodeRequest) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from huton.errors import CommandFailed, FrameError, InvalidRequest, NotUpgraded, RequestError
+from huton.access.policy import FULL_ACCESS, Permissions, rpc_rule
+from huton.errors import CommandFailed, FrameError, InvalidRequest, NotUpgraded, PermissionDenied, RequestError
 from huton.kv.commands import (
     VALUE_BYTES_MAX,
     Append,
@@ -22,7 +24,7 @@ from huton.kv.commands import (
     check_value,
     decode_command,
 )
-from huton.kv.queries import evaluate_query
+from huton.kv.queries import ReadContext, decode_query
 from huton.replica import ClientWrite, Replica, WriteSource
 from huton.replica.changed_keys import changed_keys
 from huton.replica.sessions.client import ClientSession
@@ -75,16 +77,22 @@ class RpcRequestHandler:
         node: executes the requests.
         send: sends a frame to the client.
         value_bytes_max: the maximum size of a value that the node accepts.
+        permissions: what the client may do.
 
     Attributes:
         pending: the number of unanswered requests.
     """
 
     def __init__(
-        self, node: RequestTarget, send: Callable[[bytes], object], value_bytes_max: int = VALUE_BYTES_MAX
+        self,
+        node: RequestTarget,
+        send: Callable[[bytes], object],
+        value_bytes_max: int = VALUE_BYTES_MAX,
+        permissions: Permissions = FULL_ACCESS,
     ) -> None:
         self.pending = 0
         self._node = node
+        self._permissions = permissions
         self._send = send
         self._value_bytes_max = value_bytes_max
         self._sessions: OrderedDict[int, ClientSession] = OrderedDict()
@@ -100,17 +108,27 @@ class RpcRequestHandler:
         elif isinstance(message, QueryRequest):
             self._handle_query(message)
         elif isinstance(message, BeginSession):
-            self.pending += 1
-            if self._node.replica.revisions.version < CLIENT_SESSIONS_SINCE:
-                self._reject(message.id, NotUpgraded("a cluster member runs an older version: upgrade it first"))
-            else:
-                self._node.start_write(OPEN_CLIENT_SESSION, partial(self._on_write_done, message.id))
+            self._begin_session(message.id)
         elif isinstance(message, EndSession) and message.session >= CLIENT_SESSION_ID_BASE:
-            self._node.start_write(encode_close_client_session(message.session), _ignore_result)
+            with suppress(PermissionDenied):  # This request has no reply.
+                self._permissions.check(rpc_rule("session"), "a write")
+                self._node.start_write(encode_close_client_session(message.session), _ignore_result)
         else:
             raise FrameError(f"expected a request, got a {type(message).__name__}")
 
     # ------------------------------------------------------------------ writes
+
+    def _begin_session(self, id: int) -> None:
+        self.pending += 1
+        try:
+            self._permissions.check(rpc_rule("session"), "a write")
+        except PermissionDenied as error:
+            self._reject(id, error)
+            return
+        if self._node.replica.revisions.version < CLIENT_SESSIONS_SINCE:
+            self._reject(id, NotUpgraded("a cluster member runs an older version: upgrade it first"))
+        else:
+            self._node.start_write(OPEN_CLIENT_SESSION, partial(self._on_write_done, id))
 
     def _handle_write(self, request: WriteRequest) -> None:
         self.pending += 1
@@ -119,8 +137,10 @@ class RpcRequestHandler:
             return
         try:
             command = decode_command(request.command)
+            if self._permissions.name:
+                self._permissions.check_declared(command)
             _check_values(command, self._value_bytes_max)
-        except (CommandFailed, InvalidRequest) as error:
+        except (CommandFailed, InvalidRequest, PermissionDenied) as error:
             self._reject(request.id, error)
             return
         if isinstance(command, Sweep):
@@ -168,7 +188,9 @@ class RpcRequestHandler:
             return b"%d" % replica.revisions.version
         try:
             changed = partial(changed_keys, replica.history, replica.state)
-            return evaluate_query(query, replica.state, replica.cluster_time, replica.revision, changed)
+            context = ReadContext(replica.state, replica.cluster_time, replica.revision, changed, is_remote=True)
+            decoded = decode_query(query)
+            return decoded.encode_result(self._permissions.evaluate(decoded, context))
         except RequestError as error:
             return error
         except Exception as error:

@@ -15,7 +15,7 @@ from huton.errors import ConfigError
 
 __all__ = ["decode_settings", "describe_settings", "encode_settings"]
 
-PATH_FIELDS: Final = ("data_dir", "restore")
+PATH_FIELDS: Final = ("data_dir", "restore", "credentials_file")
 
 SECRET_FIELDS: Final = ("peer_secret", "client_token")
 

@@ -69,6 +69,7 @@ class ListenAddresses:
         password: the password that Redis clients must send with AUTH, if any.
         token: the bearer token that HTTP clients must send, if any.
         admin_token: the bearer token for membership and leadership changes; see ``serve_http``.
+        has_credentials: whether the node has named credentials, which secure both ports.
         http_hosts: additional host names that HTTP clients may use for the node; see ``serve_http``.
         insecure: allow non-loopback addresses without TLS or authentication.
 
@@ -85,6 +86,7 @@ class ListenAddresses:
     insecure: bool = False
     http_hosts: tuple[str, ...] = ()
     plain: tuple[str, ...] = ()
+    has_credentials: bool = False
 
     def tls_for(self, option: str) -> ssl.SSLContext | None:
         """Return the TLS context of the "http" or "resp" server, or None if that server uses plaintext."""
@@ -94,7 +96,7 @@ class ListenAddresses:
     def allows_dns_rebinding(self) -> bool:
         """Whether a web page could reach the HTTP port through DNS rebinding; see ``huton.server.http.auth``."""
         unlocked = self.tls_for("http") is None and self.token is None and not self.http_hosts
-        return self.http is not None and not self.http.is_loopback and unlocked
+        return self.http is not None and not self.http.is_loopback and unlocked and not self.has_credentials
 
     def __attrs_post_init__(self) -> None:
         for option in self.plain:
@@ -108,7 +110,9 @@ class ListenAddresses:
                 continue
             tls = self.tls_for(option)
             missing = " and ".join(
-                name for name, value in (("tls", tls), (f"a {secret}", secret_value)) if value is None
+                name
+                for name, value in (("tls", tls), (f"a {secret}", secret_value or self.has_credentials))
+                if not value
             )
             if missing:
                 raise ConfigError(
@@ -239,7 +243,7 @@ async def _serve(config: Config, listen_addresses: ListenAddresses, env: Env) ->
                     PortExposure(
                         f"{option.upper()} clients are served at {bound}",
                         bound,
-                        credentials=() if secret is None else (f"the {key}",),
+                        credentials=_describe_credentials(key, secret, named=listen_addresses.has_credentials),
                         securing_options=f"--{key}-file",
                     )
                 )
@@ -254,6 +258,13 @@ async def _serve(config: Config, listen_addresses: ListenAddresses, env: Env) ->
             log.warning("insecure: any client that can reach this node's ports may be able to read and change all data")
         await _report_ready(node)
         await trio.sleep_forever()
+
+
+def _describe_credentials(kind: str, secret: str | None, *, named: bool) -> tuple[str, ...]:
+    """Describe what a client port accepts: its *secret* of this *kind*, named credentials, or both."""
+    if secret is None:
+        return ("a named credential",) if named else ()
+    return (f"the {kind} or a named credential" if named else f"the {kind}",)
 
 
 async def _report_ready(node: Node) -> None:

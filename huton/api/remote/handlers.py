@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import AsyncGenerator, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Annotated, Any, Final
 
@@ -17,12 +18,14 @@ import attrs
 import msgspec
 import trio
 
+from huton.access.policy import FULL_ACCESS, Permissions, Role, rpc_rule
 from huton.api.backend import linearizable_state
 from huton.api.changes import Batch
 from huton.api.lock_lease import wait_until_available
 from huton.api.lock_tasks import TaskSleeper
 from huton.api.remote.local_clients import serve_http_client, wants_http
 from huton.api.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
+from huton.api.restricted import restrict_metrics
 from huton.api.server_context import NodeAdmin
 from huton.api.watch_cursor import KEEP_ALIVE_NS, WatchCursor
 from huton.base.fork_safety import close_in_children
@@ -38,7 +41,7 @@ from huton.errors import (
     ViewExpired,
 )
 from huton.kv.field_types import BucketName, LockName, LockToken, RangeBound, Revision
-from huton.kv.queries import evaluate_query
+from huton.kv.queries import ReadContext, decode_query
 from huton.node.backend import TaskBackend
 from huton.node.core import NodeCore
 from huton.node.error_log import ErrorLog
@@ -151,9 +154,13 @@ class RpcConnectionState:
     Args:
         core: the node.
         backup: starts a backup of the node. It takes the *local* flag of ``Node.backup``.
+        permissions: what the client may do.
     """
 
-    def __init__(self, core: NodeCore, backup: Callable[[bool], AsyncGenerator[bytes, None]]) -> None:
+    def __init__(
+        self, core: NodeCore, backup: Callable[[bool], AsyncGenerator[bytes, None]], permissions: Permissions
+    ) -> None:
+        self._permissions = permissions
         self._core = core
         self._backend = TaskBackend(core)
         self._backup = backup
@@ -203,6 +210,7 @@ class RpcConnectionState:
     async def _handle_lock_wait(self, arguments: bytes) -> bytes:
         """Wait until the client may be able to acquire a lock, or until its requested wait time has passed."""
         name, token, wait_ns = _lock_wait_decoder.decode(arguments)
+        self._permissions.check(rpc_rule("turn"), "waiting for a lock", name)
         with trio.move_on_after(wait_ns / 1e9):
             await wait_until_available(self._backend, TaskSleeper(self._backend, self._core.env.clock), name, token)
         return b""
@@ -216,6 +224,7 @@ class RpcConnectionState:
             NoLeader: this member has lost contact with its cluster, or the watch can't be opened.
         """
         handle, bucket, prefix, previous, position, wait_ns = _watch_decoder.decode(arguments)
+        self._permissions.check(rpc_rule("changes"), "a watch", bucket)
         watch = self._watches.get(handle)
         if watch is None:
             self._check_handle_limit()
@@ -256,7 +265,9 @@ class RpcConnectionState:
         snapshot = self._snapshots.get(handle)
         if snapshot is None:
             raise ViewExpired(HANDLE_LOST_MESSAGE)
-        return evaluate_query(query, snapshot.state(), snapshot.cluster_time, snapshot.revision)
+        context = ReadContext(snapshot.state(), snapshot.cluster_time, snapshot.revision, is_remote=True)
+        decoded = decode_query(query)
+        return decoded.encode_result(self._permissions.evaluate(decoded, context))
 
     async def _handle_backup_block(self, arguments: bytes) -> bytes:
         """Return the next block of a backup, or empty bytes after the last block."""
@@ -289,8 +300,11 @@ _error_log: Final = ErrorLog(log)
 INSPECTION_CONNECTIONS_MAX: Final = 64
 """The maximum number of concurrent connections to a node's inspection socket."""
 
-READ_ONLY_METHODS: Final = ("metrics", "report")
-"""The async node methods that any client may call, because they change nothing."""
+READ_ONLY_METHODS: Final = ("report",)
+"""The async node methods that change nothing, and whose results any client may see."""
+
+SELF_CHECKED_METHODS: Final = ("changes", "turn")
+"""The methods whose handlers check the client's permissions themselves, with a bucket or name from the arguments."""
 
 ADMIN_METHODS: Final = ("add_member", "promote_member", "remove_member", "replace_member", "transfer_leadership")
 """The node methods that change the cluster's membership or leader."""
@@ -302,7 +316,7 @@ async def serve_rpc_client(
     stream: trio.abc.Stream,
     admitted: tuple[FrameReader, ClientHello] | None = None,
     *,
-    allow_admin: bool = True,
+    permissions: Permissions = FULL_ACCESS,
 ) -> None:
     """Serve the RPC client on *stream* until the connection ends.
 
@@ -310,22 +324,26 @@ async def serve_rpc_client(
         core: the node that executes the client's requests.
         admin: that node's status and administration methods.
         admitted: the frame reader and the first message of an already authenticated client; see ``serve_connection``.
-        allow_admin: whether the client may change the cluster's members and leader.
+        permissions: what the client may do.
 
     Raises:
         RemoteError: the client violated the protocol.
         BrokenResourceError, ClosedResourceError: the connection broke, or the node is closed.
     """
-    state = RpcConnectionState(core, lambda local: admin.backup(local=local))
+    state = RpcConnectionState(core, lambda local: admin.backup(local=local), permissions)
 
     async def dispatch(method: str, arguments: bytes) -> bytes:
-        if method == "status":
-            return msgspec.msgpack.encode(admin.status())
-        if method in ADMIN_METHODS and not allow_admin:
+        if method in ADMIN_METHODS and permissions.role < Role.ADMIN and not permissions.name:
             raise NotShared(
                 "remote clients cannot change the membership or the leader: use the `huton members` commands"
             )
-        if method == "settings" and allow_admin:
+        if method not in SELF_CHECKED_METHODS:
+            permissions.check(rpc_rule(method), method)
+        if method == "status":
+            return msgspec.msgpack.encode(admin.status())
+        if method == "metrics":
+            return msgspec.msgpack.encode(restrict_metrics(await admin.metrics(), permissions))
+        if method == "settings":
             return msgspec.msgpack.encode(describe_settings(core.config))
         if method in state.handlers:
             return await state.handlers[method](arguments)
@@ -337,7 +355,9 @@ async def serve_rpc_client(
         return msgspec.msgpack.encode(await getattr(admin, method)(*args))
 
     try:
-        await serve_connection(core, stream, partial(_build_welcome, core, admin), dispatch, admitted)
+        await serve_connection(
+            core, stream, partial(_build_welcome, core, admin), dispatch, admitted, permissions=permissions
+        )
     finally:
         with trio.CancelScope(shield=True):
             await state.close()
@@ -422,7 +442,9 @@ def install_rpc_handler(core: NodeCore, admin: NodeAdmin, warning_log: RateLimit
     # Clients that are still authenticating may use the connection slots that admitted clients leave free.
     pending: PendingConnections[trio.CancelScope] = PendingConnections(lambda: max(1, connections_max - admitted))
 
-    async def authenticate(stream: trio.abc.Stream, reader: FrameReader, first_frame: Frame) -> ClientHello:
+    async def authenticate(
+        stream: trio.abc.Stream, reader: FrameReader, first_frame: Frame
+    ) -> tuple[ClientHello, Permissions]:
         now = core.env.clock.now()
         if admitted >= connections_max or pending.must_wait(now):
             raise RemoteError("too many remote clients are connected")
@@ -445,10 +467,14 @@ def install_rpc_handler(core: NodeCore, admin: NodeAdmin, warning_log: RateLimit
         nonlocal admitted
         hello = None
         try:
-            hello = await authenticate(stream, reader, first_frame)
+            hello, permissions = await authenticate(stream, reader, first_frame)
             admitted += 1
-            # The client token does not grant admin rights.
-            await serve_rpc_client(core, admin, stream, (reader, hello), allow_admin=False)
+            scope, credentials = trio.CancelScope(), core.credentials
+            with (
+                scope,
+                credentials.closing_on_change(lambda: permissions, scope.cancel) if credentials else nullcontext(),
+            ):
+                await serve_rpc_client(core, admin, stream, (reader, hello), permissions=permissions)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # The client disconnected, or this node is closing.
         except NotCertified as error:

@@ -48,7 +48,7 @@ def rpc_clients_max() -> int:
 def make_peer_auth(config: Config, env: Env) -> PeerAuth:
     """Build the peer authentication from the configured secret and allowed member names."""
     names = (config.name, *config.allow_members) if config.allow_members else ()
-    return PeerAuth(config.peer_secret, names, randbytes=env.random.randbytes)
+    return PeerAuth(config.peer_secret, names, member_san=config.member_san, randbytes=env.random.randbytes)
 
 
 class HandshakePolicy:

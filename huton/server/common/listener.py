@@ -5,12 +5,15 @@ from __future__ import annotations
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from resource import RLIM_INFINITY, RLIMIT_NOFILE, getrlimit
 from typing import Final, NoReturn
 
 import trio
 
+from huton.access.credentials import Credentials
+from huton.access.policy import Permissions
 from huton.api.connection_stats import ConnectionStats
 from huton.base.log_limiter import MINUTE_NS, RateLimitedLog
 from huton.config import Address
@@ -98,6 +101,14 @@ class ClientSlot:
         """Close the connection to free a slot for a new one, and log a warning."""
         self.warn(EVICTION_WARNING_KIND, f"port {port} is full")
         self._scope.cancel()
+
+    def closing_on_change(
+        self, credentials: Credentials | None, get_permissions: Callable[[], Permissions]
+    ) -> AbstractContextManager[None]:
+        """Return a context manager that closes the connection if its named credential is changed or removed."""
+        if credentials is None:
+            return nullcontext()
+        return credentials.closing_on_change(get_permissions, self._scope.cancel)
 
     def release(self) -> None:
         """Stop counting this connection against the port's connection limits, after it has closed."""

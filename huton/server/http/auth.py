@@ -13,14 +13,16 @@ from __future__ import annotations
 
 import hmac
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import attrs
 
+from huton.access.credentials import Credentials
+from huton.access.policy import DATA_ACCESS, FULL_ACCESS, Permissions, route_rule
 from huton.config import Address
-from huton.errors import ConfigError
-from huton.server.http.messages import HttpProblem
+from huton.errors import ConfigError, PermissionDenied
+from huton.server.http.messages import HttpProblem, to_http_problem
 
 __all__ = ["AccessPolicy", "WrongTokenError", "allowed_hosts", "is_allowed_host"]
 
@@ -80,24 +82,37 @@ class AccessPolicy:
         admin_token: if set, it is accepted everywhere and is required for admin operations.
         hosts: the names allowed in the ``Host`` header, besides loopback names and IP addresses. None allows any name,
             for example because a token or TLS already prevents DNS rebinding. See ``allowed_hosts``.
+        credentials: the named credentials, if any. Their secrets are accepted as bearer tokens.
     """
 
     token: bytes | None
     hosts: frozenset[str] | None
     admin_token: bytes | None = None
+    credentials: Credentials | None = None
 
-    def check_access(self, headers: Iterable[tuple[bytes, bytes]]) -> None:
-        """Check the request's token and ``Host`` header.
+    def check_access(self, headers: Iterable[tuple[bytes, bytes]]) -> Permissions:
+        """Check the request's token and ``Host`` header, and return the client's permissions.
 
         Raises:
             HttpProblem: the token is missing or wrong (RFC 6750), or the host name is not allowed.
         """
         header_map = dict(reversed(list(headers)))
-        if self.token is not None and not (
-            _has_bearer_token(header_map, self.token) or _has_bearer_token(header_map, self.admin_token)
-        ):
+        permissions = self._authenticate(_bearer_token(header_map))
+        if permissions is None:
             raise _unauthorized(header_map, "missing or wrong token: send the header Authorization: Bearer TOKEN")
         self.check_host(headers)
+        return permissions
+
+    def _authenticate(self, token: bytes) -> Permissions | None:
+        if self.credentials is not None and (named := self.credentials.find(token)) is not None:
+            return named
+        if self.admin_token is not None and hmac.compare_digest(token, self.admin_token):
+            return FULL_ACCESS
+        if self.token is not None:
+            return DATA_ACCESS if hmac.compare_digest(token, self.token) else None
+        if self.credentials is not None:
+            return None
+        return FULL_ACCESS if self.admin_token is None else DATA_ACCESS
 
     def check_host(self, headers: Iterable[tuple[bytes, bytes]]) -> None:
         """Check only the ``Host`` header, which is enough for a response that contains no data.
@@ -112,28 +127,35 @@ class AccessPolicy:
                 421, "unknown-host", f"host {host} is not allowed: to allow it, start the node with --http-host NAME"
             )
 
-    def check_admin(self, headers: Iterable[tuple[bytes, bytes]]) -> None:
-        """Check that an authenticated client may also change membership and leadership.
+    def check_route(
+        self, permissions: Permissions, route: str, parameters: Sequence[bytes], headers: Iterable[tuple[bytes, bytes]]
+    ) -> None:
+        """Check that a client with *permissions* may use *route* with these path *parameters*.
 
         Raises:
-            HttpProblem: the admin token is missing, wrong or not configured.
+            HttpProblem: the request is not allowed.
         """
-        if self.admin_token is None and self.token is not None:
-            raise HttpProblem(
-                403,
-                "forbidden",
-                "admin operations over HTTP are disabled: start the node with --admin-token-file and send that token",
-            )
-        header_map = dict(reversed(list(headers)))
-        if self.admin_token is not None and not _has_bearer_token(header_map, self.admin_token):
+        try:
+            permissions.check(route_rule(route), route, parameters[0] if parameters else None)
+        except PermissionDenied as error:
+            if permissions.name:
+                raise to_http_problem(error) from None
+            # A client without a named credential can lack only the admin role.
+            if self.admin_token is None:
+                raise HttpProblem(
+                    403,
+                    "forbidden",
+                    "admin operations over HTTP are disabled: start the node with --admin-token-file and send that "
+                    "token",
+                ) from None
             raise _unauthorized(
-                header_map, "missing or wrong admin token: send it in the header Authorization: Bearer TOKEN"
-            )
+                dict(headers), "missing or wrong admin token: send it in the header Authorization: Bearer TOKEN"
+            ) from None
 
 
-def _has_bearer_token(headers: Mapping[bytes, bytes], expected: bytes | None) -> bool:
+def _bearer_token(headers: Mapping[bytes, bytes]) -> bytes:
     scheme, _, token = headers.get(b"authorization", b"").partition(b" ")
-    return expected is not None and scheme.lower() == b"bearer" and hmac.compare_digest(token.strip(), expected)
+    return token.strip() if scheme.lower() == b"bearer" else b""
 
 
 def _unauthorized(headers: Mapping[bytes, bytes], message: str) -> HttpProblem:

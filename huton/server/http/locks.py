@@ -9,6 +9,7 @@ from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Final
 
+from huton.access.policy import FULL_ACCESS, Permissions, Role
 from huton.api.arguments import ttl_ns
 from huton.api.backend import linearizable_state, submit
 from huton.api.server_context import ServerContext
@@ -146,24 +147,31 @@ async def list_locks(context: ServerContext, request: Request) -> Response:
     state = await linearizable_state(context.backend)
     found: list[dict[str, object]] = []
     # The next page starts after a name, so the entries with one name must stay on one page.
-    for entries in _entries_by_name(state, context.backend.cluster_time, b"" if after is None else after + b"\0"):
+    start = b"" if after is None else after + b"\0"
+    for entries in _entries_by_name(state, context.backend.cluster_time, start, request.permissions):
         if len(found) >= limit:
             return json_response(200, {"locks": found, "more": True})
         found += entries
     return json_response(200, {"locks": found, "more": False})
 
 
-def locks_json(state: StateReader, cluster_time: int, start: bytes, maximum: int) -> list[dict[str, object]]:
+def locks_json(
+    state: StateReader, cluster_time: int, start: bytes, maximum: int, permissions: Permissions = FULL_ACCESS
+) -> list[dict[str, object]]:
     """Return the JSON form of up to *maximum* locks and permits, starting at the name *start*."""
-    return list(islice(chain.from_iterable(_entries_by_name(state, cluster_time, start)), maximum))
+    return list(islice(chain.from_iterable(_entries_by_name(state, cluster_time, start, permissions)), maximum))
 
 
-def _entries_by_name(state: StateReader, cluster_time: int, start: bytes) -> Iterator[list[dict[str, object]]]:
+def _entries_by_name(
+    state: StateReader, cluster_time: int, start: bytes, permissions: Permissions
+) -> Iterator[list[dict[str, object]]]:
     """For each name from *start* onward, yield the JSON form of the lock and of the permits with that name.
 
     Only locks and semaphores that have a holder or waiters are included. Internal locks, which huton uses to run
-    conflicting transactions one at a time, are left out.
+    conflicting transactions one at a time, are left out, and so are the names that the client may not read.
     """
+    if permissions.role < Role.READ:
+        return
     now = max(cluster_time, state.cluster_time)
     # Expired locks are removed quickly, so the scan skips only a few.
     locks = (
@@ -176,8 +184,9 @@ def _entries_by_name(state: StateReader, cluster_time: int, start: bytes) -> Ite
         for name, semaphore in scan_semaphores(state, start)
         for entry in _permits_json(name, semaphore.as_of(now), now)
     )
-    for _, entries in groupby(merge(locks, permits, key=itemgetter(0)), key=itemgetter(0)):
-        yield [entry for _, entry in entries]
+    for name, entries in groupby(merge(locks, permits, key=itemgetter(0)), key=itemgetter(0)):
+        if permissions.allows_name(Role.READ, name):
+            yield [entry for _, entry in entries]
 
 
 async def describe_lock(context: ServerContext, request: Request) -> Response:

@@ -13,7 +13,6 @@ from huton.errors import RequestError
 from huton.server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 
 __all__ = [
-    "ADMIN_HANDLERS",
     "add_member",
     "fetch_member_reports",
     "get_members",
@@ -94,7 +93,3 @@ def _pop_only_parameter(query: QueryParameters, parameter: str) -> str | None:
 
 def _decode(raw: bytes) -> str:
     return raw.decode(errors="backslashreplace")
-
-
-ADMIN_HANDLERS: Final = (add_member, remove_member, promote_member, transfer_leadership)
-"""The handlers for admin operations. They require the admin token; the regular client token is not enough."""

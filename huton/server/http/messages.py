@@ -10,6 +10,7 @@ from urllib.parse import unquote_to_bytes
 import attrs
 import msgspec
 
+from huton.access.policy import FULL_ACCESS, Permissions
 from huton.errors import (
     CommandFailed,
     CompareFailed,
@@ -21,6 +22,7 @@ from huton.errors import (
     OrderRefused,
     OutcomeUnknown,
     Overloaded,
+    PermissionDenied,
     RequestError,
     StorageFull,
     ValueTooLarge,
@@ -45,6 +47,7 @@ _ERROR_STATUSES: Final[tuple[tuple[type[RequestError], int, str], ...]] = (
     (Overloaded, 503, "overloaded"),
     (StorageFull, 507, "storage-full"),
     (OutcomeUnknown, 504, "outcome-unknown"),
+    (PermissionDenied, 403, "forbidden"),
     (CompareFailed, 412, "compare-failed"),
     (LockLost, 412, "lock-lost"),
     (LockTaken, 409, "lock-taken"),
@@ -211,6 +214,7 @@ class Request:
         path_parameters: the decoded variable segments of the path.
         headers: the headers, with lower-case names.
         wait_disconnected: returns when the client closes the connection. For handlers that may block for a long time.
+        permissions: what the client may do. A handler that reports on several buckets must filter its response.
     """
 
     path_parameters: tuple[bytes, ...]
@@ -218,6 +222,7 @@ class Request:
     headers: Sequence[tuple[bytes, bytes]]
     body: bytes
     wait_disconnected: Callable[[], Awaitable[object]]
+    permissions: Permissions = FULL_ACCESS
 
 
 # h11's header regex takes quadratic time on a run of whitespace followed by an invalid character, so rejecting such a

@@ -12,6 +12,7 @@ from typing import Final, Literal
 import attrs
 
 from huton.api.metrics import Histogram, Metrics
+from huton.api.restricted import restrict_metrics
 from huton.api.server_context import ServerContext
 from huton.server.http.messages import Request, Response
 
@@ -56,7 +57,7 @@ class MetricFamily:
 
 async def get_metrics(context: ServerContext, request: Request) -> Response:
     request.query.reject_unknown()
-    text = "".join(_format_metrics(await context.admin.metrics()))
+    text = "".join(_format_metrics(restrict_metrics(await context.admin.metrics(), request.permissions)))
     return Response(200, ((b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8"),), text.encode())
 
 

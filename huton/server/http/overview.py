@@ -6,8 +6,10 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
+from huton.access.policy import Permissions
 from huton.api.metrics import Histogram, Metrics
 from huton.api.metrics_history import MetricsSample
+from huton.api.restricted import restrict_metrics
 from huton.api.server_context import ServerContext
 from huton.base.text import escape_controls
 from huton.errors import NoLeader
@@ -32,7 +34,7 @@ async def get_overview(context: ServerContext, request: Request) -> Response:
     request.query.reject_unknown()
     reports = await fetch_member_reports(context)
     metrics, details, samples = (
-        await context.admin.metrics(),
+        restrict_metrics(await context.admin.metrics(), request.permissions),
         context.status_details(),
         context.metrics_history.samples(),
     )
@@ -78,7 +80,7 @@ async def get_overview(context: ServerContext, request: Request) -> Response:
             for protocol, client in metrics.clients.items()
         },
         "events": [{"at": at, "text": escape_controls(text)} for at, text in details.events],
-        "locks": _local_locks_json(context),
+        "locks": _local_locks_json(context, request.permissions),
         "buckets": [
             {"name": escape_controls(name.decode("utf-8", "backslashreplace")), "keys": count}
             for name, count in metrics.keys.items()
@@ -87,9 +89,9 @@ async def get_overview(context: ServerContext, request: Request) -> Response:
     return json_response(200, content)
 
 
-def _local_locks_json(context: ServerContext) -> list[dict[str, object]]:
+def _local_locks_json(context: ServerContext, permissions: Permissions) -> list[dict[str, object]]:
     try:
-        return locks_json(context.backend.state(), context.backend.cluster_time, b"", LOCKS_MAX)
+        return locks_json(context.backend.state(), context.backend.cluster_time, b"", LOCKS_MAX, permissions)
     except NoLeader:
         # The node has no state yet, or an operator must first choose between two clusters.
         return []

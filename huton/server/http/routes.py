@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 import trio
 
+from huton.api.restricted import restrict_backend
 from huton.api.server_context import ServerContext
 from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN
 from huton.errors import RequestError
@@ -40,7 +41,7 @@ from huton.server.http.preconditions import check_untagged_read, parse_precondit
 from huton.server.http.transactions import put_transaction
 from huton.server.http.watch import watch_keys
 
-__all__ = ["PROBE_PATHS", "ROUTES", "Route", "dispatch", "find_route"]
+__all__ = ["PROBE_PATHS", "ROUTES", "ROUTE_NAMES", "Route", "dispatch", "find_route"]
 
 READY_TIMEOUT_S: Final = 0.5
 """How long ``/ready`` waits before it reports failure. Many load balancers time out after 1 s."""
@@ -99,6 +100,8 @@ async def dispatch(context: ServerContext, verb: bytes, handler: RouteHandler, r
     Precondition headers such as ``If-Match`` are evaluated or refused here, so that the handler of a new route cannot
     ignore them by mistake (RFC 9110 §13.2.1).
     """
+    if request.permissions.buckets is not None:
+        context = attrs.evolve(context, backend=restrict_backend(context.backend, lambda: request.permissions))
     try:
         if handler in (get_key, put_key, delete_key) or verb == b"OPTIONS":
             return await handler(context, request)
@@ -158,6 +161,14 @@ async def get_status(context: ServerContext, request: Request) -> Response:
     return json_response(200, content)
 
 
+async def get_whoami(_context: ServerContext, request: Request) -> Response:
+    """Describe the client's credential: its name, its role, and its buckets if it is limited to some."""
+    request.query.reject_unknown()
+    permissions = request.permissions
+    buckets = None if permissions.buckets is None else sorted(bucket.decode() for bucket in permissions.buckets)
+    return json_response(200, {"name": permissions.name or None, "role": str(permissions.role), "buckets": buckets})
+
+
 async def get_health(_context: ServerContext, _request: Request) -> Response:
     """Answer the liveness probe: succeed whenever the process responds."""
     return json_response(200, {"status": "ok"})
@@ -193,9 +204,19 @@ ROUTES: Final[Sequence[Route]] = (
     Route((b"v1", b"buckets", None, b"watch"), {b"GET": watch_keys}),
     Route((b"v1", b"backup"), {b"GET": get_backup}),
     Route((b"v1", b"status"), {b"GET": get_status}),
+    Route((b"v1", b"whoami"), {b"GET": get_whoami}),
     Route((b"v1", b"overview"), {b"GET": get_overview}),
     Route((b"v1", b"members"), {b"GET": get_members, b"PUT": add_member}),
     Route((b"v1", b"members", None), {b"DELETE": remove_member}),
     Route((b"v1", b"members", None, b"vote"), {b"PUT": promote_member}),
     Route((b"v1", b"leader"), {b"PUT": transfer_leadership}),
 )
+
+ROUTE_NAMES: Final[Mapping[RouteHandler, str]] = {
+    handler: (method + b" /" + b"/".join(part or b"*" for part in route.path)).decode()
+    for route in ROUTES
+    for method, handler in route.methods.items()
+}
+"""The name under which the access policy knows each handler's route, such as ``GET /v1/locks/*``."""
+
+assert len(ROUTE_NAMES) == sum(len(route.methods) for route in ROUTES), "each route needs its own handler"

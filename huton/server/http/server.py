@@ -16,6 +16,7 @@ from typing import Final
 import h11
 import trio
 
+from huton.access.policy import DATA_ACCESS
 from huton.api.connection_stats import ConnectionStats, RequestKind
 from huton.api.server_context import ServerContext
 from huton.base.log_limiter import WRONG_TOKEN
@@ -28,10 +29,9 @@ from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 from huton.server.common.request_budget import get_request_budget
 from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.http.auth import AccessPolicy, WrongTokenError, allowed_hosts
-from huton.server.http.members import ADMIN_HANDLERS
 from huton.server.http.messages import HeaderWhitespaceCheck, HttpProblem, Request, Response
 from huton.server.http.preconditions import check_untagged_read, parse_preconditions
-from huton.server.http.routes import PROBE_PATHS, dispatch, find_route
+from huton.server.http.routes import PROBE_PATHS, ROUTE_NAMES, dispatch, find_route
 from huton.server.http.status_page import is_status_page_request, status_page_response
 from huton.server.http.watch import is_event_source, retry_later_response
 
@@ -91,15 +91,20 @@ async def serve_http(
     """
     names = None if hosts is None else allowed_hosts(address, str(context.admin.address), hosts)
     admin_token_bytes = None if admin_token is None else admin_token.encode()
-    if token is None:
-        access_policy = AccessPolicy(None, names if tls is None else None, admin_token_bytes)
-    else:
-        access_policy = AccessPolicy(token.encode(), None, admin_token_bytes)
+    needs_host_check = token is None and context.credentials is None and tls is None
+    access_policy = AccessPolicy(
+        None if token is None else token.encode(),
+        names if needs_host_check else None,
+        admin_token_bytes,
+        context.credentials,
+    )
 
     stats = context.connection_stats.setdefault(PROTOCOL, ConnectionStats())
 
     async def handle(stream: trio.abc.Stream, slot: ClientSlot) -> None:
-        await _HttpConnection(context, env.clock, stream, access_policy, slot).run()
+        connection = _HttpConnection(context, env.clock, stream, access_policy, slot)
+        with slot.closing_on_change(context.credentials, lambda: connection.permissions):
+            await connection.run()
 
     await listen(
         env,
@@ -136,6 +141,8 @@ class _HttpConnection:
         access_policy: AccessPolicy,
         slot: ClientSlot,
     ) -> None:
+        # The permissions of the latest authenticated request.
+        self.permissions = DATA_ACCESS
         self._slot = slot
         self._stats = context.connection_stats[PROTOCOL]
         self._kind: RequestKind = "other"
@@ -229,7 +236,7 @@ class _HttpConnection:
             return check_untagged_read(parse_preconditions(head.headers)) or status_page_response()
         if head.target.partition(b"?")[0] not in PROBE_PATHS:
             # Check access first, so that the body of an unauthorized request is never read.
-            self._access_policy.check_access(head.headers)
+            self.permissions = self._access_policy.check_access(head.headers)
             if not self._slot.admit():
                 if head.target.partition(b"?")[0].split(b"/")[4:] == [b"watch"] and is_event_source(head.headers):
                     return retry_later_response("this node has too many connections")
@@ -244,10 +251,10 @@ class _HttpConnection:
             if not self._h11.they_are_waiting_for_100_continue:
                 await self._read_body(head, body_max)
             raise
-        if handler in ADMIN_HANDLERS:
-            self._access_policy.check_admin(head.headers)
+        if head.method != b"OPTIONS":
+            self._access_policy.check_route(self.permissions, ROUTE_NAMES[handler], path_parameters, head.headers)
         body = await self._read_body(head, body_max)
-        request = Request(path_parameters, query, list(head.headers), body, self._wait_disconnected)
+        request = Request(path_parameters, query, list(head.headers), body, self._wait_disconnected, self.permissions)
         return await dispatch(self._context, head.method, handler, request)
 
     async def _read_body(self, head: h11.Request, maximum: int) -> bytes:

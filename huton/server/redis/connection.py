@@ -20,8 +20,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from huton.access.policy import Role
 from huton.api.connection_stats import RequestKind
-from huton.errors import InvalidRequest, RequestError
+from huton.errors import RequestError
+from huton.server.redis.authorization import authorize_command
 from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCommand, SetCommand, WriteCommand
 from huton.server.redis.command_table import resolve_command
 from huton.server.redis.commands.transactions import queue_command
@@ -101,9 +103,12 @@ class RedisConnection:
         """Whether the next command may take the fast path for single GET and SET commands.
 
         The connection must be authenticated and outside MULTI, and must have no pending or partly received command.
+        The client must be allowed to write to the selected bucket.
         """
         session, parser = self.session, self._parser
         if self._commands or session.queue is not None or not session.authenticated or session.closing:
+            return False
+        if session.permissions.name and not session.permissions.allows(Role.WRITE, session.bucket):
             return False
         return not parser.unauthenticated and not parser.has_partial_command and parser.failure is None
 
@@ -139,8 +144,8 @@ class RedisConnection:
             if reply is not None:
                 self.queue_replies([reply])
                 continue
-            action = _resolve_or_error(command)
-            if isinstance(action, (InvalidRequest, LocalCommand)):
+            action = _resolve_or_error(session, command)
+            if isinstance(action, (RequestError, LocalCommand)):
                 self.queue_replies([self._execute_local(action, command)])
             else:
                 return self._collect_run(action)
@@ -209,11 +214,11 @@ class RedisConnection:
             return None if name in NO_AUTH_COMMANDS else ErrorReply("NOAUTH Authentication required.")
         if name in (b"RESET", b"QUIT", b"MULTI", b"EXEC", b"DISCARD"):
             return None
-        return queue_command(session, _resolve_or_error(command), command)
+        return queue_command(session, _resolve_or_error(session, command), command)
 
-    def _execute_local(self, action: InvalidRequest | LocalCommand, command: Command) -> Reply:
-        """Return the reply to a command that is invalid or does not need the cluster."""
-        if isinstance(action, InvalidRequest):
+    def _execute_local(self, action: RequestError | LocalCommand, command: Command) -> Reply:
+        """Return the reply to a command that is invalid, is not allowed, or does not need the cluster."""
+        if isinstance(action, RequestError):
             return self.session.server.error_reply(action)
         try:
             return action.execute(self.session, command)
@@ -236,15 +241,18 @@ class RedisConnection:
         self._kind = "read" if isinstance(action, ReadCommand) else "write" if kinds else "other"
         if kinds:
             for command in self._commands[self._replied + 1 : self._replied + RUN_COMMANDS_MAX]:
-                other = _resolve_or_error(command)
+                other = _resolve_or_error(self.session, command)
                 if not isinstance(other, kinds):
                     break
                 run.append((other, command))
         return run
 
 
-def _resolve_or_error(command: Command) -> CommandKind | LocalCommand | InvalidRequest:
+def _resolve_or_error(session: RedisSession, command: Command) -> CommandKind | LocalCommand | RequestError:
     try:
-        return resolve_command(command)
-    except InvalidRequest as error:
+        action = resolve_command(command)
+        if session.permissions.name:
+            authorize_command(session, command)
+    except RequestError as error:
         return error
+    return action

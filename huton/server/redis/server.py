@@ -56,7 +56,14 @@ async def serve_resp(
     stats = context.connection_stats.setdefault("redis", ConnectionStats())
     reply_budget = _ReactorReplyBudget(get_reply_budget())
     server = ServerState(
-        context.reactor_backend, context.admin.status, env, stats, reply_budget, version=_version(), password=password
+        context.reactor_backend,
+        context.admin.status,
+        env,
+        stats,
+        reply_budget,
+        version=_version(),
+        password=password,
+        credentials=context.credentials,
     )
     client_ids = count(1)
     pipeline_budget = PipelineBudget()
@@ -64,6 +71,7 @@ async def serve_resp(
     async def handle(stream: trio.abc.Stream, slot: ClientSlot) -> None:
         session = RedisSession(server, next(client_ids), slot.warn)
         with (
+            slot.closing_on_change(context.credentials, session.get_permissions),
             closing(context.reactor.open_stream(stream)) as polled_stream,
             closing(StreamTransport(session, polled_stream, pipeline_budget, slot)) as transport,
         ):
@@ -83,7 +91,7 @@ async def serve_resp(
         connections_max=CONNECTIONS_MAX,
         refusal=b"-ERR max number of clients reached\r\n",
         # Without a password, a pooled connection may legitimately stay idle before its first command.
-        auth_timeout_s=inf if password is None else AUTH_TIMEOUT_S,
+        auth_timeout_s=AUTH_TIMEOUT_S if server.requires_auth else inf,
         task_status=task_status,
     )
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from huton.access.credentials import Credentials
 from huton.api.backend import WatchBackend
 from huton.api.status import NodeStatus
 from huton.errors import (
@@ -15,6 +16,7 @@ from huton.errors import (
     NotAnInteger,
     OutcomeUnknown,
     Overloaded,
+    PermissionDenied,
     RequestError,
     StorageFull,
     ValueTooLarge,
@@ -47,6 +49,7 @@ _ERROR_PREFIXES: Final[tuple[tuple[type[RequestError], str], ...]] = (
     (NoLeader, "NOLEADER"),
     (OutcomeUnknown, "OUTCOMEUNKNOWN"),
     (Overloaded, "OVERLOADED"),
+    (PermissionDenied, "NOPERM"),
     (StorageFull, "STORAGEFULL"),
     (ValueTooLarge, "OOM"),
 )
@@ -117,6 +120,8 @@ class ServerState:
     Attributes:
         backend: provides access to the data.
         status: returns the node's status.
+        credentials: the named credentials, if the node has any.
+        requires_auth: whether clients must authenticate.
         watches: the keys that connections are watching.
     """
 
@@ -130,12 +135,15 @@ class ServerState:
         *,
         version: str,
         password: str | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         self.backend = backend
         self.status = status
         self.clock = env.clock
         self.version = version
         self.password = None if password is None else password.encode()
+        self.credentials = credentials
+        self.requires_auth = password is not None or credentials is not None
         self.random_bits = env.random.getrandbits
         self.cursors = ScanCursors(self.random_bits)
         self.watches = KeyWatches(backend)

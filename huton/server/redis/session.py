@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from huton.access.policy import DATA_ACCESS, Permissions
 from huton.api.backend import ReadWriteBackend
+from huton.api.restricted import restrict_backend
 from huton.base.log_limiter import WRONG_PASSWORD
 from huton.kv.commands import check_bucket_name
 from huton.server.redis.resp import Reply, encode
@@ -37,7 +39,8 @@ class RedisSession:
         backend: provides access to the data.
         bucket: the name of the selected bucket.
         protocol: the RESP version of replies, 2 or 3.
-        authenticated: whether the client has authenticated. Always true if the server has no password.
+        authenticated: whether the client has authenticated. Always true if the server requires no credential.
+        permissions: what the client may do once it has authenticated.
         closing: whether to close the connection after sending the pending replies.
         partial_command_bytes: the memory that a partly received command will need, if there is such a command.
         messages: encoded push messages that have not been sent yet.
@@ -47,12 +50,15 @@ class RedisSession:
             three attributes are managed by ``huton.server.redis.commands.transactions``.
         queued_bytes: the total size of the queued commands.
         transaction_aborted: whether a command was rejected while queueing.
+        queued_bucket: the bucket of the last queued SELECT, if any; tracked only for named credentials.
         watched: the keys that the client watches with WATCH, indexed by bucket and key.
     """
 
     def __init__(self, server: ServerState, client_id: int, warn: Callable[[str, str], None] | None = None) -> None:
         self.server = server
         self.backend: ReadWriteBackend = server.backend
+        if server.credentials is not None:
+            self.backend = restrict_backend(self.backend, self.get_permissions)
         self.client_id = client_id
         self.warn = _ignore_warning if warn is None else warn
         self.library: dict[str, str] = {"lib-name": "", "lib-ver": ""}
@@ -69,15 +75,21 @@ class RedisSession:
         """Restore the state of a new connection."""
         self.protocol = 2
         self.discard_transaction()
-        self.authenticated = self.server.password is None
+        self.authenticated = not self.server.requires_auth
+        self.permissions = DATA_ACCESS
         self.name = b""
         self.select(DEFAULT_BUCKET)
+
+    def get_permissions(self) -> Permissions:
+        """Return the client's current permissions, which change with AUTH and RESET."""
+        return self.permissions
 
     def discard_transaction(self) -> None:
         """Discard the queued commands and stop watching all keys."""
         # Any stands for ``CommandKind | LocalCommand``, whose module imports this one.
         self.queue: list[tuple[Any, Command]] | None = None
         self.queued_bytes = 0
+        self.queued_bucket = b""
         self.transaction_aborted = False
         self.unwatch()
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 from urllib.parse import quote_from_bytes
 
+from huton.access.policy import DATA_ACCESS, Role
 from huton.errors import InvalidRequest, NoLeader
 from huton.kv.buckets import bucket_usage
 from huton.server.redis.command_spec import ADMIN, ALWAYS, CONNECTION, GENERIC, HIDDEN, SERVER, LocalCommand
@@ -21,7 +22,7 @@ from huton.server.redis.session import RedisSession
 __all__ = ["unknown_subcommand"]
 
 DEFAULT_USER: Final = b"default"
-"""The name of the only user, as in a Redis server without ACLs."""
+"""The user that ``AUTH password`` means. The unnamed password belongs to it."""
 
 NAME_BYTES_MAX: Final = 256
 """Maximum length of a connection's name, library name and library version."""
@@ -105,7 +106,7 @@ def auth(session: RedisSession, command: Command) -> Reply:
     """Handle ``AUTH [user] password``: authenticate the connection."""
     if len(command) > 3:
         raise InvalidRequest("syntax error")
-    if len(command) == 2 and session.server.password is None:
+    if len(command) == 2 and not session.server.requires_auth:
         return ErrorReply(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
             "configuration is correct?"
@@ -118,8 +119,16 @@ def _authenticate(session: RedisSession, user: bytes, password: bytes) -> ErrorR
     """Authenticate the session. Return None on success, otherwise the error reply that Redis would send."""
     # If no password is configured, any is accepted, as in Redis. The password is compared even if the user is wrong, so
     # that timing does not reveal which one was wrong.
-    password_matches = session.server.password is None or hmac.compare_digest(password, session.server.password)
-    if user != DEFAULT_USER or not password_matches:
+    server = session.server
+    named = None if server.credentials is None else server.credentials.find(password)
+    password_matches = not server.requires_auth or (
+        server.password is not None and hmac.compare_digest(password, server.password)
+    )
+    if named is not None and user == named.name.encode():
+        session.permissions = named
+    elif named is None and password_matches and user == DEFAULT_USER:
+        session.permissions = DATA_ACCESS
+    else:
         session.record_auth_failure()
         return ErrorReply("WRONGPASS invalid username-password pair or user is disabled.")
     session.authenticated = True
@@ -235,7 +244,8 @@ def config(session: RedisSession, command: Command) -> Reply:
     patterns = [compile_pattern(pattern.lower()) for pattern in command[2:]]
     settings = {**_CONFIG, b"maxclients": str(session.server.stats.connections_max).encode()}
     with suppress(NoLeader):  # The node is not in a cluster yet.
-        if limit := bucket_usage(session.backend.state(), session.bucket).size_limit:
+        limit = bucket_usage(session.backend.state(), session.bucket).size_limit
+        if limit and session.permissions.allows(Role.MONITOR, session.bucket):
             # Task queues read the policy to warn that their jobs may be evicted.
             settings |= {b"maxmemory": b"%d" % limit, b"maxmemory-policy": b"allkeys-lru"}
     return {name: text for name, text in settings.items() if any(pattern.matches(name) for pattern in patterns)}

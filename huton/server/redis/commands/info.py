@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from huton.access.policy import Role
 from huton.errors import NoLeader
 from huton.kv.keyspace import count_keys
 from huton.kv.size_limit import limited_buckets
@@ -37,10 +38,17 @@ def info(session: RedisSession, command: Command) -> Reply:
         if everything or title.lower() in wanted:
             # Clients merge all sections into one dict, so field names must be unique across sections.
             fields = {name: text for name, text in section(session.server).items() if name not in emitted}
+            if section is _keyspace_section:
+                fields = {name: fields[name] for name in fields if _may_see(session, name)}
             emitted |= fields
             lines = [f"{name}:{text}\r\n" for name, text in fields.items()]
             blocks.append(f"# {title}\r\n{''.join(lines)}")
     return "\r\n".join(blocks).encode()
+
+
+def _may_see(session: RedisSession, database: str) -> bool:
+    """Return whether the client may see the key count of *database*, such as ``db0``."""
+    return session.permissions.allows(Role.MONITOR, database.removeprefix("db").encode())
 
 
 def _server_section(server: ServerState) -> Mapping[str, object]:

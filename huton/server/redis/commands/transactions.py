@@ -79,9 +79,7 @@ def discard(session: RedisSession, _command: Command) -> Reply:
     return OK
 
 
-def queue_command(
-    session: RedisSession, action: CommandKind | LocalCommand | InvalidRequest, command: Command
-) -> Reply:
+def queue_command(session: RedisSession, action: CommandKind | LocalCommand | RequestError, command: Command) -> Reply:
     """Queue *command* and its implementation, *action*, for EXEC.
 
     If the command is rejected, abort the transaction.
@@ -89,11 +87,11 @@ def queue_command(
     queued = session.queue
     assert queued is not None
     refusal: Reply = None
-    if isinstance(action, InvalidRequest):
+    if isinstance(action, RequestError):
         refusal = session.server.error_reply(action)
     elif command[0].upper() == b"WATCH":
         return ErrorReply("ERR WATCH inside MULTI is not allowed")  # As in Redis, the transaction continues.
-    elif not COMMANDS[command[0].upper()].in_transaction:
+    elif not COMMANDS[command[0].upper()].in_transaction or _changes_permissions(session, command):
         refusal = ErrorReply(f"ERR {command[0].upper().decode()} is not allowed in a transaction")
     elif not session.transaction_aborted:
         queued.append((action, command))
@@ -105,6 +103,11 @@ def queue_command(
     session.transaction_aborted = True
     queued.clear()
     return refusal
+
+
+def _changes_permissions(session: RedisSession, command: Command) -> bool:
+    """Return whether *command* could switch to another credential after the queued commands have been authorized."""
+    return session.server.credentials is not None and command[0].upper() in (b"AUTH", b"HELLO")
 
 
 @TRANSACTIONS.register(b"WATCH", alone, -2, "Abort EXEC if a key changes", ADMIN, ALL_KEYS)

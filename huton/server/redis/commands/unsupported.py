@@ -43,7 +43,7 @@ UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
         "DUMP MIGRATE RESTORE RESTORE-ASKING"
     ),
     "buckets cannot be swapped: use SELECT to switch to another bucket": "SWAPDB",
-    "huton has no ACLs: the only user is default, with the agent's password": "ACL",
+    "users are defined in the agent's --credentials-file": "ACL",
     "every write is on disk before it is acknowledged: use huton backup to create a backup": (
         "BGREWRITEAOF BGSAVE LASTSAVE SAVE WAITAOF"
     ),

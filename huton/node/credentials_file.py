@@ -1,0 +1,90 @@
+"""Load a node's credentials file, and reload it while the node runs."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Final, NoReturn
+
+from huton.access.credentials import Credential, Credentials, parse_credentials
+from huton.base.secret_files import warn_if_readable_by_others
+from huton.config import Config
+from huton.errors import ConfigError
+from huton.eventloop.env import Env
+
+__all__ = ["CredentialsFile", "warn_if_clients_can_join"]
+
+log: Final = logging.getLogger("huton.node")
+
+POLL_INTERVAL_NS: int = 1_000_000_000
+"""How often the file is read. A change is loaded once two reads agree, so that a partly written file is not loaded."""
+
+FILE_BYTES_MAX: Final = 4 << 20
+
+
+class CredentialsFile:
+    """The credentials in the file *path*. The constructor blocks while it reads the file.
+
+    Raises:
+        ConfigError: the file is unreadable or invalid.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path.absolute()
+        self._loaded = self._read()
+        self.credentials: Final = Credentials(self._parse(self._loaded))
+        warn_if_readable_by_others("credentials_file", self._path)
+
+    async def reload_on_change(self, env: Env) -> NoReturn:
+        """Poll the file until cancelled. If the file becomes unreadable or invalid, keep the current credentials."""
+        previous = self._loaded
+        while True:
+            await env.clock.sleep_until(env.clock.now() + POLL_INTERVAL_NS)
+            content = await env.offload.run_sync(self._read)
+            if content == previous != self._loaded:
+                self._loaded = content
+                try:
+                    credentials = await env.offload.run_sync(lambda: self._parse(self._loaded))
+                except ConfigError as error:
+                    log.warning("cannot reload the credentials, keeping the old ones: %s", error)
+                else:
+                    self.credentials.replace(credentials)
+                    log.info("reloaded %s, which now has %d credentials", self._path, len(credentials))
+            previous = content
+
+    def _read(self) -> bytes | str:
+        """Return the file's content, or the reason why the file cannot be read."""
+        try:
+            # Opening a pipe could block forever, and a pipe cannot be read twice.
+            if self._path.exists() and not self._path.is_file():
+                return "expected a regular file"
+            with self._path.open("rb") as file:
+                data = file.read(FILE_BYTES_MAX + 1)
+        except OSError as error:
+            return error.strerror or str(error)
+        return data if len(data) <= FILE_BYTES_MAX else f"the file is larger than {FILE_BYTES_MAX:,} bytes"
+
+    def _parse(self, content: bytes | str) -> dict[str, Credential]:
+        if isinstance(content, str):
+            raise ConfigError(f"credentials_file: {self._path}: {content}")
+        try:
+            return parse_credentials(content)
+        except ConfigError as error:
+            raise ConfigError(f"credentials_file: {self._path}: {error}") from None
+
+
+def warn_if_clients_can_join(config: Config) -> None:
+    """Log a warning if a client of the peer port could join the cluster, and so bypass the limits of its credential."""
+    if config.peer_secret is not None or config.member_san is not None:
+        return
+    if config.tls is not None and not config.allow_members:
+        log.warning(
+            "any certificate with a DNS name from this CA can join the cluster and read all data, including a "
+            "client's: set member_san (--member-san), allow_members (--allow-member) or peer_secret "
+            "(--peer-secret-file)"
+        )
+    elif config.tls is None and config.credentials_file is not None:
+        log.warning(
+            "any process that can reach the peer port can join the cluster and read all data without a credential: "
+            "set peer_secret (--peer-secret-file)"
+        )

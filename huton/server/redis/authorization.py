@@ -1,0 +1,24 @@
+"""Apply the access policy to the Redis commands of a client that has a named credential."""
+
+from __future__ import annotations
+
+from huton.access.policy import redis_rule
+from huton.server.redis.command_spec import COMMANDS
+from huton.server.redis.resp import Command
+from huton.server.redis.session import RedisSession
+
+__all__ = ["authorize_command"]
+
+
+def authorize_command(session: RedisSession, command: Command) -> None:
+    """Check that the client may run *command*, which has a known name and a valid number of arguments.
+
+    Raises:
+        PermissionDenied: the command is not allowed.
+    """
+    name = command[0].upper()
+    # Inside MULTI, a command will run in the bucket of the last queued SELECT.
+    bucket = command[1] if name == b"SELECT" else session.queued_bucket or session.bucket
+    session.permissions.check(redis_rule(name, COMMANDS[name].flags), name.decode(), bucket)
+    if name == b"SELECT" and session.queue is not None:
+        session.queued_bucket = bucket
