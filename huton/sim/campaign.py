@@ -7,7 +7,7 @@ import json
 import os
 import signal
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Future, ProcessPoolExecutor, as_completed
+from concurrent.futures import Future, ProcessPoolExecutor
 from hashlib import blake2b
 from multiprocessing import get_context, parent_process
 from pathlib import Path
@@ -32,6 +32,7 @@ __all__ = [
     "CampaignJournal",
     "CampaignJournalError",
     "CampaignStats",
+    "code_digest",
     "create_pool",
     "reduce_gc_frequency",
     "run_schedules",
@@ -101,7 +102,7 @@ class CampaignStats:
 
     Attributes:
         runs: the number of finished runs.
-        failures: the reports of the failed runs, in order of completion.
+        failures: the reports of the failed runs, in the order in which they were added.
         events, simulated_ns, operations, unknown_outcomes: totals over all runs.
         event_counts: how often each named event occurred and each kind of fault was injected.
         expected_events: the events and faults that must occur; see ``CampaignConfig``.
@@ -171,7 +172,7 @@ def create_pool(jobs: int) -> ProcessPoolExecutor:
 
 
 def run_seeds(seeds: Sequence[int], config: CampaignConfig, *, jobs: int) -> Iterator[RunReport]:
-    """Run every seed and yield each report when it is ready. With one job, the reports are in seed order.
+    """Run every seed, and yield the reports in the order of *seeds*, whatever the number of jobs.
 
     Args:
         seeds: the seeds to run.
@@ -186,7 +187,7 @@ def run_seeds(seeds: Sequence[int], config: CampaignConfig, *, jobs: int) -> Ite
         chunks = [seeds[first : first + SEEDS_PER_CHUNK] for first in range(0, len(seeds), SEEDS_PER_CHUNK)]
         futures: list[Future[list[RunReport]]] = [pool.submit(_run_chunk, chunk, config) for chunk in chunks]
         try:
-            for future in as_completed(futures):
+            for future in futures:
                 yield from future.result()
         finally:
             pool.shutdown(cancel_futures=True)
@@ -243,7 +244,7 @@ class CampaignJournal:
     def __init__(self, path: Path, config: CampaignConfig) -> None:
         self._path = path
         self.reports: list[RunReport] = []
-        header = json.dumps({"code": _code_digest(), "runs": attrs.asdict(config)})
+        header = json.dumps({"code": code_digest(), "runs": attrs.asdict(config)})
         if not path.exists():
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(header + "\n")
@@ -274,7 +275,7 @@ def _decode_report(line: str) -> RunReport:
     return attrs.evolve(report, happened=dict.fromkeys((*EVENTS, *FAULTS), 0) | report.happened)
 
 
-def _code_digest() -> str:
+def code_digest() -> str:
     """Return a hash of the package's source code, which prevents reusing results from another version of the code."""
     package = Path(__file__).parents[1]
     digest = blake2b(digest_size=8)

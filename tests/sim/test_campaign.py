@@ -45,13 +45,13 @@ PASSING_REPORT = RunReport(
 
 @pytest.mark.slow
 def test_job_count_does_not_change_the_reports() -> None:
-    """Two worker processes give the same reports as one job, which returns them in seed order."""
+    """Two worker processes give the same reports as one job, in seed order."""
     seeds = range(5, 5 + SEEDS_PER_CHUNK + 3)
     alone = list(run_seeds(seeds, CampaignConfig(nodes=3, duration_ns=SECOND), jobs=1))
     shared = list(run_seeds(seeds, CampaignConfig(nodes=3, duration_ns=SECOND), jobs=2))
 
     assert [report.seed for report in alone] == list(seeds)
-    assert sorted(shared, key=lambda report: report.seed) == alone
+    assert shared == alone
     assert len({report.digest for report in alone}) == len(alone)
 
 

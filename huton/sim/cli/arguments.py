@@ -15,6 +15,7 @@ from huton.sim.options import TIERS, OptionsError, coerce_int, parse_duration
 
 __all__ = [
     "EPILOG",
+    "EXIT_CLUSTER_FAILED",
     "EXIT_CODES",
     "EXIT_MISSED",
     "EXIT_NONDETERMINISM",
@@ -37,6 +38,7 @@ EXIT_NONDETERMINISM: Final = 4
 EXIT_MISSED: Final = 5
 EXIT_INCONCLUSIVE: Final = 6
 EXIT_OUTPUT_FAILED: Final = 7
+EXIT_CLUSTER_FAILED: Final = 8
 
 EXIT_CODES: Final = {None: EXIT_OK, "safety": EXIT_SAFETY, "liveness": EXIT_LIVENESS, "inconclusive": EXIT_INCONCLUSIVE}
 
@@ -44,7 +46,8 @@ EPILOG: Final = """\b
 Exit codes: 0 success, 1 safety violated, 2 usage error, 3 no progress after the
 faults healed, 4 two runs of one seed differ, 5 a campaign missed an expected
 event or a mutant survived, 6 the checker ran out of its budget, 7 the output
-could not be written, 130 interrupted.
+could not be written, 8 the Dask cluster could not run the campaign,
+130 interrupted.
 """
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
-from functools import reduce
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial, reduce
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +23,7 @@ from huton.sim.campaign import (
 )
 from huton.sim.cli.arguments import (
     EPILOG,
+    EXIT_CLUSTER_FAILED,
     EXIT_CODES,
     EXIT_MISSED,
     EXIT_OK,
@@ -35,6 +38,7 @@ from huton.sim.cli.arguments import (
 )
 from huton.sim.cli.explain import SHRUNK_DIR, explain_failure
 from huton.sim.cli.failures import failure_file, format_verdict, load_schedule, report_failure, worse_exit_code
+from huton.sim.dask_cluster import DaskClusterError, connect_to_dask, is_dask_address
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import RunReport
 from huton.sim.shrink import BUDGET_S
@@ -70,6 +74,12 @@ FRESH_SEEDS: Final = 1
     help="Let each seed choose its profile, tier and time, as `mutants --fresh` does. Most runs are short.",
 )
 @jobs_option
+@click.option(
+    "--dask",
+    "dask_address",
+    metavar="ADDRESS",
+    help="Run the seeds on the workers of this Dask scheduler, such as tcp://127.0.0.1:8786. Needs huton[dask].",
+)
 @tier_option
 @nodes_option
 @time_option
@@ -95,6 +105,7 @@ def campaign(
     profiles: tuple[str, ...],
     mix: bool,
     jobs: int,
+    dask_address: str | None,
     tier: str,
     nodes: int | None,
     duration_ns: int,
@@ -120,23 +131,24 @@ def campaign(
         journal_file = None if journal is None else CampaignJournal(journal, config)
     except (ValueError, OSError) as error:  # A CampaignJournalError, or a file that is not text.
         raise click.UsageError(str(error)) from None
-    code = _replay_saved(keep, seeds[:FRESH_SEEDS], jobs=jobs, fail_fast=fail_fast)
-    known = {report.seed: report for report in journal_file.reports} if journal_file is not None else {}
-    for seed in seeds:
-        if seed in known:
-            stats.add(known[seed])
-    for report in stats.failures:
-        # Saved failures were already reported by the replay above.
-        if not failure_file(config.schedule(report.seed), report, keep)[0].exists():
-            report_failure(config, report, keep)
-    remaining = [] if fail_fast and stats.failures else [seed for seed in seeds if seed not in known]
-    for report in _with_progress(run_seeds(remaining, config, jobs=jobs), len(seeds), stats):
-        if journal_file is not None:
-            journal_file.add(report)
-        if report.failure is not None:
-            report_failure(config, report, keep)
-            if fail_fast:
-                break
+    with _seed_runner(dask_address, jobs) as run:
+        code = _replay_saved(keep, seeds[:FRESH_SEEDS], jobs=jobs, fail_fast=fail_fast)
+        known = {report.seed: report for report in journal_file.reports} if journal_file is not None else {}
+        for seed in seeds:
+            if seed in known:
+                stats.add(known[seed])
+        for report in stats.failures:
+            # Saved failures were already reported by the replay above.
+            if not failure_file(config.schedule(report.seed), report, keep)[0].exists():
+                report_failure(config, report, keep)
+        remaining = [] if fail_fast and stats.failures else [seed for seed in seeds if seed not in known]
+        for report in _with_progress(run(remaining, config), len(seeds), stats):
+            if journal_file is not None:
+                journal_file.add(report)
+            if report.failure is not None:
+                report_failure(config, report, keep)
+                if fail_fast:
+                    break
     if explain_s:
         # Iterate in reverse, so that the dict keeps the first failure of each check.
         for report in {report.check: report for report in reversed(stats.failures)}.values():
@@ -153,6 +165,26 @@ def campaign(
         click.echo(f"expected events that never happened: {', '.join(missed)}")
         sys.exit(EXIT_MISSED)
     click.echo("ok")
+
+
+@contextmanager
+def _seed_runner(
+    dask_address: str | None, jobs: int
+) -> Iterator[Callable[[Sequence[int], CampaignConfig], Iterator[RunReport]]]:
+    """Yield the function that runs seeds: on the Dask cluster at *dask_address*, or else in *jobs* local processes."""
+    if dask_address is None:
+        yield partial(run_seeds, jobs=jobs)
+        return
+    if not is_dask_address(dask_address):
+        raise click.UsageError(f"--dask: expected tcp://HOST:PORT or tls://HOST:PORT, got {dask_address!r}")
+    if find_spec("distributed") is None:
+        raise click.UsageError('--dask requires Dask: install huton with the extra "dask"')
+    try:
+        with connect_to_dask(dask_address, partial(click.echo, err=True)) as cluster:
+            yield cluster.run_seeds
+    except DaskClusterError as error:
+        click.echo(f"Error: {error}", err=True)
+        sys.exit(EXIT_CLUSTER_FAILED)
 
 
 def _replay_saved(keep: Path, seeds: Sequence[int], *, jobs: int, fail_fast: bool) -> int:
