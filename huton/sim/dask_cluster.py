@@ -83,7 +83,7 @@ class DaskCluster:
         with self._translate_errors():
             results = self._client.run(_prepare_worker, self._digest, on_error="return")
         problems = [
-            str(error) if isinstance(error, DaskClusterError) else f"Dask worker {worker} cannot run huton: {error!r}"
+            str(error) if isinstance(error, DaskClusterError) else f"Dask worker {worker} cannot run huton: {error}"
             for worker, error in sorted(results.items())
             # An OSError means that the worker has just died. The scheduler will remove it.
             if error is not None and not isinstance(error, OSError)

@@ -113,7 +113,7 @@ def test_unsuitable_workers_are_refused(cluster: Cluster, tmp_path: Path) -> Non
     (tmp_path / "empty" / "huton" / "__init__.py").touch()
     expected = [
         f"{cluster.add_worker(code=changed.parent)[1]} runs other code than this campaign",
-        f"{cluster.add_worker(code=tmp_path / 'empty')[1]} cannot run huton: ModuleNotFoundError",
+        f"{cluster.add_worker(code=tmp_path / 'empty')[1]} cannot run huton: ",
         f"{cluster.add_worker(threads=2)[1]} has 2 threads, expected 1",
     ]
 
