@@ -75,6 +75,7 @@ KUBECTL: Final = (
 )
 
 SCALE_DOWN: Final = "kubectl exec huton-0 -- huton members remove huton-3 --address huton-0:7422 \\"
+DASK: Final = "$ dask scheduler --host 127.0.0.1 --port 8786 --no-dashboard --dashboard-address 127.0.0.1:0"
 
 NOT_RUN: Final = {
     ("README.md", DEMO): "it installs from the network; tests/cli/demo/test_tour.py runs the same demo",
@@ -92,6 +93,7 @@ NOT_RUN: Final = {
     ("docs/deploying.md", SCALE_DOWN): "it needs Kubernetes; test_kubernetes.py takes the same steps with agents",
     ("docs/deploying.md", "FROM python:3.13-slim"): "it needs the network; test_kubernetes.py checks its command",
     ("docs/simulator.md", "$ python -m huton.sim shrink failures/2-ack-durable.jsonl"): "that failure needs a mutant",
+    ("docs/simulator.md", DASK): "it needs Dask; tests/sim/dask_check.py starts such a cluster",
     ("docs/deploying.md", "defaults"): "tests/deploying/test_haproxy.py runs it in front of agents",
 }
 """The blocks that are not run, keyed by page and first line, with the reason."""

@@ -473,7 +473,7 @@ def test_help_lists_options_and_exit_codes(command: tuple[str, ...]) -> None:
     assert result.exit_code == 0
     codes = re.search(r"Exit codes: (.*)", text)
     assert codes is not None
-    assert re.findall(r"(\d+) [a-z]", codes[1]) == ["0", "1", "2", "3", "4", "5", "6", "7", "130"]
+    assert re.findall(r"(\d+) [a-z]", codes[1]) == ["0", "1", "2", "3", "4", "5", "6", "7", "8", "130"]
     params = [param for name in command for param in main.commands[name].params]
     assert all(param.opts[0] in text for param in params if param.param_type_name == "option")
 
