@@ -1,4 +1,4 @@
-"""Handle output errors in command-line tools, such as a full disk or a closed pipe."""
+"""Output of command-line tools: error messages, a status line, and errors such as a full disk or a closed pipe."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final, NoReturn
 
 import click
 
-__all__ = ["EXIT_INTERRUPTED", "OutputCheckedGroup", "exit_with_error"]
+__all__ = ["EXIT_INTERRUPTED", "OutputCheckedGroup", "exit_with_error", "set_status_line"]
 
 
 EXIT_INTERRUPTED: Final = 130
@@ -64,8 +64,29 @@ def _exit_on_output_error(output_error_code: int) -> Iterator[None]:
         exit_with_error(output_error_code, f"cannot write to standard output: {error.strerror or error}")
 
 
+_has_status_line: Final = [False]
+
+
+def set_status_line(text: str) -> None:
+    """Show *text* in place of the previous status line. Standard error must be a terminal.
+
+    An empty *text* erases the line, if there is one: do that before printing anything else.
+    """
+    if not text and not _has_status_line[0]:
+        return
+    with suppress(OSError):
+        terminal = sys.stderr.fileno()
+        with suppress(OSError):
+            if os.tcgetpgrp(terminal) != os.getpgrp():
+                return  # A background job must not write over the shell's prompt.
+        width = os.get_terminal_size(terminal).columns or 80
+        os.write(terminal, f"\r{text[: width - 1]}\x1b[K".encode())
+        _has_status_line[0] = bool(text)
+
+
 def exit_with_error(code: int, message: str) -> NoReturn:
     """Print *message* to standard error and exit with *code*, even if printing fails."""
+    set_status_line("")
     with suppress(OSError):
         click.echo(f"Error: {message}", err=True)
     sys.exit(code)

@@ -6,19 +6,22 @@ import os
 import signal
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from http.client import IncompleteRead
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
-from huton.base.cli_output import exit_with_error
+from huton.base.cli_output import exit_with_error, set_status_line
 from huton.base.text import escape_controls, open_chunks
 from huton.cli.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType
+from huton.cli.output import json_option, print_result
+from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.cli.streams import open_binary, write_stdout
 from huton.errors import FormatTooNew, HutonError, StorageError
@@ -49,24 +52,33 @@ Exit code 3: the agent did not respond, or the transfer was interrupted.""",
 @click.argument("file", type=PathType())
 @click.option("--verify", is_flag=True, help="Check that FILE is a complete backup; needs no agent.")
 @click.option("--local", is_flag=True, help="Back up the agent's local copy, which may be stale; needs no quorum.")
+@json_option
 @client_options
-def backup(client: NodeClient, *, file: Path, verify: bool, local: bool) -> None:
+def backup(client: NodeClient, *, file: Path, verify: bool, local: bool, as_json: bool) -> None:
     """Back up the cluster's data to FILE; '-' is standard output."""
     if verify:
-        click.echo(_verify_and_summarize(file))
+        _print_summary(as_json, _verify_and_summarize(file))
     elif str(file) == "-" or _is_stdout(file):
+        if as_json:
+            raise click.UsageError("--json cannot be used when the backup goes to standard output")
         _write_stream(_download(client, local, "the output is incomplete"), write_stdout)
     else:
         try:
             if _is_replaceable(file):
                 chunks = _download(client, local, f"{file} was not changed")
-                click.echo(_write_file(Path(os.path.realpath(file)), chunks))
+                _print_summary(as_json, _write_file(Path(os.path.realpath(file)), chunks))
             else:
                 with file.open("wb") as output:
                     _write_stream(_download(client, local, "the output is incomplete"), output.write)
-                click.echo(escape_controls(f"written to {file}"))
+                print_result(as_json, f"written to {file}", file=str(file))
         except OSError as error:
             exit_with_error(EXIT_USAGE, escape_controls(f"cannot write {file}: {error.strerror or error}"))
+
+
+def _print_summary(as_json: bool, summary: dict[str, Any]) -> None:
+    keys, written_at = summary["keys"], time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(summary["written_at"]))
+    text = f"{keys:,} {'key' if keys == 1 else 'keys'} at revision {summary['revision']}, written {written_at} UTC"
+    print_result(as_json, text, **summary)
 
 
 def _is_stdout(file: Path) -> bool:
@@ -90,13 +102,39 @@ def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[byt
     """
     started = False
     try:
-        for chunk in client.backup(local=local):
-            started = True
-            yield chunk
+        with Progress("backup", "keys") as progress:
+            chunks = client.backup(local=local)
+            if progress.enabled:
+                chunks = _counted(chunks, progress)
+                with suppress(HutonError):  # An older agent does not list its buckets.
+                    progress.total_items = 0 if local else sum(bucket["keys"] for bucket in client.buckets())
+            for chunk in chunks:
+                started = True
+                yield chunk
     except HutonError as error:
         if not started and not isinstance(error.__cause__, IncompleteRead):
             raise
         exit_with_error(EXIT_UNAVAILABLE, escape_controls(f"the backup was interrupted, and {consequence} ({error})"))
+
+
+def _counted(chunks: Iterator[bytes], progress: Progress) -> Iterator[bytes]:
+    """Yield *chunks* unchanged, and count the keys that they contain."""
+    from huton.kv.backup import BackupReader  # slow to import
+
+    pending: deque[bytes] = deque()
+
+    def remember() -> Iterator[bytes]:
+        while chunk := next(chunks, b""):
+            pending.append(chunk)
+            yield chunk
+
+    with suppress(StorageError):  # The caller verifies the backup, and reports any damage.
+        for record in BackupReader(open_chunks(remember())).records():
+            progress.advance(len(record[1]) if isinstance(record, tuple) else 0)
+            while pending:
+                yield pending.popleft()
+    yield from pending
+    yield from chunks
 
 
 def _write_stream(chunks: Iterable[bytes], write: Callable[[bytes], object]) -> None:
@@ -121,7 +159,7 @@ def _write_stream(chunks: Iterable[bytes], write: Callable[[bytes], object]) -> 
         exit_with_error(EXIT_USAGE, f"the output is not a valid backup: {error}")
 
 
-def _write_file(path: Path, chunks: Iterable[bytes]) -> str:
+def _write_file(path: Path, chunks: Iterable[bytes]) -> dict[str, Any]:
     """Write *chunks* to *path* atomically and durably, and return a summary of the backup.
 
     Raises:
@@ -149,6 +187,7 @@ def _removed_on_exit(path: Path) -> Iterator[None]:
     def terminate(signum: int, _frame: object) -> None:
         with suppress(OSError):
             path.unlink()
+            set_status_line("")
             click.echo(f"Error: the backup was interrupted by {signal.Signals(signum).name} and discarded", err=True)
         signal.signal(signum, signal.SIG_DFL)
         signal.raise_signal(signum)
@@ -165,18 +204,18 @@ def _removed_on_exit(path: Path) -> Iterator[None]:
             signal.signal(signum, signal.SIG_DFL)
 
 
-def _verify_and_summarize(file: Path, name: str = "") -> str:
+def _verify_and_summarize(file: Path, name: str = "") -> dict[str, Any]:
     """Verify the backup in *file* and return a summary. If it is corrupt, print the damaged location and exit."""
     from huton.kv.backup import BackupReader  # slow to import: loads all log commands
 
     name = escape_controls(name or ("standard input" if str(file) == "-" else str(file)))
     try:
-        with open_binary(file) as stream:
+        with Progress("verify") as progress, open_binary(file, progress) as stream:
             reader = BackupReader(stream)
             keys = reader.check()
     except OSError as error:
         exit_with_error(EXIT_USAGE, f"cannot read {name}: {error.strerror or error}")
     except StorageError as error:
         exit_with_error(EXIT_USAGE, f"{name}: {error}")
-    written_at = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(reader.written_ns // 1_000_000_000))
-    return f"{keys:,} {'key' if keys == 1 else 'keys'} at revision {reader.revision}, written {written_at} UTC"
+    written_at = reader.written_ns // 1_000_000_000
+    return {"keys": keys, "revision": reader.revision, "cluster_id": reader.cluster_id.hex(), "written_at": written_at}

@@ -22,6 +22,8 @@ class DashArgumentsCommand(click.Command):
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if ctx.resilient_parsing:  # Shell completion, where the last option may still lack its value.
+            return super().parse_args(ctx, args)
         try:
             options, positionals = self._split_args(ctx, args)
             return super().parse_args(ctx, [*options, "--", *positionals])

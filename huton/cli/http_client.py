@@ -39,7 +39,7 @@ from huton.errors import (
     StorageFull,
 )
 
-__all__ = ["HttpClient", "KeyValuePair", "NodeClient", "NotSent", "Unreachable", "decode_bytes_field"]
+__all__ = ["HttpClient", "KeyValuePair", "NodeClient", "NotSent", "Response", "Unreachable", "decode_bytes_field"]
 
 PAGE_KEYS: Final = 1_000
 """Number of keys that ``scan`` requests per page."""
@@ -52,6 +52,12 @@ RETRY_DELAY_S: Final = 0.2
 
 STREAM_TIMEOUT_S: Final = 8.0
 """Read timeout for watches. An agent sends a keep-alive at least every 5 seconds."""
+
+_REVISION_HEADERS: Final = {
+    "create_revision": "X-Huton-Create-Revision",
+    "mod_revision": "X-Huton-Mod-Revision",
+    "version": "X-Huton-Version",
+}
 
 _ERROR_TYPES: Final = {
     "no-leader": NoLeader,
@@ -77,22 +83,35 @@ class KeyValuePair:
 
     Attributes:
         ttl: seconds until the key expires, or None if it never does.
+        revisions: ``create_revision``, ``mod_revision`` and ``version``, if the pair was read from a node.
     """
 
     key: bytes
     value: bytes
     ttl: float | None = None
+    revisions: Mapping[str, Any] = attrs.field(factory=dict, eq=False)
+
+    def to_json(self) -> dict[str, object]:
+        """Return the pair as an entry of the HTTP API's key listing."""
+        return {
+            **bytes_to_json_field("key", self.key),
+            **bytes_to_json_field("value", self.value),
+            **{name: self.revisions.get(name) for name in _REVISION_HEADERS},
+            "ttl": self.ttl,
+        }
 
 
 @attrs.frozen
-class _Response:
+class Response:
+    """An HTTP response with its whole body."""
+
     status: int
     headers: http.client.HTTPMessage
     body: bytes
 
 
-def _read_response(response: http.client.HTTPResponse) -> _Response:
-    return _Response(response.status, response.headers, response.read())
+def _read_response(response: http.client.HTTPResponse) -> Response:
+    return Response(response.status, response.headers, response.read())
 
 
 @attrs.frozen(kw_only=True)
@@ -137,13 +156,29 @@ class NodeClient:
         """Return the status of the agent and its cluster, from ``/v1/status``."""
         return self._get_json("/v1/status", "cluster_id", "members")
 
+    def is_ready(self) -> bool:
+        """Return whether the node can complete a linearizable read. This needs no token."""
+        try:
+            self._request("GET", "/ready")
+        except RequestError:
+            return False
+        return True
+
     def get(self, bucket: str, key: bytes) -> bytes | None:
         """Return the value of *key*, or None if it does not exist. The read is linearizable."""
+        pair = self.get_pair(bucket, key)
+        return None if pair is None else pair.value
+
+    def get_pair(self, bucket: str, key: bytes) -> KeyValuePair | None:
+        """Like ``get``, but also return the key's TTL and revisions."""
         response = self._request("GET", _keys_path(bucket, key))
         if response.status == http.HTTPStatus.NOT_FOUND:
             return None
         self._parse_revision(response)
-        return response.body
+        headers = response.headers
+        revisions = {name: int(headers[header]) for name, header in _REVISION_HEADERS.items() if header in headers}
+        ttl = headers["X-Huton-Ttl"]
+        return KeyValuePair(key, response.body, None if ttl is None else float(ttl), revisions)
 
     def set(self, bucket: str, key: bytes, value: bytes, *, ttl: float | None = None) -> int:
         """Set *key*, optionally with a TTL in seconds, and return the revision of the write.
@@ -194,7 +229,7 @@ class NodeClient:
             page = self._get_json(f"{_keys_path(bucket)}?{urlencode(query, quote_via=quote)}", "entries", "more")
             for entry in page["entries"]:
                 yield KeyValuePair(
-                    decode_bytes_field(entry, "key"), decode_bytes_field(entry, "value"), entry.get("ttl")
+                    decode_bytes_field(entry, "key"), decode_bytes_field(entry, "value"), entry.get("ttl"), entry
                 )
             if remaining is not None:
                 remaining -= len(page["entries"])
@@ -259,6 +294,10 @@ class NodeClient:
             response = _read_response(stream)
         self._raise_for_status(response)
 
+    def buckets(self) -> Iterator[dict[str, Any]]:
+        """Yield the name and usage of each bucket, from ``/v1/buckets``."""
+        return self._list("buckets")
+
     def usage(self, bucket: str) -> dict[str, Any]:
         """Return the number of keys in *bucket*, its size and its size limit."""
         return self._get_json(f"{_bucket_path(bucket)}/usage", "keys", "size", "size_limit")
@@ -270,13 +309,17 @@ class NodeClient:
 
     def locks(self) -> Iterator[dict[str, Any]]:
         """Yield the locks that have a holder or waiters, from ``/v1/locks``."""
+        return self._list("locks")
+
+    def _list(self, resource: str) -> Iterator[dict[str, Any]]:
+        """Yield the items on all pages of ``/v1/{resource}``, which are ordered by name."""
         query = ""
         while True:
-            page = self._get_json(f"/v1/locks{query}", "locks", "more")
-            yield from page["locks"]
+            page = self._get_json(f"/v1/{resource}{query}", resource, "more")
+            yield from page[resource]
             if not page["more"]:
                 return
-            query = f"?{urlencode({'after': decode_bytes_field(page['locks'][-1], 'name')}, quote_via=quote)}"
+            query = f"?{urlencode({'after': decode_bytes_field(page[resource][-1], 'name')}, quote_via=quote)}"
 
     def free_lock(self, name: str, fence: int | None = None) -> bool:
         """Force-release the lock *name*, or its lock or permit with the token *fence*. Return whether it was held."""
@@ -322,7 +365,7 @@ class NodeClient:
             raise self._protocol_error()
         return status == http.HTTPStatus.NO_CONTENT
 
-    def _parse_json(self, response: _Response, *fields: str) -> dict[str, Any]:
+    def _parse_json(self, response: Response, *fields: str) -> dict[str, Any]:
         try:
             document = json.loads(response.body)
         except ValueError:
@@ -331,7 +374,7 @@ class NodeClient:
             raise self._protocol_error()
         return document
 
-    def _parse_revision(self, response: _Response) -> int:
+    def _parse_revision(self, response: Response) -> int:
         """Return the revision from the response header that the agent sends with every value and every write result."""
         revision = response.headers["X-Huton-Mod-Revision"]
         if revision is None:
@@ -341,7 +384,7 @@ class NodeClient:
     def _protocol_error(self, reason: str = "unexpected response") -> Unreachable:
         return Unreachable(f"the server at {self.target} is not a huton agent: {reason}")
 
-    def _request(self, method: str, target: str, body: bytes | None = None) -> _Response:
+    def _request(self, method: str, target: str, body: bytes | None = None) -> Response:
         """Send a request, with retries, and return the response, which is either a success or a "not found" reply."""
         deadline = time.monotonic() + self.retry_timeout
         while True:
@@ -352,7 +395,7 @@ class NodeClient:
                     raise
             time.sleep(RETRY_DELAY_S)
 
-    def _request_once(self, method: str, target: str, body: bytes | None) -> _Response:
+    def _request_once(self, method: str, target: str, body: bytes | None) -> Response:
         with self._open_response(method, target, body) as stream:
             response = _read_response(stream)
         return self._raise_for_status(response)
@@ -393,7 +436,7 @@ class NodeClient:
         finally:
             connection.close()
 
-    def _raise_for_status(self, response: _Response) -> _Response:
+    def _raise_for_status(self, response: Response) -> Response:
         """Return *response* if it is a success or "not found". Otherwise raise the error that it reports."""
         if response.status in (http.HTTPStatus.OK, http.HTTPStatus.NO_CONTENT):
             return response
@@ -404,6 +447,8 @@ class NodeClient:
             raise self._protocol_error(f"status {response.status}") from None
         if code == "not-found":
             return response
+        if code == "no-such-resource":
+            message += f" (or {self.target} runs an older version of huton, which lacks this request)"
         if 400 <= response.status < 500 and code not in _ERROR_TYPES:
             raise InvalidRequest(message)
         raise _ERROR_TYPES.get(code, RequestError)(message)

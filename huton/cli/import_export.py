@@ -5,18 +5,23 @@ from __future__ import annotations
 import codecs
 import os
 import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, get_args
 
 import attrs
 import click
+from click.core import ParameterSource
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls, quote_bytes
+from huton.base.cli_output import exit_with_error, set_status_line
+from huton.base.text import bytes_to_json_field, escape_controls, quote_bytes
 from huton.cli.dash_arguments import DashArgumentsCommand
 from huton.cli.http_client import KeyValuePair, NodeClient
 from huton.cli.options import EXIT_USAGE, PathType
+from huton.cli.output import format_table, json_option, print_result
+from huton.cli.progress import Progress
 from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import open_text, write_stdout
 from huton.cli.table_reader import read_rows
@@ -99,6 +104,7 @@ Keys written during the export may be missing; all other keys are included.""",
 @click.option(
     "--format", type=click.Choice(get_args(OutputFormat)), default="csv", show_default=True, help="Output format."
 )
+@click.option("--json", "as_json", is_flag=True, help="Same as --format jsonl.")
 @delimiter_option(help="The character between CSV cells.  [default: a comma]")
 @encoding_option(help="Text encoding of the output.")
 @click.option("--raw", is_flag=True, help="Write text such as =1+1 unescaped, although a spreadsheet evaluates it.")
@@ -109,22 +115,42 @@ def export(
     *,
     prefix: str,
     format: OutputFormat,
+    as_json: bool,
     delimiter: str | None,
     encoding: str,
     raw: bool,
     bucket: str,
 ) -> None:
     """Write the keys that begin with PREFIX, with their values and TTLs, to standard output as a table."""
+    if as_json:
+        if format != "jsonl" and click.get_current_context().get_parameter_source("format") != ParameterSource.DEFAULT:
+            raise click.UsageError(f"--json and --format {format} are mutually exclusive")
+        format = "jsonl"
     if format == "jsonl" and delimiter:
         raise click.UsageError("--delimiter does not apply to --format jsonl")
     client.get(bucket, PROBE_KEY)
-    pairs = attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S).scan(bucket, os.fsencode(prefix))
-    if format == "jsonl":
-        lines = json_lines(pairs, encoding=encoding)
-    else:
-        lines = csv_lines(pairs, delimiter=delimiter or ("\t" if format == "tsv" else ","), encoding=encoding, raw=raw)
-    if sys.stdout is not None and sys.stdout.isatty():
-        lines = (escape_controls(line, keep="\t\n") for line in lines)
+    to_terminal = sys.stdout is not None and sys.stdout.isatty()
+    with Progress("export", "keys", enabled=not to_terminal) as progress:
+        pairs = attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S).scan(bucket, os.fsencode(prefix))
+        if progress.enabled:
+            pairs = _counted(pairs, progress)
+            with suppress(HutonError):  # An older agent does not report the number of keys.
+                progress.total_items = 0 if prefix else client.usage(bucket)["keys"]
+        if format == "jsonl":
+            lines = json_lines(pairs, encoding=encoding)
+        else:
+            delimiter = delimiter or ("\t" if format == "tsv" else ",")
+            lines = csv_lines(pairs, delimiter=delimiter, encoding=encoding, raw=raw)
+        _write_lines((escape_controls(line, keep="\t\n") for line in lines) if to_terminal else lines, encoding)
+
+
+def _counted(pairs: Iterable[KeyValuePair], progress: Progress) -> Iterator[KeyValuePair]:
+    for pair in pairs:
+        yield pair
+        progress.advance(1)
+
+
+def _write_lines(lines: Iterable[str], encoding: str) -> None:
     # An incremental encoder writes the byte-order mark, if the encoding has one, only once.
     encoder = codecs.getincrementalencoder(encoding)()
     chunk = bytearray()
@@ -189,6 +215,7 @@ line and says how many rows were written. Use --dry-run to check a file first.""
 @click.option("--whole-record", is_flag=True, help="Store each whole row as the value, as a JSON object.")
 @click.option("--json-values", is_flag=True, help='Store strings as JSON too, for buckets with codec="json".')
 @bucket_option
+@json_option
 @client_options
 def import_(
     client: NodeClient,
@@ -201,13 +228,14 @@ def import_(
     encoding: str,
     no_header: bool,
     bucket: str,
+    as_json: bool,
     **column_options: Any,
 ) -> None:
     """Set a key for each row of FILE: CSV, TSV or JSON, plain or gzip. '-' is standard input."""
     name = "standard input" if str(file) == "-" else escape_controls(str(file))
     if format in ("json", "jsonl") and (delimiter or no_header or quoting):
         raise click.UsageError("--delimiter, --quoting and --no-header apply only to csv and tsv")
-    report = ImportReport(lambda message: click.echo(f"Warning: {name}: {escape_controls(message)}", err=True))
+    report = ImportReport(partial(_warn, name))
     columns = _select_columns(no_header=no_header, **column_options)
     if columns.key == columns.value and not (column_options["key_column"] and column_options["value_column"]):
         report.warn(f"column {columns.key!r} is both key and value; pass --key-column and --value-column")
@@ -215,13 +243,16 @@ def import_(
     if not dry_run:
         client.get(bucket, PROBE_KEY)
     writer = (
-        _DryRunWriter(report) if dry_run else _BatchWriter(attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S), bucket)
+        _DryRunWriter(report, as_json)
+        if dry_run
+        else _BatchWriter(attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S), bucket)
     )
     try:
         try:
-            with open_text(file, encoding) as table:
+            with Progress("import", "rows") as progress, open_text(file, encoding, progress) as table:
                 for row in read_rows(table, columns, dialect, report):
                     writer.add(*row)
+                    progress.advance(1)
         except (BadRow, OSError):
             writer.flush()
             raise
@@ -233,7 +264,12 @@ def import_(
     except (HutonError, KeyboardInterrupt):
         click.echo(writer.format_progress(), err=True)
         raise
-    click.echo(writer.format_progress())
+    print_result(as_json, writer.format_progress(), **writer.to_json())
+
+
+def _warn(name: str, message: str) -> None:
+    set_status_line("")
+    click.echo(f"Warning: {name}: {escape_controls(message)}", err=True)
 
 
 def _select_columns(
@@ -264,17 +300,17 @@ def _select_columns(
 class _DryRunWriter:
     """Replaces ``_BatchWriter`` in a dry run: counts the rows and prints the first ones."""
 
-    def __init__(self, report: ImportReport) -> None:
+    def __init__(self, report: ImportReport, as_json: bool) -> None:
         self._report = report
-        self._table = [("line", "key", "value", "ttl")]
+        self._as_json = as_json
+        self._preview: list[tuple[int, KeyValuePair]] = []
         self._count = 0
 
     def add(self, line: int, pair: KeyValuePair) -> None:
         """Count the row *pair*, which starts on *line*, and keep the row if it is among the first ``PREVIEW_ROWS``."""
         self._count += 1
         if self._count <= PREVIEW_ROWS:
-            ttl = "none" if pair.ttl is None else f"{pair.ttl:.12g} s"
-            self._table.append((str(line), _format_excerpt(pair.key), _format_excerpt(pair.value), ttl))
+            self._preview.append((line, pair))
 
     def flush(self) -> None:
         """Print the result of the dry run.
@@ -282,15 +318,17 @@ class _DryRunWriter:
         The output shows the detected layout of the input file, such as its format, delimiter and columns. A preview of
         the first rows follows.
         """
-        if not self._count:
+        if not self._count or self._as_json:
             return
         for label in ("format", "delimiter", "quoting", "header", "key", "value", "ttl"):
             if label in self._report.layout:
                 click.echo(f"{label + ':':<11}{self._report.layout[label]}")
         click.echo()
-        widths = [max(map(len, column)) for column in zip(*self._table, strict=True)]
-        for row in self._table:
-            click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
+        table = [("line", "key", "value", "ttl")]
+        for line, pair in self._preview:
+            ttl = "none" if pair.ttl is None else f"{pair.ttl:.12g} s"
+            table.append((str(line), _format_excerpt(pair.key), _format_excerpt(pair.value), ttl))
+        click.echo("\n".join(format_table(table)))
         if self._count > PREVIEW_ROWS:
             click.echo(f"... and {self._count - PREVIEW_ROWS:,} more")
         click.echo()
@@ -298,6 +336,19 @@ class _DryRunWriter:
     def format_progress(self) -> str:
         """Return a message with the number of rows read."""
         return f"{self._count:,} {'row was' if self._count == 1 else 'rows were'} read; nothing was written (dry run)"
+
+    def to_json(self) -> dict[str, object]:
+        """Return the result of the dry run."""
+        preview = [
+            {
+                "line": line,
+                **bytes_to_json_field("key", pair.key),
+                **bytes_to_json_field("value", pair.value),
+                "ttl": pair.ttl,
+            }
+            for line, pair in self._preview
+        ]
+        return {"rows": self._count, "written": 0, "layout": self._report.layout, "preview": preview}
 
 
 def _format_excerpt(data: bytes) -> str:
@@ -351,3 +402,7 @@ class _BatchWriter:
         if not self._written:
             return "nothing was written"
         return f"{self._written:,} {'row was' if self._written == 1 else 'rows were'} written"
+
+    def to_json(self) -> dict[str, object]:
+        """Return the result of a complete import."""
+        return {"rows": self._written, "written": self._written}

@@ -1,21 +1,23 @@
-"""``huton get``, ``set``, ``delete`` and ``scan``."""
+"""``huton get``, ``stat``, ``set``, ``delete`` and ``scan``."""
 
 from __future__ import annotations
 
 import os
 import sys
+from typing import NoReturn
 
 import click
 
 from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls
+from huton.base.text import bytes_to_json_field, escape_controls
 from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
-from huton.cli.http_client import NodeClient
+from huton.cli.http_client import KeyValuePair, NodeClient
 from huton.cli.options import EXIT_FAILED, DurationType
+from huton.cli.output import json_option, print_json, print_result
 from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import read_stdin, write_stdout
 
-__all__ = ["delete", "get", "scan", "set_"]
+__all__ = ["delete", "get", "scan", "set_", "stat"]
 
 
 @click.command(
@@ -24,6 +26,7 @@ __all__ = ["delete", "get", "scan", "set_"]
 Examples:
   huton get greeting
   huton get logo.png --bucket pictures > logo.png
+  huton get greeting --json                   with its revisions and TTL
   huton get greeting || echo "no such key"
 
 \b
@@ -33,17 +36,59 @@ If the key does not exist, the command prints an error and exits with code 1."""
 )
 @click.argument("key")
 @bucket_option
+@json_option
 @client_options
-def get(client: NodeClient, key: str, bucket: str) -> None:
+def get(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
     """Print the value of KEY."""
+    if as_json:
+        print_json(_get_pair(client, bucket, key).to_json())
+        return
     value = client.get(bucket, os.fsencode(key))
     if value is None:
-        exit_with_error(EXIT_FAILED, f"no key {key!r} in bucket {bucket!r}")
+        _exit_missing(bucket, key)
     if sys.stdout is not None and sys.stdout.isatty():
         # Escape control characters so that the value's author cannot control this terminal.
         click.echo(escape_controls(value.decode("utf-8", "surrogateescape").replace("\r\n", "\n"), keep="\t\n"))
     else:
         write_stdout(value)
+
+
+@click.command(
+    cls=DashArgumentsCommand,
+    short_help="Show the size, revisions and TTL of a key.",
+    epilog="""\b
+Examples:
+  huton stat greeting
+  huton stat --bucket sessions ada --json
+
+\b
+'created' and 'modified' are the revisions of the write that created the key and of
+the last write to it. 'version' counts the writes since the key was created.
+If the key does not exist, the command prints an error and exits with code 1.""",
+)
+@click.argument("key")
+@bucket_option
+@json_option
+@client_options
+def stat(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
+    """Show the size of the value of KEY, its revisions, and the time until it expires."""
+    pair = _get_pair(client, bucket, key)
+    size, revisions = len(pair.value), pair.revisions
+    if as_json:
+        print_json({**bytes_to_json_field("key", pair.key), "size": size, **revisions, "ttl": pair.ttl})
+        return
+    click.echo(f"size      {size:,} {'byte' if size == 1 else 'bytes'}")
+    for label, field in (("created", "create_revision"), ("modified", "mod_revision"), ("version", "version")):
+        click.echo(f"{label:<9} {revisions.get(field, '-')}")
+    click.echo(f"ttl       {'none' if pair.ttl is None else f'{pair.ttl:,.1f} s'}")
+
+
+def _get_pair(client: NodeClient, bucket: str, key: str) -> KeyValuePair:
+    return client.get_pair(bucket, os.fsencode(key)) or _exit_missing(bucket, key)
+
+
+def _exit_missing(bucket: str, key: str) -> NoReturn:
+    exit_with_error(EXIT_FAILED, f"no key {key!r} in bucket {bucket!r}")
 
 
 @click.command(
@@ -69,8 +114,11 @@ Prints the revision of the write. The revision increases with every write to the
     help="Expire the key after this time: seconds, or 5m, 1h30m, 7d. By default it never expires.",
 )
 @click.option(TEXT_FLAG, is_flag=True, help="Take the KEY and VALUE that follow literally.")
+@json_option
 @client_options
-def set_(client: NodeClient, *, key: str, value: str, bucket: str, ttl: float | None, text: bool) -> None:
+def set_(
+    client: NodeClient, *, key: str, value: str, bucket: str, ttl: float | None, text: bool, as_json: bool
+) -> None:
     """Set KEY to VALUE, or to all of standard input if VALUE is '-'."""
     if value == "-" and not text:
         data = read_stdin()
@@ -78,7 +126,8 @@ def set_(client: NodeClient, *, key: str, value: str, bucket: str, ttl: float | 
         click.echo(f"read {len(data):,} bytes from standard input", err=True)
     else:
         data = os.fsencode(value)
-    click.echo(f"revision {client.set(bucket, os.fsencode(key), data, ttl=ttl)}")
+    revision = client.set(bucket, os.fsencode(key), data, ttl=ttl)
+    print_result(as_json, f"revision {revision}", revision=revision)
 
 
 @click.command(
@@ -93,11 +142,14 @@ If the key does not exist, the command prints an error and exits with code 1."""
 )
 @click.argument("key")
 @bucket_option
+@json_option
 @client_options
-def delete(client: NodeClient, key: str, bucket: str) -> None:
+def delete(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
     """Delete KEY."""
     if not client.delete(bucket, os.fsencode(key)):
-        exit_with_error(EXIT_FAILED, f"no key {key!r} in bucket {bucket!r}")
+        _exit_missing(bucket, key)
+    if as_json:
+        print_json({"deleted": True})
 
 
 @click.command(
@@ -117,11 +169,15 @@ Use 'huton get' for the exact bytes.""",
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N keys.")
 @click.option("--keys", is_flag=True, help="Print only the keys.")
 @bucket_option
+@json_option
 @client_options
-def scan(client: NodeClient, prefix: str, limit: int | None, keys: bool, bucket: str) -> None:
+def scan(client: NodeClient, *, prefix: str, limit: int | None, keys: bool, bucket: str, as_json: bool) -> None:
     """Print the keys that begin with PREFIX, and their values."""
     for pair in client.scan(bucket, os.fsencode(prefix), limit=limit):
-        click.echo(escape_bytes(pair.key) if keys else f"{escape_bytes(pair.key)}\t{escape_bytes(pair.value)}")
+        if as_json:
+            print_json(dict(bytes_to_json_field("key", pair.key)) if keys else pair.to_json())
+        else:
+            click.echo(escape_bytes(pair.key) if keys else f"{escape_bytes(pair.key)}\t{escape_bytes(pair.value)}")
 
 
 def escape_bytes(data: bytes) -> str:

@@ -10,6 +10,7 @@ from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
 from huton.cli.http_client import NodeClient
 from huton.cli.members import LIST_COMMAND, DefaultListGroup
+from huton.cli.output import json_option, print_json, print_result
 from huton.cli.requests import client_options
 
 __all__ = ["locks"]
@@ -28,10 +29,14 @@ def locks() -> None:
 
 
 @locks.command(name=LIST_COMMAND, epilog="'huton locks' without a subcommand does the same.")
+@json_option
 @client_options
-def list_(client: NodeClient) -> None:
+def list_(client: NodeClient, as_json: bool) -> None:
     """List the locks that have a holder or waiters, and the held permits of semaphores."""
     for lock in client.locks():
+        if as_json:
+            print_json(lock)
+            continue
         state = f"{_format_permit(lock)}{_format_state(lock)}{_format_waiters(lock['waiting'])}"
         click.echo(escape_controls(f"{_format_name(lock)}  {state}"))
 
@@ -77,11 +82,13 @@ lock of a crashed holder: it is released when its TTL expires."""
     metavar="TOKEN",
     help="Release only the lock or permit with this fencing token. Required for a permit.",
 )
+@json_option
 @client_options
-def free(client: NodeClient, name: str, fence: int | None) -> None:
+def free(client: NodeClient, name: str, fence: int | None, as_json: bool) -> None:
     """Force-release the lock NAME, or one permit of the semaphore NAME."""
     if client.free_lock(name, fence):
-        click.echo(escape_controls(f"{name} is free" if fence is None else f"released {name} with the fence {fence}"))
+        text = f"{name} is free" if fence is None else f"released {name} with the fence {fence}"
+        print_result(as_json, text, released=name, fence=fence)
     elif fence is None:
         exit_with_error(1, f"the lock {name!r} is not held; to release a permit of a semaphore, pass --fence")
     else:

@@ -14,9 +14,10 @@ import click
 from huton.base.cli_output import OutputCheckedGroup
 from huton.cli.agent import agent
 from huton.cli.backup import backup
+from huton.cli.buckets import buckets
 from huton.cli.env_vars import unknown_variable_warnings
 from huton.cli.import_export import export, import_
-from huton.cli.keys import delete, get, scan, set_
+from huton.cli.keys import delete, get, scan, set_, stat
 from huton.cli.locks import locks
 from huton.cli.members import members, transfer
 from huton.cli.options import EXIT_OUTPUT_FAILED
@@ -44,7 +45,7 @@ Start here:
 \b
 Exit codes:
   0  success
-  1  no such key (get, delete); fatal error (agent)
+  1  no such key (get, stat, delete); fatal error (agent)
   2  invalid usage or request, invalid row (import), or corrupt backup
   3  cluster unavailable or request refused; nothing was written (import reports its progress)
   4  outcome unknown: the write may have been applied, or may still be
@@ -56,7 +57,8 @@ Exit codes:
 def main() -> None:
     """A replicated key-value store. Every node holds a full, consistent copy of the data.
 
-    'huton agent' runs a node. Most other commands talk to a running agent over HTTP.
+    'huton agent' runs a node. Most other commands talk to a running node: to an agent over HTTP
+    (--address), or to any node on this machine through its data directory (--data-dir).
     """
     for warning in unknown_variable_warnings(os.environ, set(env_var_names(main))):
         click.echo(f"Warning: {warning}", err=True)
@@ -90,7 +92,7 @@ def demo(once: bool) -> None:
 
 
 for command in (
-    *(agent, status, get, set_, delete, scan, watch, size_limit),
+    *(agent, status, get, stat, set_, delete, scan, watch, buckets, size_limit),
     *(import_, export, backup, recover, locks, members, transfer),
 ):
     main.add_command(command)

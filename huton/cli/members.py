@@ -9,6 +9,7 @@ import click
 from huton.base.text import escape_controls
 from huton.cli.http_client import NodeClient
 from huton.cli.options import AddressType
+from huton.cli.output import format_table, json_option, print_json, print_result
 from huton.cli.requests import client_options
 from huton.config import Address
 
@@ -28,7 +29,8 @@ class DefaultListGroup(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         wants_help = bool(args) and args[0] in ctx.help_option_names
-        if not args or (args[0].startswith("-") and not wants_help):
+        # Shell completion parses without arguments to offer the subcommands.
+        if (args[0].startswith("-") and not wants_help) if args else not ctx.resilient_parsing:
             args = [LIST_COMMAND, *args]
         return super().parse_args(ctx, args)
 
@@ -53,14 +55,18 @@ def members() -> None:
 
 
 @members.command(name=LIST_COMMAND, epilog="'huton members' without a subcommand does the same.")
+@json_option
 @client_options
-def list_(client: NodeClient) -> None:
+def list_(client: NodeClient, as_json: bool) -> None:
     """List the members."""
-    rows = [(member["name"], member["address"], member["part"], _format_state(member)) for member in client.members()]
-    widths = [max((len(row[column]) for row in rows), default=0) for column in range(3)]
-    for row in rows:
-        columns = [text.ljust(width) for text, width in zip(row, widths, strict=False)]
-        click.echo(escape_controls("  ".join([*columns, row[3]])))
+    found = client.members()
+    if as_json:
+        for member in found:
+            print_json(member)
+        return
+    rows = [(member["name"], member["address"], member["part"], _format_state(member)) for member in found]
+    for line in format_table(rows):
+        click.echo(escape_controls(line))
 
 
 def _format_state(member: dict[str, Any]) -> str:
@@ -90,13 +96,13 @@ cannot reach a member; otherwise it joins by itself."""
 )
 @click.argument("where", metavar="HOST:PORT", type=AddressType())
 @click.option("--learner", is_flag=True, help="Add the node as a non-voting member.")
+@json_option
 @client_options
-def add(client: NodeClient, where: Address, learner: bool) -> None:
+def add(client: NodeClient, where: Address, learner: bool, as_json: bool) -> None:
     """Add the node whose peer address is HOST:PORT."""
     name = client.add_member(where, learner=learner)
-    click.echo(
-        f"added {escape_controls(name)}{' as a learner' if learner else '; it becomes a voter once it has caught up'}"
-    )
+    text = f"added {name}{' as a learner' if learner else '; it becomes a voter once it has caught up'}"
+    print_result(as_json, text, added=name, learner=learner)
 
 
 @members.command(
@@ -109,11 +115,12 @@ The member's process exits, and its data directory cannot be used again. To take
 machine out of service temporarily, just stop its agent."""
 )
 @click.argument("name")
+@json_option
 @client_options
-def remove(client: NodeClient, name: str) -> None:
+def remove(client: NodeClient, name: str, as_json: bool) -> None:
     """Remove the member NAME permanently."""
     client.remove_member(name)
-    click.echo(escape_controls(f"removed {name} from the cluster"))
+    print_result(as_json, f"removed {name} from the cluster", removed=name)
 
 
 @members.command(
@@ -125,11 +132,12 @@ Examples:
 )
 @click.argument("name")
 @click.argument("by")
+@json_option
 @client_options
-def replace(client: NodeClient, name: str, by: str) -> None:
+def replace(client: NodeClient, name: str, by: str, as_json: bool) -> None:
     """Remove the member NAME and make BY a voter in its place."""
     client.remove_member(name, replacement=by)
-    click.echo(escape_controls(f"removed {name} from the cluster; {by} replaces it as a voter"))
+    print_result(as_json, f"removed {name} from the cluster; {by} replaces it as a voter", removed=name, replaced_by=by)
 
 
 @members.command(
@@ -138,11 +146,12 @@ Examples:
   huton members promote d"""
 )
 @click.argument("name")
+@json_option
 @client_options
-def promote(client: NodeClient, name: str) -> None:
+def promote(client: NodeClient, name: str, as_json: bool) -> None:
     """Promote the learner NAME to a voter once it has caught up."""
     client.promote_member(name)
-    click.echo(escape_controls(f"{name} becomes a voter once it has caught up"))
+    print_result(as_json, f"{name} becomes a voter once it has caught up", promoted=name)
 
 
 @click.command(
@@ -156,8 +165,10 @@ Examples:
 A leader that receives SIGTERM transfers leadership automatically.""",
 )
 @click.argument("to", metavar="[NAME]", required=False)
+@json_option
 @client_options
-def transfer(client: NodeClient, to: str | None) -> None:
+def transfer(client: NodeClient, to: str | None, as_json: bool) -> None:
     """Transfer leadership to NAME (default: the most up-to-date member)."""
     client.transfer_leadership(to)
-    click.echo(escape_controls(f"the leader is {client.status()['leader']}"))
+    leader = client.status()["leader"]
+    print_result(as_json, f"the leader is {leader}", leader=leader)

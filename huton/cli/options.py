@@ -23,6 +23,7 @@ __all__ = [
     "EXIT_UNAVAILABLE",
     "EXIT_USAGE",
     "HTTP_DEFAULT",
+    "AddressListType",
     "AddressType",
     "DurationType",
     "PathType",
@@ -94,6 +95,18 @@ class AddressType(click.ParamType):  # type: ignore[type-arg]  # Generic only in
                 param,
                 ctx,
             )
+
+
+class AddressListType(click.ParamType):  # type: ignore[type-arg]  # As above.
+    """One or more ``host:port`` addresses, separated by commas."""
+
+    name = "host:port,..."
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[Address, ...]:
+        if isinstance(value, tuple):
+            return value
+        parts = [part for part in map(clean_setting, value.split(",")) if part] or [value]
+        return tuple(dict.fromkeys(address for part in parts if (address := AddressType().convert(part, param, ctx))))
 
 
 class PathType(click.Path):

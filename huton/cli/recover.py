@@ -14,6 +14,7 @@ from huton.base.cli_output import exit_with_error
 from huton.base.secret_files import read_secret
 from huton.base.text import escape_controls
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType, env_option
+from huton.cli.output import json_option, print_json
 from huton.config import Config, load_tls
 from huton.errors import ConfigError, StorageError
 
@@ -63,6 +64,7 @@ Exit code 3: the cluster still has a quorum. In both cases nothing was changed."
     metavar="MIB",
     help="Same as for 'huton agent'.",
 )
+@json_option
 def recover(
     *,
     data_dir: tuple[Path, ...],
@@ -72,6 +74,7 @@ def recover(
     tls_ca: Path | None,
     peer_secret_file: Path | None,
     quota_mib: int,
+    as_json: bool,
 ) -> None:
     """Create a new cluster from the surviving data of a cluster that has permanently lost its quorum."""
     from huton.node.recovery.force_new_cluster import (  # imported late: loads lmdb and trio
@@ -90,7 +93,7 @@ def recover(
             config = Config(
                 name=name, data_dir=data_dir[0], tls=tls, peer_secret=secret, map_size_bytes=quota_mib << 20
             )
-            _recover(salvaged, config, take_over=take_over)
+            _recover(salvaged, config, take_over=take_over, as_json=as_json)
         finally:
             close_all(salvaged)
     except (ConfigError, StorageError) as error:
@@ -99,7 +102,7 @@ def recover(
         exit_with_error(EXIT_USAGE, f"{error.strerror or error}: {error.filename}" if error.filename else str(error))
 
 
-def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over: bool) -> None:
+def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over: bool, as_json: bool) -> None:
     """Create a new cluster from the first data directory in *salvaged*, which is the most up-to-date one.
 
     The cluster is created only if the old cluster has lost its quorum and the user confirms.
@@ -130,7 +133,7 @@ def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over
                 EXIT_USAGE,
                 "nothing was changed: pass --take-over to confirm that the other members are permanently lost",
             )
-        if not click.confirm("Are the other members permanently lost?"):
+        if not click.confirm("Are the other members permanently lost?", err=as_json):
             exit_with_error(EXIT_UNAVAILABLE, "nothing was changed")
     path = newest.directory.path
     cluster_info = force_new_cluster(newest, config.map_size_bytes, SystemRandom().randbytes)
@@ -139,6 +142,8 @@ def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over
         "only member: start its agent as before"
     )
     _echo(f"join the other nodes with empty data directories; the previous data is in {path / 'former'}")
+    if as_json:
+        print_json({"data_dir": str(path), "name": config.name, "cluster_id": cluster_info.cluster_id.hex()})
 
 
 def _check_quorum_lost(newest: SalvagedDirectory, config: Config) -> str:
@@ -187,4 +192,5 @@ def _data_loss_warnings(salvaged: Sequence[SalvagedDirectory]) -> Iterator[str]:
 
 
 def _echo(text: str) -> None:
-    click.echo(escape_controls(text))
+    """Print a line of the report. With --json, it goes to standard error."""
+    click.echo(escape_controls(text), err=click.get_current_context().params["as_json"])

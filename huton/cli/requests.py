@@ -12,13 +12,14 @@ import click
 
 from huton.base.cli_output import exit_with_error
 from huton.base.secret_files import read_secret
+from huton.cli.failover import FailoverClient
 from huton.cli.http_client import HttpClient
 from huton.cli.options import (
     EXIT_OUTCOME_UNKNOWN,
     EXIT_UNAVAILABLE,
     EXIT_USAGE,
     HTTP_DEFAULT,
-    AddressType,
+    AddressListType,
     PathType,
     env_option,
 )
@@ -37,10 +38,10 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     @env_option(
         "--address",
         envvar="HUTON_HTTP",
-        type=AddressType(),
+        type=AddressListType(),
         default=HTTP_DEFAULT,
         show_default=True,
-        help="HTTP address of any agent in the cluster.",
+        help="HTTP address of any agent in the cluster. With several, the command fails over between them.",
     )
     @click.option(
         "--data-dir",
@@ -65,7 +66,7 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(command)
     def with_client(
         *,
-        address: Address,
+        address: tuple[Address, ...],
         data_dir: Path | None,
         tls_ca: Path | None,
         token_file: Path | None,
@@ -80,7 +81,8 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
                 return
             tls = None if tls_ca is None else load_client_tls(tls_ca)
             token = read_secret("--token-file", token_file)
-            command(HttpClient(address, tls, token, insecure=insecure), **kwargs)
+            agents = tuple(HttpClient(each, tls, token, insecure=insecure) for each in address)
+            command(agents[0] if len(agents) == 1 else FailoverClient(agents), **kwargs)
 
     return with_client
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 import click
 
 from huton.cli.http_client import NodeClient
+from huton.cli.output import json_option, print_result
 from huton.cli.requests import bucket_option, client_options
 
 __all__ = ["size_limit"]
@@ -35,12 +36,14 @@ Do not limit a bucket that holds Redis locks or task queues: they would be evict
 )
 @click.argument("size", required=False)
 @bucket_option
+@json_option
 @client_options
-def size_limit(client: NodeClient, size: str | None, bucket: str) -> None:
+def size_limit(client: NodeClient, size: str | None, bucket: str, as_json: bool) -> None:
     """Limit a bucket to SIZE, such as 500MB or 2GiB, and print its usage. The SIZE 'none' removes the limit."""
     if size is not None:
         client.set_size_limit(bucket, _parse_size(size))
-    click.echo(_format_usage(client.usage(bucket)))
+    usage = client.usage(bucket)
+    print_result(as_json, _format_usage(usage), **usage)
 
 
 def _parse_size(text: str) -> int | None:

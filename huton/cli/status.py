@@ -12,6 +12,7 @@ from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
 from huton.cli.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, DurationType
+from huton.cli.output import json_option, print_json
 from huton.cli.requests import BUCKET_DEFAULT, client_options
 from huton.errors import HutonError, InvalidRequest
 
@@ -43,10 +44,10 @@ STATUS_LINES: Final = (
     epilog="""\b
 Examples:
   huton status
-  huton status --address 10.0.0.2:7422
+  huton status --address 10.0.0.2:7422,10.0.0.3:7422
   huton status --data-dir data/one            a node embedded in your own program
   huton status --wait && redis-cli -p 7421 set greeting hello
-  curl http://127.0.0.1:7422/v1/status        the same information as JSON
+  huton status --json                         the document of GET /v1/status
 
 \b
 Exit code 3: the agent is unreachable, or --wait timed out.""",
@@ -60,12 +61,16 @@ Exit code 3: the agent is unreachable, or --wait timed out.""",
     metavar="TIME",
     help="Timeout for --wait.",
 )
+@json_option
 @client_options
-def status(client: NodeClient, wait: bool, timeout: float) -> None:
+def status(client: NodeClient, wait: bool, timeout: float, as_json: bool) -> None:
     """Show the status of a node and its cluster, including which members it can reach."""
     if wait:
         wait_until_ready(client, timeout)
     node_status = client.status()
+    if as_json:
+        print_json(node_status)
+        return
     for label, field in STATUS_LINES:
         click.echo(escape_controls(f"{label:<10} {'-' if node_status[field] is None else node_status[field]}"))
     if node_status.get("state") == "joining":  # Agents of version 0.1 omit this field.

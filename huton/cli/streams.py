@@ -12,6 +12,7 @@ from typing import TextIO, cast
 from huton.base.cli_output import exit_with_error
 from huton.base.text import encoding_from_bom, open_decompressed
 from huton.cli.options import EXIT_USAGE
+from huton.cli.progress import Progress
 
 __all__ = ["open_binary", "open_text", "read_stdin", "write_stdout"]
 
@@ -34,8 +35,10 @@ def write_stdout(data: bytes | bytearray) -> None:
 
 
 @contextmanager
-def open_binary(path: Path) -> Iterator[io.BufferedReader]:
+def open_binary(path: Path, progress: Progress | None = None) -> Iterator[io.BufferedReader]:
     """Open the file at *path*, or standard input for ``-``, and decompress it if it is gzip.
+
+    *progress* counts the bytes as they are stored, before decompression.
 
     Raises:
         OSError: the file cannot be read.
@@ -43,11 +46,12 @@ def open_binary(path: Path) -> Iterator[io.BufferedReader]:
     if str(path) == "-" and sys.stdin is None:
         exit_with_error(EXIT_USAGE, "standard input is closed")
     with nullcontext(sys.stdin.buffer) if str(path) == "-" else path.open("rb") as file:
-        yield open_decompressed(cast("io.BufferedIOBase", file))
+        stored = cast("io.BufferedIOBase", file)
+        yield open_decompressed(stored if progress is None else progress.track(stored))
 
 
 @contextmanager
-def open_text(path: Path, encoding: str) -> Iterator[TextIO]:
+def open_text(path: Path, encoding: str, progress: Progress | None = None) -> Iterator[TextIO]:
     """Open *path* like ``open_binary``, but as text with its line endings unchanged.
 
     Args:
@@ -58,7 +62,7 @@ def open_text(path: Path, encoding: str) -> Iterator[TextIO]:
     Raises:
         OSError: the file cannot be read.
     """
-    with open_binary(path) as stream:
+    with open_binary(path, progress) as stream:
         bom_encoding = encoding_from_bom(stream.peek(4))
         with io.TextIOWrapper(stream, bom_encoding or encoding, errors="surrogateescape", newline="") as text:
             yield text

@@ -12,13 +12,16 @@ from typing import Any, Final
 
 import attrs
 import click
+from click.core import ParameterSource
 
 from huton.base.cli_output import EXIT_INTERRUPTED
 from huton.cli.dash_arguments import DashArgumentsCommand
+from huton.cli.failover import FailoverClient
 from huton.cli.http_client import HttpClient, NodeClient, Unreachable, decode_bytes_field
 from huton.cli.keys import escape_bytes
 from huton.cli.options import AddressType
-from huton.cli.requests import client_options
+from huton.cli.output import json_option, print_json
+from huton.cli.requests import bucket_option, client_options
 from huton.config import Address
 from huton.errors import NoLeader, Overloaded
 
@@ -32,10 +35,10 @@ RECONNECT_DELAY_S: Final = 0.5
     cls=DashArgumentsCommand,
     epilog="""\b
 Examples:
-  huton watch 0                               every change in the default bucket
-  huton watch users --prefix a
-  huton watch users --since 1815              changes after that revision
-  huton watch users --also 10.0.0.2:7422      fail over to that agent
+  huton watch                                 every change in the default bucket
+  huton watch --bucket users --prefix a
+  huton watch users --since 1815              changes in users after that revision
+  huton watch --address 10.0.0.1:7422,10.0.0.2:7422 --json
 
 \b
 Prints one tab-separated line per change: kind, key and value, escaped as in
@@ -47,36 +50,48 @@ that some changes are no longer available; the current contents follow again.
 Runs until Ctrl-C. If no agent is available, the command says so on standard
 error, keeps retrying, and resumes where it left off.""",
 )
-@click.argument("bucket")
+@click.argument("name", metavar="[BUCKET]", required=False)
 @click.option("--prefix", default="", help="Watch only keys with this prefix.")
 @click.option("--since", type=click.IntRange(min=0), default=0, metavar="REVISION", help="Begin after this revision.")
 @click.option(
     "--also",
     type=AddressType(),
     multiple=True,
-    help="Another agent, used if the current one is down or cut off from the majority. Can be given several times.",
+    help="Another agent to fail over to, as if it were listed in --address. Can be given several times.",
 )
+@bucket_option
+@json_option
 @client_options
-def watch(client: NodeClient, bucket: str, prefix: str, since: int, also: tuple[Address, ...]) -> None:
-    """Print the changes in BUCKET as they happen."""
-    clients = [client]
-    if isinstance(client, HttpClient):
-        clients += [attrs.evolve(client, address=address) for address in also]
+def watch(
+    client: NodeClient,
+    *,
+    name: str | None,
+    bucket: str,
+    prefix: str,
+    since: int,
+    also: tuple[Address, ...],
+    as_json: bool,
+) -> None:
+    """Print the changes in a bucket as they happen. BUCKET is another way to give --bucket."""
+    if name is not None:
+        if name != bucket and click.get_current_context().get_parameter_source("bucket") is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"expected one bucket, got {name!r} and --bucket {bucket!r}")
+        bucket = name
+    clients: list[NodeClient] = list(client.agents) if isinstance(client, FailoverClient) else [client]
+    if isinstance(agent := clients[0], HttpClient):
+        clients += [attrs.evolve(agent, address=address) for address in also]
     elif also:
         raise click.UsageError("--also and --data-dir are mutually exclusive")
     first = True
     try:
         for batch in _watch_with_failover(clients, bucket, os.fsencode(prefix), since):
-            lines = ["reset"] if batch["reset"] and (since or not first) else []
-            for change in batch["changes"]:
-                fields = [
-                    escape_bytes(decode_bytes_field(change, name))
-                    for name in ("key", "value")
-                    if _has_field(change, name)
-                ]
-                lines.append("\t".join([change["kind"], *fields]))
-            if lines:
-                click.echo("\n".join(lines))
+            changes = [{"kind": "reset"}] if batch["reset"] and (since or not first) else []
+            changes += batch["changes"]
+            if as_json:
+                for change in changes:
+                    print_json({"revision": batch["revision"], **change})
+            elif changes:
+                click.echo("\n".join(map(_format_change, changes)))
             first = False
             if _is_stdout_closed():
                 return
@@ -114,6 +129,11 @@ def _watch_with_failover(
                 raise
             time.sleep(RECONNECT_DELAY_S)
             yield {"revision": since, "reset": False, "complete": True, "changes": []}
+
+
+def _format_change(change: Mapping[str, Any]) -> str:
+    fields = [escape_bytes(decode_bytes_field(change, name)) for name in ("key", "value") if _has_field(change, name)]
+    return "\t".join([change["kind"], *fields])
 
 
 def _has_field(change: Mapping[str, Any], name: str) -> bool:

@@ -1,0 +1,36 @@
+"""Print a command's result as text or, with ``--json``, as one JSON object per line."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import click
+
+from huton.base.text import escape_controls
+
+__all__ = ["format_table", "json_option", "print_json", "print_result"]
+
+json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")
+
+
+def print_json(document: Mapping[str, object]) -> None:
+    """Print *document* on one line. The line is printable ASCII, so stored data cannot control a terminal."""
+    click.echo(json.dumps(document))
+
+
+def print_result(as_json: bool, text: str, **fields: object) -> None:
+    """Print *fields* as a JSON object if *as_json* is true, and otherwise the line *text*."""
+    if as_json:
+        print_json(fields)
+    else:
+        click.echo(escape_controls(text))
+
+
+def format_table(rows: Sequence[Sequence[str]], *, right: Sequence[int] = ()) -> Iterator[str]:
+    """Yield *rows* as lines with aligned columns. The columns whose indexes are in *right* are aligned right."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        cells = (text.rjust(widths[i]) if i in right else text.ljust(widths[i]) for i, text in enumerate(row))
+        yield "  ".join(cells).rstrip()
