@@ -30,6 +30,8 @@ COMMANDS: Final = [
     "agent",
     "status",
     "get",
+    "stat",
+    "buckets",
     "set",
     "delete",
     "scan",
