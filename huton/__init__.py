@@ -86,6 +86,7 @@ if TYPE_CHECKING:
     from huton.errors import OutcomeUnknown as OutcomeUnknown
     from huton.errors import OutdatedCopy as OutdatedCopy
     from huton.errors import Overloaded as Overloaded
+    from huton.errors import PermissionDenied as PermissionDenied
     from huton.errors import RemoteError as RemoteError
     from huton.errors import RequestError as RequestError
     from huton.errors import RunsElsewhere as RunsElsewhere
@@ -166,6 +167,7 @@ _HOMES = {
     "OutcomeUnknown": "huton.errors",
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
+    "PermissionDenied": "huton.errors",
     "RateLimitResult": "huton.api.rate_limits",
     "RemoteError": "huton.errors",
     "RequestError": "huton.errors",

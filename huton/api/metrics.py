@@ -89,6 +89,9 @@ class Metrics:
         keys: the number of keys in each of the first 100 buckets.
         evicted_keys: for the first 100 buckets that have a size limit, the number of unexpired keys that the cluster
             has evicted since the bucket got a limit.
+        watches: the number of open watches on this node. Some other waiting calls, such as those for locks, count too.
+        locks_held, lock_waiters: the number of held locks and permits in the cluster, and of callers that wait for
+            one. Only the first 1,000 locks and 1,000 semaphores are counted.
     """
 
     status: NodeStatus
@@ -110,6 +113,9 @@ class Metrics:
     wrong_tokens: int
     keys: Mapping[bytes, int] = attrs.field(factory=dict)
     evicted_keys: Mapping[bytes, int] = attrs.field(factory=dict)
+    watches: int = 0
+    locks_held: int = 0
+    lock_waiters: int = 0
 
     @property
     def log_free_bytes(self) -> int:

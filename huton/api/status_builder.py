@@ -15,11 +15,14 @@ from huton.api.status import MemberReport, MemberStatus, NodeStatus, StatusDetai
 from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN, RateLimitedLog
 from huton.errors import CorruptRecord, NoLeader
 from huton.kv.keyspace import bucket_counts
+from huton.kv.locks import is_abandoned, scan_locks
+from huton.kv.semaphores import scan_semaphores
 from huton.kv.size_limit import limited_buckets
 from huton.node.core import NodeCore
 from huton.node.histogram import BOUNDS_NS, LatencyHistogram
 from huton.node.interface import Core
 from huton.raft.types import Member, MemberRole, NodeId
+from huton.statemachine import StateReader
 from huton.wire import AdminReply, member_name
 
 __all__ = [
@@ -30,6 +33,9 @@ __all__ = [
     "build_status_details",
     "collect_metrics",
 ]
+
+LOCKS_COUNTED_MAX: Final = 1_000
+"""The number of locks, and of semaphores, that the metrics count at most."""
 
 BUCKETS_MAX: Final = 100
 """Metrics report key counts for at most this many buckets, because each bucket adds a Prometheus time series."""
@@ -116,11 +122,12 @@ def collect_metrics(
         },
         wrong_passwords=warning_log.counts.get(WRONG_PASSWORD, 0),
         wrong_tokens=warning_log.counts.get(WRONG_TOKEN, 0),
+        watches=0 if driver is None else len(driver.replica.watchers),
     )
 
 
 async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
-    """Return *metrics* with the node's disk usage and per-bucket key counts added.
+    """Return *metrics* with the node's disk usage, per-bucket key counts and lock counts added.
 
     Raises:
         Closed: the node is closed.
@@ -130,6 +137,7 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
         state = core.state()
         evicted = {name: count for name, _, _, count in islice(limited_buckets(state), BUCKETS_MAX)}
         metrics = attrs.evolve(metrics, keys=dict(bucket_counts(state, BUCKETS_MAX)), evicted_keys=evicted)
+        metrics = _add_lock_metrics(state, metrics)
     try:
         free_space = await core.free_space()
     except CorruptRecord:
@@ -141,6 +149,17 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
         data=free_space.state_used,
         log_room=free_space.log,
         data_room=free_space.state,
+    )
+
+
+def _add_lock_metrics(state: StateReader, metrics: Metrics) -> Metrics:
+    now = state.cluster_time
+    locks = [lock for _, lock in islice(scan_locks(state), LOCKS_COUNTED_MAX) if not is_abandoned(lock, now)]
+    semaphores = [semaphore.as_of(now) for _, semaphore in islice(scan_semaphores(state), LOCKS_COUNTED_MAX)]
+    return attrs.evolve(
+        metrics,
+        locks_held=sum(now < lock.until for lock in locks) + sum(len(each.holders) for each in semaphores),
+        lock_waiters=sum(len(lock.queue) for lock in locks) + sum(len(each.queue) for each in semaphores),
     )
 
 

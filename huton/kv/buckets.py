@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import attrs
 
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.declarations import LogCommand
 from huton.kv.field_types import BucketName, SizeLimit
-from huton.kv.keyspace import count_keys
+from huton.kv.keyspace import BUCKET_COUNT, bucket_key, count_keys, prefix_end
 from huton.kv.results import ChangeResult
 from huton.kv.size_limit import SIZE_LIMITS_SINCE, read_account
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["BucketUsage", "SetSizeLimit", "bucket_usage"]
+__all__ = ["BucketUsage", "SetSizeLimit", "bucket_usage", "scan_bucket_counts"]
 
 
 class SetSizeLimit(LogCommand, frozen=True, tag=23):
@@ -59,3 +61,9 @@ def bucket_usage(reader: StateReader, bucket: bytes) -> BucketUsage:
     """Return the usage of *bucket*. This costs two lookups."""
     _, limit, size, _ = read_account(reader, bucket) or (bucket, None, None, 0)
     return BucketUsage(count_keys(reader, bucket), size, limit)
+
+
+def scan_bucket_counts(reader: StateReader, prefix: bytes, start: bytes) -> Iterator[tuple[bytes, int]]:
+    """Yield the name and key count of each bucket whose name begins with *prefix*, from the name *start* onward."""
+    for state_key, record in reader.scan(bucket_key(max(prefix, start)), prefix_end(bucket_key(prefix))):
+        yield state_key[1:], BUCKET_COUNT.unpack_from(record)[0]

@@ -183,6 +183,21 @@ def _client_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
         ],
     )
     yield MetricFamily(
+        "huton_watches",
+        "gauge",
+        "Open watches on this node, including those of calls that wait for a lock.",
+        [({}, metrics.watches)],
+    )
+    yield MetricFamily(
+        "huton_locks_held",
+        "gauge",
+        "Held locks and permits in the cluster, among the first 1,000 names of each kind.",
+        [({}, metrics.locks_held)],
+    )
+    yield MetricFamily(
+        "huton_lock_waiters", "gauge", "Callers in the cluster that wait for those locks.", [({}, metrics.lock_waiters)]
+    )
+    yield MetricFamily(
         "huton_wrong_secrets_total",
         "counter",
         "Failed authentication attempts with a wrong password or token.",

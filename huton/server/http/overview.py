@@ -105,13 +105,22 @@ def _history_json(samples: Sequence[MetricsSample]) -> Iterator[dict[str, float 
         yield {
             "at": later.utc_ns / 1e9,
             "seconds": seconds,
-            "reads": (_count_requests(after, "read") - _count_requests(before, "read")) / seconds,
-            "writes": (_count_requests(after, "write") - _count_requests(before, "write")) / seconds,
+            "reads": _new_requests(before, after, "read") / seconds,
+            "writes": _new_requests(before, after, "write") / seconds,
             "errors": (_count_errors(after) - _count_errors(before)) / seconds,
             "read_ms": _p99_ms(before.read, after.read),
             "write_ms": _p99_ms(before.commit, after.commit),
             "sync_ms": _p99_ms(before.sync, after.sync),
         }
+
+
+def _new_requests(before: Metrics, after: Metrics, kind: str) -> int:
+    """Return the number of reads or writes between two samples.
+
+    The servers count their own requests. Only the latency histograms include those of the Python API.
+    """
+    timed = after.read.count - before.read.count if kind == "read" else after.commit.count - before.commit.count
+    return max(timed, _count_requests(after, kind) - _count_requests(before, kind))
 
 
 def _count_requests(metrics: Metrics, kind: str) -> int:

@@ -14,6 +14,7 @@ from huton.api.server_context import ServerContext
 from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN
 from huton.errors import RequestError
 from huton.server.http.backup import get_backup
+from huton.server.http.browse import browse
 from huton.server.http.buckets import delete_size_limit, get_usage, put_size_limit
 from huton.server.http.bulk import list_keys, put_keys
 from huton.server.http.keys import delete_key, get_key, put_key
@@ -205,6 +206,7 @@ ROUTES: Final[Sequence[Route]] = (
     Route((b"v1", b"backup"), {b"GET": get_backup}),
     Route((b"v1", b"status"), {b"GET": get_status}),
     Route((b"v1", b"whoami"), {b"GET": get_whoami}),
+    Route((b"v1", b"browse"), {b"GET": browse}),
     Route((b"v1", b"overview"), {b"GET": get_overview}),
     Route((b"v1", b"members"), {b"GET": get_members, b"PUT": add_member}),
     Route((b"v1", b"members", None), {b"DELETE": remove_member}),

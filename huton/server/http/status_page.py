@@ -1,8 +1,7 @@
-"""Serve the status page, a static file that runs in the browser and fetches its data from this node."""
+"""Serve the status page, which runs in the browser and fetches its data from this node."""
 
 from __future__ import annotations
 
-import re
 from base64 import b64encode
 from collections.abc import Iterable
 from functools import cache
@@ -14,7 +13,11 @@ from huton.server.http.messages import Response
 
 __all__ = ["is_status_page_request", "status_page_response"]
 
-_INLINE_CODE: Final = re.compile(rb"<(style|script)>(.*?)</\1>", re.DOTALL)
+INLINED_FILES: Final = {
+    b"style": ("style.css",),
+    b"script": ("common.js", "charts.js", "status.js", "browser.js", "main.js"),
+}
+"""The files in ``page/`` that fill the empty ``style`` and ``script`` elements of ``index.html``, in this order."""
 
 
 def is_status_page_request(method: bytes, target: bytes, headers: Iterable[tuple[bytes, bytes]]) -> bool:
@@ -30,8 +33,13 @@ def status_page_response() -> Response:
     The response's content security policy lets the page run only its own inline code and send requests only to this
     node.
     """
-    page = files("huton.server.http").joinpath("page.html").read_bytes()
-    allowed = {name: b"'sha256-" + b64encode(sha256(code).digest()) + b"'" for name, code in _INLINE_CODE.findall(page)}
+    directory = files("huton.server.http") / "page"
+    page, allowed = (directory / "index.html").read_bytes(), {}
+    for tag, names in INLINED_FILES.items():
+        # A browser normalizes line endings before it checks the hash.
+        code = "\n".join((directory / name).read_text("utf-8") for name in names).encode()
+        page = page.replace(b"<%b></%b>" % (tag, tag), b"<%b>%b</%b>" % (tag, code, tag))
+        allowed[tag] = b"'sha256-" + b64encode(sha256(code).digest()) + b"'"
     policy = (
         b"default-src 'none'",
         b"connect-src 'self'",

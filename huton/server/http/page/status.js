@@ -1,0 +1,77 @@
+/* The status section. */
+function setHeadline(level, text) {
+  update("headline", badge(level), text);
+  const name = byId("title").dataset.name;
+  document.title = `${level === "good" ? "" : BADGES[level] + ": "}${name ? name + " - " : ""}huton`;
+}
+
+function drawAdvice(serious, problem, remedy) {
+  const level = serious ? "bad" : "warn";
+  return createElement("li", `${level}-edge`, badge(level), createElement("strong", "", problem), createElement("p", "", remedy));
+}
+
+function drawMember(member, overview) {
+  const unreachable = !member.reachable || (member.silent ?? 0) >= SILENT_S;
+  const role = member.leader ? "Leader" : {voter: "Follower", learner: "Learner (non-voting)",
+    joining: "Joining (non-voting)", leaving: "Being removed"}[member.part];
+  const lastSeen = member.silent === null ? (member.reachable ? "now" : "not since this node started") : formatAge(member.silent);
+  const name = createElement("th", "", member.name, member.name === overview.name ? " (this node)" : "",
+    createElement("div", "faint", member.address));
+  const data = createElement("td", "", member.behind === null ? "unknown" : member.behind ? `${formatNumber(member.behind)} entries behind` : "up to date");
+  if (member.behind !== null) data.append(createElement("div", "faint", `at entry ${formatNumber(member.index)}`));
+  if (member.full) data.prepend(createElement("div", "", badge("warn"), "out of space"));
+  return makeRow(name, createElement("td", "", role), createElement("td", "", badge(unreachable ? "warn" : "good"), lastSeen), data);
+}
+
+/* Explicit ARIA roles keep the table semantics when CSS displays the row as a grid. */
+function makeRow(name, ...cells) {
+  const row = createElement("tr", "", name, ...cells);
+  row.setAttribute("role", "row");
+  name.setAttribute("role", "rowheader");
+  for (const cell of cells) cell.setAttribute("role", "cell");
+  return row;
+}
+
+function drawUsage(title, used, left, note) {
+  const meter = document.createElement("meter");
+  meter.max = Math.max(1, used + Math.max(0, left));
+  meter.low = .75 * meter.max;
+  meter.high = .9 * meter.max;
+  meter.optimum = 0;
+  meter.value = left < 0 ? meter.max : used;
+  meter.setAttribute("aria-label", title);
+  const full = left < 0;
+  return createElement("div", "card", createElement("h3", "", title),
+    createElement("p", "number", ...(full ? [badge("warn"), "full"] : [`${formatBytes(left)} left`])), meter,
+    createElement("p", "faint", `${formatBytes(used)} used${note}`));
+}
+
+function drawStatus(overview) {
+  byId("title").dataset.name = escapeControls(overview.name);
+  update("title", `huton: ${overview.name}`);
+  const leadership = overview.role === "leader" ? "is the leader" : overview.leader ? `follows ${overview.leader}` : "has no leader";
+  update("about", `This node ${leadership}. Updated at ${formatTime(overview.trend.at(-1).at)}.`);
+  const problems = overview.advice.filter(item => item.serious).length, all = overview.advice.length;
+  if (!all) setHeadline("good", "The cluster is healthy.");
+  else if (problems) setHeadline("bad", "A problem is affecting clients.");
+  else setHeadline("warn", "The cluster is available, but needs attention.");
+  update("advice", ...overview.advice.map(item => drawAdvice(item.serious, item.what, item.todo)));
+  update("members", ...overview.members.map(member => drawMember(member, overview)));
+  update("members-title", overview.members.length ? "Members" : "No members yet");
+  byId("members-table").hidden = !overview.members.length;
+  update("trend", ...CHARTS.map(chart => drawChart(chart, overview.trend)));
+  const disk = overview.disk, clients = Object.entries(overview.clients);
+  update("disk", ...(disk.free ? [drawUsage("Data", disk.data, disk.data_room, ` of a quota of ${formatBytes(disk.quota)}`),
+    drawUsage("Log", disk.log, disk.log_room, `; ${formatBytes(disk.free)} free on disk`)] : []),
+    ...clients.map(([protocol, client]) => createElement("div", "card", createElement("h3", "", `Connections: ${protocol}`),
+      createElement("p", "number", formatNumber(client.connections)), createElement("p", "faint", `of ${formatNumber(client.connections_max)}`))));
+  update("events", ...overview.events.reverse().map(event => createElement("li", "", createElement("time", "", formatTime(event.at)), event.text)));
+  if (!overview.events.length) update("events", createElement("li", "faint", "No events since this node started."));
+  update("buckets-title", overview.buckets.length < 100 ? `Buckets: ${overview.buckets.length}` : "The first 100 buckets");
+  update("buckets", ...overview.buckets.map(bucket => createElement("tr", "", createElement("td", "", bucket.name), createElement("td", "", formatNumber(bucket.keys)))));
+  update("locks-title", overview.locks.length < 100 ? `Locks: ${overview.locks.length}` : "The first 100 locks");
+  update("locks", ...overview.locks.map(lock => createElement("tr", "",
+    createElement("td", "", (lock.name ?? lock.name_base64) + (lock.permits ? ` (permit, n=${lock.permits})` : "")),
+    createElement("td", "", lock.holder ? [lock.holder.node, lock.holder.label].filter(Boolean).join(": ") : "not held"),
+    createElement("td", "", lock.holder ? formatAge(lock.holder.since) : ""), createElement("td", "", formatNumber(lock.waiting)))));
+}
