@@ -22,6 +22,7 @@ HutonError
             CompareFailed   the key did not meet the write's condition
                 Conflict    data that a transaction read has changed: retry the transaction
             NotAnInteger    an increment found a value that is not a 64-bit integer, or would overflow
+            WrongType       the key holds another type of value, such as a hash instead of a string
             ValueTooLarge   a key with its value exceeds the size limit of the whole bucket
     RemoteError             a peer or client violated the protocol; only that connection is closed
         FrameError          a frame is malformed or too large
@@ -84,6 +85,7 @@ __all__ = [
     "WrongIdentity",
     "WrongProcess",
     "WrongThread",
+    "WrongType",
     "command_failed",
 ]
 
@@ -227,6 +229,15 @@ class ValueTooLarge(CommandFailed):
         super().__init__(self.CODE, message)
 
 
+class WrongType(CommandFailed):
+    """The key holds another type of value than the call needs, such as a hash instead of a string."""
+
+    CODE = "wrong-type"
+
+    def __init__(self, message: str) -> None:
+        super().__init__(self.CODE, message)
+
+
 def command_failed(code: str, message: str) -> CommandFailed:
     """Return the exception for an error *code* received over the wire."""
     if code == CompareFailed.CODE:
@@ -235,6 +246,8 @@ def command_failed(code: str, message: str) -> CommandFailed:
         return NotAnInteger(message)
     if code == ValueTooLarge.CODE:
         return ValueTooLarge(message)
+    if code == WrongType.CODE:
+        return WrongType(message)
     return CommandFailed(code, message)
 
 

@@ -45,6 +45,7 @@ __all__ = [
     "put",
     "read_entries",
     "remaining_ttl_ns",
+    "require_version",
     "submit",
     "submit_transaction",
     "supports_transactions",
@@ -162,15 +163,26 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
         return await _submit_fenced(backend, command, expected, holding)
     min_version = COMMAND_SINCE.get(type(command), 1)
     if backend.data_version < min_version:
-        await backend.wait_for_cluster()
-        if backend.data_version < min_version:
-            raise NotUpgraded(
-                "a cluster member runs an older version that does not support this operation: upgrade it first"
-            )
+        await require_version(backend, min_version)
     result = decode_result(await backend.submit(partial(encode_command, command)))
     if not isinstance(result, expected):
         raise RemoteError(f"unexpected result {type(result).__name__} for the command {type(command).__name__}")
     return result
+
+
+async def require_version(backend: WriteBackend, version: int) -> None:
+    """Check that all members support the data *version*.
+
+    Raises:
+        NotUpgraded: a member runs an older version.
+        NoLeader: see ``WriteBackend.wait_for_cluster``.
+    """
+    if backend.data_version < version:
+        await backend.wait_for_cluster()
+    if backend.data_version < version:
+        raise NotUpgraded(
+            "a cluster member runs an older version that does not support this operation: upgrade it first"
+        )
 
 
 async def _submit_fenced(backend: WriteBackend, command: Command, expected: type[A], holding: FencingToken) -> A:

@@ -18,6 +18,7 @@ from huton.kv.keyspace import (
     NEXT_EXPIRY_KEY,
     NO_TTL_PREFIX,
     STRING_KIND,
+    SUMMARY,
     bucket_key,
     bucket_prefix,
     discard_prefix,
@@ -27,17 +28,23 @@ from huton.kv.keyspace import (
     numbered_prefix,
     pack_header,
     record_expiry,
+    record_kind,
+    record_payload,
     record_revisions,
+    value_size,
+    without_root,
 )
 from huton.kv.limits import TTL_NS_MAX
 from huton.kv.results import BAD_COMMAND
 from huton.kv.size_limit import EVICTED_KEYS_MAX, SizeAccount, account_key, new_account
+from huton.kv.trees.pages import release_collection
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
 from huton.statemachine import StateWriter
 from huton.statemachine.context import ApplyContext
 
 __all__ = [
     "BUCKET_CLEARED",
+    "CHANGED",
     "DELETED",
     "EXPIRED",
     "SET",
@@ -49,6 +56,8 @@ __all__ = [
 SET: Final = "set"
 TTL: Final = "ttl"
 """The kind of change that watchers see when a key gets a new TTL. The key's value and revisions are unchanged."""
+CHANGED: Final = "changed"
+"""The kind of change that watchers see when a collection is written. Its records are cut by ``without_root``."""
 DELETED: Final = "deleted"
 EXPIRED: Final = "expired"
 BUCKET_CLEARED: Final = "cleared"
@@ -125,23 +134,49 @@ class BucketWriter:
         Raises:
             ValueTooLarge: the key with its value exceeds the bucket's size limit. Nothing was written.
         """
+        if self.account is not None:
+            self.account.check_fits(key, len(value))
+        if old is not None and record_kind(old):
+            release_collection(self._state, old)
+        self._write(key, old, STRING_KIND, value, expiry)
+
+    def put_collection(
+        self, key: bytes, old: bytes | None, kind: int, payload: bytes, expiry: int, *, replaces: bool
+    ) -> None:
+        """Like ``put``, for the *payload* of a collection whose type has the tag *kind*.
+
+        If *replaces* is false, *payload* is the changed form of the collection in *old*, and keeps its pages.
+        """
+        if self.account is not None:
+            size = SUMMARY.unpack_from(payload)[1]
+            # A collection may always shrink, even while it exceeds a limit that was lowered.
+            if old is None or replaces or size > value_size(old):
+                self.account.check_fits(key, size)
+        if replaces and old is not None and record_kind(old):
+            release_collection(self._state, old)
+        self._write(key, old, kind, payload, expiry)
+
+    def _write(self, key: bytes, old: bytes | None, kind: int, value: bytes, expiry: int) -> None:
         revision, account = self.revision, self.account
-        if account is not None:
-            account.check_fits(key, len(value))
         created, version = revision, 0
         stored = old or self._expired.pop(key, None)
         if stored is None:
             self._count_delta += 1
         elif old is None:
             self._record_change(EXPIRED, key, None, stored)
+            if record_kind(stored):
+                release_collection(self._state, stored)
         if old is not None:
             created, _, version = record_revisions(old)
         elif self._state.get_cached(LAST_MARK_EXPIRY_KEY) is not None:
             self._unmark(key)
         self._schedule_expiry(key, 0 if stored is None else record_expiry(stored), expiry)
-        record = pack_header(created, revision, version + 1, self._data_version, expiry) + value
+        record = pack_header(created, revision, version + 1, self._data_version, expiry, kind=kind) + value
         self._state.put(self._prefix + key, record)
-        self._record_change(SET, key, record, old)
+        if kind:
+            self._record_change(CHANGED, key, without_root(record), old and without_root(old))
+        else:
+            self._record_change(SET, key, record, old)
         if account is not None:
             account.replace(key, stored, record)
 
@@ -159,8 +194,8 @@ class BucketWriter:
     def put_all(self, items: dict[bytes, bytes]) -> None:
         """Set all keys in *items*, without a TTL.
 
-        For speed, this method handles the common cases itself instead of calling ``put``: new keys, and existing keys
-        that have no TTL.
+        For speed, this method handles the common cases itself instead of calling ``put``: new keys, and existing
+        strings that have no TTL.
 
         Raises:
             ValueTooLarge: see ``check_fits``. Nothing was written.
@@ -174,7 +209,7 @@ class BucketWriter:
         for key, value in items.items():
             state_key = prefix + key
             old = get(state_key)
-            if (old is not None and old[0] != size) or self._data_version == 1:
+            if (old is not None and (old[0] != size or old[1])) or self._data_version == 1:
                 self.put(key, self.get(key), value)
                 continue
             if old is None:
@@ -189,17 +224,23 @@ class BucketWriter:
             if account is not None:
                 account.replace(key, old, record)
 
-    def expire(self, key: bytes, record: bytes, value: bytes, expiry: int) -> None:
-        """Make *key* expire at *expiry*; 0 means never. *record* and *value* are the key's current record and value."""
+    def expire(self, key: bytes, record: bytes, expiry: int) -> None:
+        """Make *key*, whose current record is *record*, expire at *expiry*; 0 means never."""
         self._schedule_expiry(key, record_expiry(record), expiry)
-        changed = pack_header(*record_revisions(record), self._data_version, expiry) + value
+        header = pack_header(*record_revisions(record), self._data_version, expiry, kind=record_kind(record))
+        changed = header + record_payload(record)
         self._state.put(self._prefix + key, changed)
         self._record_change(TTL, key, changed, record)
         if self.account is not None:
             self.account.replace(key, record, changed)
 
-    def remove(self, key: bytes, record: bytes, kind: str = DELETED) -> None:
-        """Delete *key*, whose current record is *record*. Watchers see a change of this *kind*."""
+    def remove(self, key: bytes, record: bytes, kind: str = DELETED, *, release: bool = True) -> None:
+        """Delete *key*, whose current record is *record*. Watchers see a change of this *kind*.
+
+        A collection's pages are freed, unless *release* is false because the caller has freed or moved them.
+        """
+        if release and record_kind(record):
+            release_collection(self._state, record)
         self._schedule_expiry(key, record_expiry(record), 0)
         self._state.delete(self._prefix + key)
         self._count_delta -= 1
@@ -238,6 +279,8 @@ class BucketWriter:
             return False
         key, record = state_key[len(self._prefix) :], self._state.get(state_key)
         self._record_change(EXPIRED, key, None, record)
+        if record is not None and record_kind(record):
+            release_collection(self._state, record)
         self._state.delete(state_key)
         self._count_delta -= 1
         if self.account is not None:

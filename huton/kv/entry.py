@@ -6,7 +6,7 @@ from math import inf
 
 import attrs
 
-__all__ = ["KeyValue"]
+__all__ = ["CollectionEntry", "KeyValue"]
 
 
 @attrs.frozen
@@ -29,3 +29,20 @@ class KeyValue:
     mod_revision: int
     version: int
     ttl: float = attrs.field(default=inf, eq=False)
+
+    @property
+    def type(self) -> str:
+        """The type of the value: "string", or for a collection "hash", "list", "set" or "zset"."""
+        return "string"
+
+
+@attrs.frozen
+class CollectionEntry(KeyValue):
+    """A key that holds a collection. Its ``value`` is empty.
+
+    Attributes:
+        length: the number of elements.
+    """
+
+    type: str = attrs.field(kw_only=True)
+    length: int = attrs.field(kw_only=True)

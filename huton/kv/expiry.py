@@ -4,6 +4,8 @@ Expired and cleared keys are invisible to readers. Their records remain until a 
 leader proposes a sweep whenever such records exist. Each sweep resumes where the previous one stopped: a scan from the
 beginning would have to skip every key that was deleted since the last checkpoint.
 
+The pages of deleted and trimmed collections are reclaimed in the same way. See ``huton.kv.trees.pages``.
+
 A sweep also does the background work for size limits: it measures a bucket that has just been given a limit, or evicts
 keys from a bucket whose limit was lowered. See ``huton.kv.size_limit``.
 """
@@ -18,10 +20,12 @@ from huton.kv.keyspace import (
     expiry_key,
     prefix_end,
     record_expiry,
+    record_kind,
     scan_cleared_prefixes,
     scan_expiries,
 )
 from huton.kv.size_limit import HAS_BACKLOG_KEY, has_backlog, scan_backlog
+from huton.kv.trees.pages import release_collection, sweep_detached
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["next_sweep_time", "sweep"]
@@ -66,20 +70,30 @@ def _sweep_backlog(context: ApplyContext, state: StateWriter) -> int:
 
 
 def _sweep_cleared(state: StateWriter) -> int:
-    """Delete up to ``SWEEP_KEYS_MAX`` records of cleared buckets and unused indexes, and return their number."""
+    """Delete up to ``SWEEP_KEYS_MAX`` records of cleared buckets, unused indexes and collections; return how many."""
     count = 0
+    # Deleting a collection can add a prefix that the scan below does not see, and then sets this record again.
+    state.delete(HAS_CLEARED_KEY)
     for prefix, start in scan_cleared_prefixes(state):
         holds_keys = prefix.startswith(b"k")
         for state_key, record in state.scan(start, prefix_end(prefix)):
-            if count == SWEEP_KEYS_MAX:
+            if count >= SWEEP_KEYS_MAX:
                 state.put(cleared_prefix_key(prefix), state_key)
+                state.put(HAS_CLEARED_KEY, b"")
                 return count
             state.delete(state_key)
             if holds_keys and record_expiry(record):
                 state.delete(expiry_key(record_expiry(record), state_key))
+            if holds_keys and record_kind(record):
+                release_collection(state, record)
             count += 1
         state.delete(cleared_prefix_key(prefix))
-    state.delete(HAS_CLEARED_KEY)
+    # Even a sweep that has reached its limit looks for detached pages, or none would be scheduled for them.
+    limit = max(1, SWEEP_KEYS_MAX - count)
+    detached = sweep_detached(state, limit)
+    if detached >= limit:
+        state.put(HAS_CLEARED_KEY, b"")
+    count += detached
     return count
 
 

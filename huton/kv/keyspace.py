@@ -9,6 +9,8 @@
     "f"                                             empty; present while there are "g" records
     "g" prefix                                      the first unswept record with this prefix (see ``discard_prefix``)
 
+The header names the value's type. The value of a collection is a ``SUMMARY``, then its root: see ``huton.kv.trees``.
+
 Data version 1 has no bucket numbers. Its bucket records contain only the count, and its keys are stored as
 
     "k" length-of-bucket u8 bucket key              create_revision u64, mod_revision u64, version u64, value
@@ -22,21 +24,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
+from math import inf
 from struct import Struct
 from typing import Final
 
-from huton.kv.entry import KeyValue
+from huton.errors import WrongType
+from huton.kv.entry import CollectionEntry, KeyValue
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, check_range
 from huton.kv.ttl import unpack_time
 from huton.statemachine import StateReader, StateWriter
 
 __all__ = [
     "BUCKET_COUNT",
+    "ELEMENT_OVERHEAD_BYTES",
     "HAS_CLEARED_KEY",
     "LAST_BUCKET_NUMBER_KEY",
     "NEXT_EXPIRY_KEY",
     "NO_TTL_PREFIX",
     "REMAINING_NS_MIN",
+    "SUMMARY",
+    "TYPE_NAMES",
     "KeyValue",
     "bucket_counts",
     "bucket_key",
@@ -59,6 +66,9 @@ __all__ = [
     "pack_header",
     "prefix_end",
     "record_expiry",
+    "record_kind",
+    "record_length",
+    "record_payload",
     "record_revisions",
     "record_value",
     "remaining_ns",
@@ -68,8 +78,11 @@ __all__ = [
     "scan_range",
     "scan_records",
     "scan_with_expired",
+    "string_value",
     "to_key_value",
     "value_size",
+    "without_root",
+    "wrong_type",
 ]
 
 BUCKET_COUNT: Final = Struct(">Q")
@@ -96,8 +109,17 @@ HAS_CLEARED_KEY: Final = b"f"
 STRING_KIND: Final = 0
 """The type tag in a value's header that marks the value as a byte string."""
 
+TYPE_NAMES: Final = ("string", "hash", "list", "set", "zset", "stream", "queue")
+"""The name of each type of value, as Redis' TYPE reports it. A name's index is the type's tag, so only append."""
+
+SUMMARY: Final = Struct(">QQ")
+"""The start of a collection's value: the number of elements, and the size that counts towards a size limit."""
+
+ELEMENT_OVERHEAD_BYTES: Final = 16
+"""What each element adds to the size of its collection, beyond its own bytes."""
+
 NO_TTL_PREFIX: Final = bytes((HEADER.size, STRING_KIND))
-"""The first bytes of the record of a key without a TTL."""
+"""The first bytes of the record of a string without a TTL."""
 
 REMAINING_NS_MIN: Final = 1_000_000
 """The smallest remaining TTL reported for an existing key: 1 ms, because Redis reports TTLs in milliseconds."""
@@ -115,6 +137,9 @@ def get_value(reader: StateReader, bucket: bytes, key: bytes) -> bytes | None:
     """Return the value of *key*, or None if there is no such key.
 
     The functions in this module expect the caller to have validated the bucket name and the key.
+
+    Raises:
+        WrongType: the key holds a collection.
     """
     bucket_record = reader.get_cached(b"b" + bucket)
     if bucket_record is None:
@@ -122,6 +147,8 @@ def get_value(reader: StateReader, bucket: bytes, key: bytes) -> bytes | None:
     record = reader.get((bucket_record[_COUNT_SIZE:] or _V1_PREFIXES[len(bucket)] + bucket) + key)
     if record is None or (record[0] == _EXPIRING_SIZE and is_expired(record, reader.cluster_time)):
         return None
+    if record[1] and record[0]:
+        raise wrong_type(record[1], STRING_KIND)
     return record[record[0] or _REVISIONS_SIZE :]
 
 
@@ -286,23 +313,25 @@ def numbered_prefix(number: int) -> bytes:
     return b"k\0" + number.to_bytes(8, "big")
 
 
-def pack_header(create_revision: int, mod_revision: int, version: int, data_version: int, expiry: int = 0) -> bytes:
+def pack_header(
+    create_revision: int, mod_revision: int, version: int, data_version: int, expiry: int = 0, *, kind: int = 0
+) -> bytes:
     """Return the metadata header that is stored before a key's value, in the format of *data_version*.
 
-    An *expiry* of 0 means that the key never expires.
+    An *expiry* of 0 means that the key never expires. *kind* is the tag of the value's type.
     """
     if expiry:
-        return EXPIRING_HEADER.pack(_EXPIRING_SIZE, STRING_KIND, create_revision, mod_revision, version, expiry)
+        return EXPIRING_HEADER.pack(_EXPIRING_SIZE, kind, create_revision, mod_revision, version, expiry)
     if data_version == 1:
         return REVISIONS.pack(create_revision, mod_revision, version)
-    return HEADER.pack(_HEADER_SIZE, STRING_KIND, create_revision, mod_revision, version)
+    return HEADER.pack(_HEADER_SIZE, kind, create_revision, mod_revision, version)
 
 
 def next_header(record: bytes, revision: int) -> bytes:
     """Return the new metadata header for a key whose stored *record* is overwritten at *revision*.
 
-    This is twice as fast as ``pack_header``, but works only for a key without a TTL. The record of such a key starts
-    with ``NO_TTL_PREFIX``.
+    This is twice as fast as ``pack_header``, but works only for a string without a TTL. The record of such a key
+    starts with ``NO_TTL_PREFIX``.
     """
     version: int = _unpack_version(record)[0]
     return _pack_next_header(record, revision, version + 1)
@@ -334,12 +363,47 @@ def record_revisions(record: bytes) -> tuple[int, int, int]:
 
 
 def record_value(record: bytes) -> bytes:
-    """Return the value in a key's *record*."""
+    """Return the string in a key's *record*.
+
+    Raises:
+        WrongType: the key holds a collection.
+    """
+    if record[1] and record[0]:
+        raise wrong_type(record[1], STRING_KIND)
     return record[record[0] or _REVISIONS_SIZE :]
+
+
+def record_payload(record: bytes) -> bytes:
+    """Return what follows the header in a key's *record*, whatever its type."""
+    return record[record[0] or _REVISIONS_SIZE :]
+
+
+def record_kind(record: bytes) -> int:
+    """Return the tag of the type of the value in a key's *record*: an index into ``TYPE_NAMES``, 0 for a string."""
+    return record[1] if record[0] else STRING_KIND
+
+
+def record_length(record: bytes) -> int:
+    """Return the number of elements of the collection in a key's *record*."""
+    length: int = SUMMARY.unpack_from(record, record[0])[0]
+    return length
+
+
+def without_root(record: bytes) -> bytes:
+    """Return only the header and the summary of a collection's *record*. A string's record is returned whole."""
+    return record[: record[0] + SUMMARY.size] if record_kind(record) else record
+
+
+def wrong_type(found: int, expected: int) -> WrongType:
+    """Return the exception for a key that has the type tag *found* where a command needs *expected*."""
+    return WrongType(f"the key holds a {TYPE_NAMES[found]}, not a {TYPE_NAMES[expected]}")
 
 
 def value_size(record: bytes) -> int:
     """Return the size of the value in a key's *record*, as it counts towards the size limit of the key's bucket."""
+    if record_kind(record):
+        size: int = SUMMARY.unpack_from(record, record[0])[1]
+        return size
     return len(record) - (record[0] or _REVISIONS_SIZE)
 
 
@@ -359,9 +423,24 @@ def to_key_value(key: bytes, record: bytes, now: int) -> KeyValue:
     The remaining TTL is measured from *now*, a time on the cluster's replicated clock.
     """
     expiry = record_expiry(record)
+    if record_kind(record):
+        ttl = remaining_ns(expiry, now) / 1e9 or inf
+        name, length = TYPE_NAMES[record[1]], record_length(record)
+        return CollectionEntry(key, b"", *record_revisions(record), ttl, type=name, length=length)
     if not expiry:
         return KeyValue(key, record_value(record), *record_revisions(record))
     return KeyValue(key, record_value(record), *record_revisions(record), remaining_ns(expiry, now) / 1e9)
+
+
+def string_value(entry: KeyValue | None) -> bytes | None:
+    """Return the value of *entry*, or None if there is no entry.
+
+    Raises:
+        WrongType: the key holds a collection.
+    """
+    if isinstance(entry, CollectionEntry):
+        raise wrong_type(TYPE_NAMES.index(entry.type), STRING_KIND)
+    return None if entry is None else entry.value
 
 
 def expiry_key(expiry: int, state_key: bytes) -> bytes:

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from huton.kv.bucket_writer import BucketWriter
+from huton.kv.calls import Call
 from huton.kv.commands import (
     COMMAND_BYTES_MAX,
     COMMAND_DECODER,
@@ -25,6 +26,7 @@ from huton.kv.expiry import next_sweep_time
 from huton.kv.keyspace import KeyValue
 from huton.kv.results import check_result_size
 from huton.kv.size_limit import has_backlog
+from huton.kv.transactions import evict_after
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["KeyValue", "KeyValueMachine"]
@@ -61,6 +63,10 @@ class KeyValueMachine:
         decoded = _decode(command)
         if context.version < _NEWEST_SINCE:
             check_version(decoded, context.version)
+        if isinstance(decoded, Call):
+            called = decoded.execute(context, state)
+            evict_after(context, (decoded,), state)
+            return _encode_result(called)
         if isinstance(decoded, Operation):
             bucket = BucketWriter(context, decoded.bucket, state)
             outcome = decoded.apply(bucket)

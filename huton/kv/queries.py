@@ -17,6 +17,7 @@ import msgspec
 
 from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage, bucket_usage
+from huton.kv.calls import Call, CallWords, evaluate_call
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, TransactionCommand
 from huton.kv.conditions import Condition
 from huton.kv.field_types import AtMostKeysMax, BucketName, Key, Keys, RangeBound, Revision
@@ -27,11 +28,13 @@ from huton.kv.keyspace import (
     get_expiry,
     get_value,
     list_buckets,
+    record_kind,
     record_value,
     remaining_ns,
     scan,
     scan_range,
 )
+from huton.kv.replies import decode_reply, encode_reply
 from huton.kv.transactions import first_unmet, is_too_large
 from huton.kv.turns import contended_locks
 from huton.statemachine import StateReader
@@ -39,6 +42,7 @@ from huton.statemachine import StateReader
 __all__ = [
     "QUERY_BYTES_MAX",
     "BucketsQuery",
+    "CallQuery",
     "ChangedKeys",
     "ChangesQuery",
     "CountQuery",
@@ -343,7 +347,7 @@ class PageQuery(Query[Page], frozen=True, tag=9):
             remaining -= len(key) + len(record)
             if items and (remaining < 0 or len(items) >= PAGE_KEYS):
                 return items, True
-            items.append((key, b"" if self.keys_only else record_value(record)))
+            items.append((key, b"" if self.keys_only or record_kind(record) else record_value(record)))
         return items, False
 
 
@@ -374,6 +378,29 @@ class UsageQuery(Query[BucketUsage], frozen=True, tag=11):
 
     def evaluate(self, context: ReadContext) -> BucketUsage:
         return bucket_usage(context.state, self.bucket)
+
+
+class CallQuery(Query[Any], frozen=True, tag=15):
+    """Run a read-only Redis command, such as HGET. The fields are those of ``Call``, and the result is the reply."""
+
+    since: ClassVar[int] = 3
+
+    bucket: BucketName
+    words: CallWords
+    unix_time: Revision = 0
+    seed: Revision = 0
+
+    def evaluate(self, context: ReadContext) -> Any:
+        call = Call(self.bucket, self.words, self.unix_time, self.seed)
+        if not call.is_read_only:
+            raise InvalidRequest(f"expected a read-only command, got {self.words[0][:100]!r}")
+        return evaluate_call(call, context.state, context.now)
+
+    def encode_result(self, result: Any) -> bytes:
+        return encode_reply(result)
+
+    def decode_result(self, data: bytes) -> Any:
+        return decode_reply(data)
 
 
 # ---------------------------------------------------------------------- remote clients

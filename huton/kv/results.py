@@ -21,6 +21,7 @@ __all__ = [
     "NOT_A_NUMBER",
     "RESULT_TOO_LONG",
     "VALUE_TOO_LONG",
+    "CallResult",
     "ChangeResult",
     "CommandResult",
     "DeleteResult",
@@ -120,6 +121,18 @@ class FailureResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     message: str
 
 
+class CallResult(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True, tag=15):
+    """The result of a ``Call``. It needs data format version 9.
+
+    Attributes:
+        reply: the command's reply, for ``huton.kv.replies.decode_reply``.
+        revision: the revision of the command's changes, if it made any.
+    """
+
+    reply: bytes
+    revision: Revision
+
+
 class TransactionResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=9):
     """The result of a transaction.
 
@@ -141,6 +154,7 @@ class TransactionResult(msgspec.Struct, frozen=True, array_like=True, forbid_unk
         | LengthResult
         | SumResult
         | GetResult
+        | CallResult
         | FailureResult,
         ...,
     ]
@@ -187,6 +201,7 @@ CommandResult = (
     | TransactionResult
     | LockResult
     | HitResult
+    | CallResult
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

@@ -14,15 +14,18 @@ from huton.errors import CommandFailed, CompareFailed
 from huton.kv import values  # noqa: F401  # declares the operations
 from huton.kv.absence_marks import stayed_absent
 from huton.kv.bucket_writer import BucketWriter
+from huton.kv.calls import Call, evaluate_call
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.field_types import AtMostKeysMax
-from huton.kv.keyspace import get_record, record_expiry, record_revisions, record_value, scan_records
+from huton.kv.keyspace import get_record, record_expiry, record_kind, record_revisions, record_value, scan_records
 from huton.kv.limits import KEYS_MAX
 from huton.kv.locks import is_held
+from huton.kv.replies import encode_reply
 from huton.kv.results import (
     BAD_COMMAND,
     RESULT_TOO_LONG,
+    CallResult,
     CommandResult,
     FailureResult,
     GetResult,
@@ -31,9 +34,10 @@ from huton.kv.results import (
 )
 from huton.kv.semaphores import is_permit_held
 from huton.kv.size_limit import EVICTED_KEYS_MAX, account_key
+from huton.kv.work import WorkMeter
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["TransactionCommand", "first_unmet", "is_too_large"]
+__all__ = ["TransactionCommand", "evaluate_reads", "evict_after", "first_unmet", "is_read_only", "is_too_large"]
 
 EXPIRED_KEYS_MAX: int = KEYS_MAX
 """The maximum number of expired but still stored keys that a ``RangeUnchanged`` check skips.
@@ -83,31 +87,67 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
             raise CommandFailed(BAD_COMMAND, f"a transaction of more than {KEYS_MAX} keys")
         unmet = first_unmet(self.conditions, state)
         results: list[CommandResult] = []
-        size = 0
+        size, meter = 0, WorkMeter()
         operations = self.then if unmet is None else self.otherwise
         for operation in operations:
-            result = _try_operation(context, operation, state, continue_on_error=self.continue_on_error)
-            if isinstance(result, GetResult):
+            result = _try_operation(context, operation, state, meter, continue_on_error=self.continue_on_error)
+            if isinstance(result, GetResult | CallResult):
                 size += _result_size(result)
                 check_result_size(size)
             results.append(result)
-        _evict(context, operations, state)
+        evict_after(context, operations, state)
         return TransactionResult(unmet, context.revision, context.cluster_time, tuple(results))  # type: ignore[arg-type]  # operation results
 
 
 def _try_operation(
-    context: ApplyContext, operation: Operation, state: StateWriter, *, continue_on_error: bool
+    context: ApplyContext, operation: Operation, state: StateWriter, meter: WorkMeter, *, continue_on_error: bool
 ) -> CommandResult:
     try:
+        if isinstance(operation, Call):
+            return operation.execute(context, state, meter)
         return operation.execute(context, state)
     except CommandFailed as error:
         # Nothing needs a rollback: a single-bucket command fails before its first write.
-        if error.code == RESULT_TOO_LONG or not (continue_on_error or isinstance(error, CompareFailed)):
+        if _exceeds_limit(error, meter) or not (continue_on_error or isinstance(error, CompareFailed)):
             raise
         return FailureResult(error.code, str(error))
 
 
-def _evict(context: ApplyContext, operations: Sequence[Operation], state: StateWriter) -> None:
+def _exceeds_limit(error: CommandFailed, meter: WorkMeter) -> bool:
+    """Return whether *error* concerns a limit of the whole transaction, so that the transaction cannot continue."""
+    return error.code == RESULT_TOO_LONG or meter.spent > meter.limit
+
+
+def is_read_only(command: TransactionCommand) -> bool:
+    """Return whether *command* consists of read-only calls, so that ``evaluate_reads`` can replace the log."""
+    calls = [operation for operation in command.then if isinstance(operation, Call) and operation.is_read_only]
+    return 0 < len(calls) == len(command.then) and command.continue_on_error and not command.otherwise
+
+
+def evaluate_reads(command: TransactionCommand, state: StateReader, now: int) -> TransactionResult:
+    """Return the result of the read-only *command* on *state*, with the revision 0. *now* is the current cluster time.
+
+    Raises:
+        CommandFailed: the transaction exceeds a limit.
+    """
+    unmet = first_unmet(command.conditions, state)
+    results: list[CallResult | FailureResult] = []
+    size, meter = 0, WorkMeter()
+    for call in command.then if unmet is None else ():
+        assert isinstance(call, Call)
+        try:
+            reply = encode_reply(evaluate_call(call, state, now, meter))
+            size += len(reply)
+            check_result_size(size)
+            results.append(CallResult(reply, 0))
+        except CommandFailed as error:
+            if _exceeds_limit(error, meter):
+                raise
+            results.append(FailureResult(error.code, str(error)))
+    return TransactionResult(unmet, 0, state.cluster_time, tuple(results))
+
+
+def evict_after(context: ApplyContext, operations: Sequence[Operation], state: StateWriter) -> None:
     """Make room for the writes of *operations* in those buckets that have a size limit."""
     keys_left = EVICTED_KEYS_MAX
     for name in dict.fromkeys([operation.bucket for operation in operations]):
@@ -128,7 +168,9 @@ def _count_keys(operations: Sequence[Operation]) -> int:
     return sum([operation.key_count for operation in operations])
 
 
-def _result_size(result: GetResult) -> int:
+def _result_size(result: GetResult | CallResult) -> int:
+    if isinstance(result, CallResult):
+        return len(result.reply)
     return sum([len(found.value) for found in result.found if found is not None and found.value is not None])
 
 
@@ -155,7 +197,7 @@ def _holds(condition: Condition, state: StateReader) -> bool:
         revision = 0 if record is None else record_revisions(record)[1]
         return (revision in condition.revisions) != condition.negate
     if isinstance(condition, ValueIs):
-        return record is not None and record_value(record) == condition.value
+        return record is not None and not record_kind(record) and record_value(record) == condition.value
     assert isinstance(condition, ExpiryIs)
     return record is not None and record_expiry(record) == condition.expiry
 

@@ -113,7 +113,7 @@ class DirectReads:
                 record = grant.base.get(key)
         if self.grant is not grant:
             return DECLINED  # The read may have seen half of a write.
-        if record is not None and record[0] == _NO_TTL_HEADER_BYTES:
+        if record is not None and record[0] == _NO_TTL_HEADER_BYTES and not record[1]:
             return record[_NO_TTL_HEADER_BYTES:]
         return None if record is None or is_expired(record, grant.cluster_time) else record_value(record)
 

@@ -21,6 +21,7 @@ import msgspec
 
 from huton.base.declined import DECLINED, Declined
 from huton.base.fork_safety import process_local_int
+from huton.errors import WrongType
 from huton.kv.keyspace import get_value
 from huton.storage.mapped.layout import (
     CHANGES_FILE,
@@ -107,8 +108,8 @@ class MappedReader:
                 # some of the new changes.
                 if state.mapped_header[:] == state.encoded_header:
                     return value
-        except (Unreadable, OSError):
-            pass
+        except (Unreadable, OSError, WrongType):
+            pass  # The node reports a wrong type itself, from a state that is known to be consistent.
         return DECLINED
 
     def close(self) -> None:

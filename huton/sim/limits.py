@@ -35,6 +35,8 @@ class LimitOptions:
     size_limit_step_bytes: int = _limit("STEP_BYTES_MAX", "kv.size_limit")
     eviction_batch_keys: int = _limit("BATCH_KEYS", "kv.size_limit")
     batch_evictions: int = _limit("EVICTIONS_MAX", "kv.machine")
+    tree_page_entries: int = _limit("PAGE_ENTRIES_MAX", "kv.trees.tree")
+    tree_removed_at_once: int = _limit("REMOVED_AT_ONCE_MAX", "kv.trees.tree")
     lock_waiters: int = _limit("WAITERS_MAX", "kv.locks")
     result_bytes: int = _limit("RESULT_BYTES_MAX", "kv.results")
     range_expired_keys: int = _limit("EXPIRED_KEYS_MAX", "kv.transactions")

@@ -96,6 +96,13 @@ class ChangeBuffer:
             self.size -= CHANGE_OVERHEAD_BYTES + len(fields[-2] or b"") + len(fields[-1] or b"")
             del fields[-_FIELDS:]
 
+    def truncate(self, count: int) -> None:
+        """Keep only the first *count* changes."""
+        fields = self._writable
+        while len(fields) > _FIELDS * count:
+            self.size -= CHANGE_OVERHEAD_BYTES + len(fields[-2] or b"") + len(fields[-1] or b"")
+            del fields[-_FIELDS:]
+
     def freeze(self) -> None:
         """Hide the changes from the garbage collector. The buffer must not be changed afterwards.
 

@@ -1,8 +1,9 @@
 """Operations on stored values: one module per value type, and ``keys`` for the operations that accept any type.
 
-A module's operations become valid log commands when this file imports the module.
+A module's operations become valid log commands, and its functions enter ``huton.kv.command_table``, when this file
+imports the module.
 """
 
-from huton.kv.values import keys, strings
+from huton.kv.values import expiry, hashes, key_commands, keys, string_commands, strings
 
-__all__ = ["keys", "strings"]
+__all__ = ["expiry", "hashes", "key_commands", "keys", "string_commands", "strings"]

@@ -9,7 +9,7 @@ from typing import Final
 from huton.errors import CommandFailed
 from huton.kv.results import NOT_A_NUMBER
 
-__all__ = ["add_decimals"]
+__all__ = ["add_decimals", "is_decimal", "is_infinite"]
 
 FLOAT_BYTES_MAX: Final = 5_000
 """The maximum length of a decimal number in bytes, as in Redis."""
@@ -48,11 +48,20 @@ def add_decimals(value: bytes, amount: bytes) -> bytes:
         return (f"{total:f}".rstrip("0").rstrip(".") if total else "0").encode()
 
 
+def is_decimal(text: bytes) -> bool:
+    """Return whether *text* is a finite decimal number."""
+    return len(text) <= FLOAT_BYTES_MAX and _NUMBER.fullmatch(text) is not None
+
+
+def is_infinite(text: bytes) -> bool:
+    """Return whether *text* is a spelling of positive or negative infinity."""
+    return _INFINITE.fullmatch(text) is not None
+
+
 def _parse_decimal(text: bytes) -> Decimal:
-    is_infinite = _INFINITE.fullmatch(text) is not None
-    if not is_infinite and (len(text) > FLOAT_BYTES_MAX or _NUMBER.fullmatch(text) is None):
+    if not is_infinite(text) and not is_decimal(text):
         raise CommandFailed(NOT_A_NUMBER, "value is not a valid float")
     number = Decimal(text.decode())
-    if is_infinite or (number and number.adjusted() > EXPONENT_MAX):
+    if is_infinite(text) or (number and number.adjusted() > EXPONENT_MAX):
         raise CommandFailed(NOT_A_NUMBER, "increment would produce NaN or Infinity")
     return number

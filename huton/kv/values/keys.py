@@ -81,7 +81,7 @@ class Expire(Operation, frozen=True, tag=7):
         if self.ttl == 0:
             bucket.remove(self.key, record)
         elif old_expiry != expiry:
-            bucket.expire(self.key, record, record_value(record), 0 if expiry == _NEVER else expiry)
+            bucket.expire(self.key, record, 0 if expiry == _NEVER else expiry)
         else:
             return ChangeResult(expiry < _NEVER)
         return ChangeResult(True)

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 import attrs
 
+from huton.kv.command_table import ALL_KEYS, DELETE, FIRST_KEY, READ, SLOW_READ, WRITE
 from huton.kv.machine import KeyValue
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
@@ -35,6 +36,7 @@ __all__ = [
     "CommandSpec",
     "Dispatch",
     "LocalCommand",
+    "ReadCall",
     "ReadCommand",
     "SetCommand",
     "WriteCommand",
@@ -91,6 +93,11 @@ def read_keys(make_reply: MakeReply) -> ReadCommand:
 
 
 @attrs.frozen
+class ReadCall:
+    """A read-only command of ``huton.kv.command_table``. Consecutive commands of this kind share one read barrier."""
+
+
+@attrs.frozen
 class SetCommand:
     """A command that sets keys and replies with OK. Consecutive commands of this kind in a pipeline share one write.
 
@@ -114,7 +121,7 @@ class WriteCommand:
     submit: CommandHandler
 
 
-CommandKind = CommandHandler | ReadCommand | SetCommand | WriteCommand
+CommandKind = CommandHandler | ReadCall | ReadCommand | SetCommand | WriteCommand
 """The kinds of commands that need the cluster. The connection answers a ``LocalCommand`` by itself."""
 
 
@@ -200,14 +207,6 @@ SCRIPTING: Final = CommandGroup("scripting")
 HIDDEN: Final = CommandGroup("hidden")
 """Pseudo-commands that COMMAND does not list, because clients would mistake them for features."""
 
-# Common values of ``CommandSpec.flags``.
-READ: Final = ("readonly", "fast")
-SLOW_READ: Final = ("readonly",)
-WRITE: Final = ("write", "denyoom", "fast")
-DELETE: Final = ("write",)
+# Common values of ``CommandSpec.flags``, besides those of ``huton.kv.command_table``.
 ALWAYS: Final = ("noscript", "loading", "stale", "fast")
 ADMIN: Final = ("noscript", "loading", "stale")
-
-# Common values of ``CommandSpec.keys``.
-FIRST_KEY: Final = (1, 1, 1)
-ALL_KEYS: Final = (1, -1, 1)

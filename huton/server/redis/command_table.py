@@ -1,6 +1,7 @@
 """Look up Redis commands, and describe them to clients with the ``COMMAND`` command.
 
-Each module of commands registers them with ``CommandGroup.register`` when it is imported from here.
+Each module of commands registers them with ``CommandGroup.register`` when it is imported from here. The
+other commands of ``huton.kv.command_table`` are registered automatically.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from huton.errors import InvalidRequest
+from huton.server.redis.calls import register_table
 from huton.server.redis.command_spec import (
     ADMIN,
     COMMANDS,
@@ -25,6 +27,8 @@ from huton.server.redis.scripting import known_scripts  # noqa: F401  # register
 from huton.server.redis.session import RedisSession
 
 __all__ = ["COMMANDS", "listed_commands", "resolve_command"]
+
+register_table()
 
 
 @SERVER.register(b"COMMAND", LocalCommand, -1, "Describe the supported commands", ADMIN)

@@ -11,10 +11,11 @@ from functools import partial
 from typing import Final
 
 from huton.api.backend import linearizable_state, read_entries
-from huton.errors import InvalidRequest, RequestError
+from huton.errors import InvalidRequest, RequestError, WrongType
 from huton.kv.commands import check_key, check_keys
 from huton.kv.keyspace import get_entry
-from huton.server.redis.command_spec import ReadCommand, SetCommand, WriteCommand
+from huton.server.redis.calls import execute_read_calls
+from huton.server.redis.command_spec import CommandHandler, ReadCall, ReadCommand, SetCommand, WriteCommand
 from huton.server.redis.connection import CommandRun
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
@@ -54,10 +55,16 @@ async def execute_run(session: RedisSession, run: CommandRun, in_order: OrderedR
             in_order,
             [(action, command) for action, command in run if isinstance(action, SetCommand | WriteCommand)],
         )
+    if isinstance(action, ReadCall):
+        return await execute_read_calls(session, [command for _, command in run])
+    return [await _execute_alone(session, action, command)]
+
+
+async def _execute_alone(session: RedisSession, handler: CommandHandler, command: Command) -> Reply:
     try:
-        return [await action(session, command)]
+        return await handler(session, command)
     except RequestError as error:
-        return [session.server.error_reply(error)]
+        return session.server.error_reply(error)
 
 
 async def _execute_read(session: RedisSession, action: ReadCommand, command: Command) -> Reply:
@@ -72,9 +79,9 @@ async def _execute_read(session: RedisSession, action: ReadCommand, command: Com
             del entries
             await reply_budget.wait_for_space()
             entries = (get_entry(backend.state(), session.bucket, key),)
+        return action.make_reply(entries)
     except RequestError as error:
         return session.server.error_reply(error)
-    return action.make_reply(entries)
 
 
 async def _execute_reads(session: RedisSession, run: Sequence[tuple[ReadCommand, Command]]) -> Sequence[Reply]:
@@ -105,7 +112,10 @@ async def _execute_reads(session: RedisSession, run: Sequence[tuple[ReadCommand,
     replies: list[Reply] = []
     position = 0
     for (action, _), count in zip(run, counts, strict=False):
-        replies.append(action.make_reply(entries[position : position + count]))
+        try:
+            replies.append(action.make_reply(entries[position : position + count]))
+        except WrongType as error:
+            replies.append(session.server.error_reply(error))
         position += count
     return replies
 

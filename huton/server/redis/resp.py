@@ -18,6 +18,7 @@ from typing import Final
 
 import attrs
 
+from huton.kv.replies import FailureReply, NullArray, PairsReply, SetReply, TaggedReply, format_double
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 
 __all__ = [
@@ -372,13 +373,25 @@ class ErrorReply:
     message: str
 
 
-Reply = bytes | int | str | None | ErrorReply | EncodedReply | Sequence["Reply"] | Mapping[bytes, "Reply"]
+Reply = (
+    bytes
+    | int
+    | float
+    | str
+    | None
+    | ErrorReply
+    | EncodedReply
+    | TaggedReply
+    | Sequence["Reply"]
+    | Mapping[bytes, "Reply"]
+)
 """A reply before encoding. Each Python type is encoded as a RESP type:
 
 - ``bytes`` as a bulk string;
 - ``str``, which must be ASCII without line breaks, as a simple string;
 - None as a null;
-- a mapping as a map in RESP3, and as a flat array in RESP2.
+- a mapping as a map in RESP3, and as a flat array in RESP2;
+- the other types as ``huton.kv.replies`` describes.
 """
 
 OK: Final = EncodedReply(b"+OK\r\n")
@@ -410,6 +423,11 @@ def _encode_into(pieces: list[bytes], reply: Reply, protocol: int) -> None:
         case ErrorReply():
             message = " ".join(reply.message.splitlines())
             pieces.append(b"-%b\r\n" % message.encode("utf-8", "backslashreplace"))
+        case float():
+            text = format_double(reply)
+            pieces.append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
+        case TaggedReply():
+            _encode_tagged(pieces, reply, protocol)
         case Mapping():
             pieces.append(b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply)))
             for key, value in reply.items():
@@ -419,3 +437,18 @@ def _encode_into(pieces: list[bytes], reply: Reply, protocol: int) -> None:
             pieces.append(b"*%d\r\n" % len(reply))
             for item in reply:
                 _encode_into(pieces, item, protocol)
+
+
+def _encode_tagged(pieces: list[bytes], reply: TaggedReply, protocol: int) -> None:
+    if isinstance(reply, NullArray):
+        pieces.append(b"_\r\n" if protocol == 3 else b"*-1\r\n")
+    elif isinstance(reply, FailureReply):
+        _encode_into(pieces, ErrorReply(reply.value), protocol)
+    elif isinstance(reply, PairsReply) and protocol == 2:
+        _encode_into(pieces, [item for pair in reply.value for item in pair], protocol)
+    elif isinstance(reply, SetReply) and protocol == 3:
+        pieces.append(b"~%d\r\n" % len(reply.value))
+        for member in reply.value:
+            _encode_into(pieces, member, protocol)
+    else:
+        _encode_into(pieces, reply.value, protocol)

@@ -13,16 +13,14 @@ from huton.api.status import NodeStatus
 from huton.errors import (
     CommandFailed,
     NoLeader,
-    NotAnInteger,
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
     RequestError,
     StorageFull,
-    ValueTooLarge,
 )
 from huton.eventloop.env import Env
-from huton.kv.results import NOT_A_NUMBER, VALUE_TOO_LONG
+from huton.kv.replies import error_text
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.redis.resp import ErrorReply
@@ -51,11 +49,7 @@ _ERROR_PREFIXES: Final[tuple[tuple[type[RequestError], str], ...]] = (
     (Overloaded, "OVERLOADED"),
     (PermissionDenied, "NOPERM"),
     (StorageFull, "STORAGEFULL"),
-    (ValueTooLarge, "OOM"),
 )
-
-_REDIS_WORDED_CODES: Final = (VALUE_TOO_LONG, NOT_A_NUMBER)
-"""The failure codes for which the error reply contains only the message, and omits huton's code."""
 
 
 @attrs.frozen
@@ -165,13 +159,7 @@ class ServerState:
         for kind, word in _ERROR_PREFIXES:
             if isinstance(error, kind):
                 return ErrorReply(f"{word} {error}")
-        if isinstance(error, NotAnInteger):
-            overflow = "out of the range" in str(error)
-            reason = "increment or decrement would overflow" if overflow else "value is not an integer or out of range"
-            return ErrorReply(f"ERR {reason}")
-        if isinstance(error, CommandFailed) and error.code not in _REDIS_WORDED_CODES:
-            return ErrorReply(f"ERR {error.code}: {error}")
-        return ErrorReply(f"ERR {error}")
+        return ErrorReply(error_text(error) if isinstance(error, CommandFailed) else f"ERR {error}")
 
     def _election_in_progress(self) -> bool:
         """Return whether a quorum is reachable and the leader has been missing for less than ``LOADING_NS``."""

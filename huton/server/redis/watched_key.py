@@ -8,7 +8,7 @@ import attrs
 
 from huton.api.backend import ReadWriteBackend
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs
-from huton.kv.keyspace import get_entry, get_expiry, remaining_ns
+from huton.kv.keyspace import get_entry, get_expiry, remaining_ns, string_value
 from huton.statemachine import StateReader
 
 __all__ = ["WatchedKey", "read_watched_key"]
@@ -37,6 +37,7 @@ def read_watched_key(backend: ReadWriteBackend, state: StateReader, bucket: byte
     entry, expiry = get_entry(state, bucket, key), get_expiry(state, bucket, key)
     if entry is None or expiry is None:
         return WatchedKey(None, None, [AtRevision(bucket, key, (0,))])
+    value = string_value(entry)
     ttl = remaining_ns(expiry, backend.cluster_time) or None
     # Changing the TTL does not change the revision, so compare the expiry too.
-    return WatchedKey(entry.value, ttl, [AtRevision(bucket, key, (entry.mod_revision,)), ExpiryIs(bucket, key, expiry)])
+    return WatchedKey(value, ttl, [AtRevision(bucket, key, (entry.mod_revision,)), ExpiryIs(bucket, key, expiry)])

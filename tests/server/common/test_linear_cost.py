@@ -16,11 +16,11 @@ import pytest
 
 from huton.config import parse_address
 from huton.errors import HutonError
+from huton.kv.patterns import compile_pattern
 from huton.server.http.messages import HeaderWhitespaceCheck, HttpProblem, split_target
 from huton.server.http.preconditions import parse_preconditions
 from huton.server.http.server import HEADER_BYTES_MAX
 from huton.server.redis.numbers import add_float
-from huton.server.redis.patterns import compile_pattern
 from huton.server.redis.resp import CommandParser, split_inline
 
 LONG = 100_000

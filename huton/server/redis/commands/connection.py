@@ -12,10 +12,10 @@ from urllib.parse import quote_from_bytes
 from huton.access.policy import DATA_ACCESS, Role
 from huton.errors import InvalidRequest, NoLeader
 from huton.kv.buckets import bucket_usage
+from huton.kv.patterns import compile_pattern
 from huton.server.redis.command_spec import ADMIN, ALWAYS, CONNECTION, GENERIC, HIDDEN, SERVER, LocalCommand
 from huton.server.redis.commands.info import DATABASES, REDIS_VERSION, redis_role
 from huton.server.redis.numbers import parse_integer
-from huton.server.redis.patterns import compile_pattern
 from huton.server.redis.resp import OK, Command, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from huton.api.backend import linearizable_state, submit, submit_transaction
+from huton.api.backend import linearizable_state, require_version, submit, submit_transaction
 from huton.errors import InvalidRequest, Overloaded
 from huton.kv import keyspace
+from huton.kv.arguments import SCAN_COUNT_MAX, parse_scan_options
+from huton.kv.command_table import CALLS_SINCE
 from huton.kv.commands import (
     Clear,
     Delete,
@@ -21,8 +23,11 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import AtRevision
 from huton.kv.machine import KeyValue
+from huton.kv.patterns import compile_pattern
 from huton.kv.ttl import pack_time
+from huton.kv.values.key_commands import NO_SUCH_KEY, SAME_OBJECT, check_flush_mode, parse_copy_options
 from huton.server.common.paging import PAGE_BYTES_MAX, KeyRange, read_page
+from huton.server.redis.calls import submit_call
 from huton.server.redis.command_spec import (
     ALL_KEYS,
     DELETE,
@@ -38,8 +43,6 @@ from huton.server.redis.command_spec import (
     read_keys,
 )
 from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX
-from huton.server.redis.numbers import parse_integer
-from huton.server.redis.patterns import GlobPattern, compile_pattern
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
 from huton.server.redis.watched_key import read_watched_key
@@ -52,11 +55,6 @@ RANDOM_KEY_SAMPLES: Final = 8
 
 KEYS_MAX: Final = 100_000
 """Maximum number of keys that KEYS examines. If more would be needed, KEYS fails and recommends SCAN."""
-
-SCAN_COUNT_DEFAULT: Final = 10
-"""The number of keys that one SCAN examines if the client gives no COUNT option."""
-SCAN_COUNT_MAX: Final = 4_096
-"""Maximum number of keys that one SCAN examines. The COUNT option is only a hint, and is capped at this number."""
 
 
 # ------------------------------------------------------------- individual keys
@@ -71,8 +69,8 @@ def count_existing(entries: Sequence[KeyValue | None]) -> Reply:
 
 @GENERIC.register(b"TYPE", read_key, 2, "Return a key's type", READ, FIRST_KEY)
 def type_reply(entries: Sequence[KeyValue | None]) -> Reply:
-    """Build the reply to ``TYPE``: "string" if the key exists, otherwise "none"."""
-    return "none" if entries[0] is None else "string"
+    """Build the reply to ``TYPE``: the type of the key's value, or "none" if the key does not exist."""
+    return "none" if entries[0] is None else entries[0].type
 
 
 @GENERIC.register(b"DEL", WriteCommand, -2, "Delete keys", DELETE, ALL_KEYS)
@@ -94,7 +92,7 @@ async def count(session: RedisSession, command: Command) -> Reply:
 @SERVER.register(b"FLUSHDB", WriteCommand, -1, "Delete all keys of this bucket", DELETE)
 async def clear(session: RedisSession, command: Command) -> Reply:
     """Handle ``FLUSHDB [ASYNC | SYNC]``: delete all keys of the selected bucket."""
-    _check_flush_mode(command)
+    check_flush_mode(command)
     await submit(session.backend, Clear(session.bucket), DeleteResult)
     return OK
 
@@ -102,19 +100,10 @@ async def clear(session: RedisSession, command: Command) -> Reply:
 @SERVER.register(b"FLUSHALL", alone, -1, "Delete all keys of all buckets", DELETE, in_transaction=False)
 async def clear_all(session: RedisSession, command: Command) -> Reply:
     """Handle ``FLUSHALL [ASYNC | SYNC]``: delete all keys of all buckets."""
-    _check_flush_mode(command)
+    check_flush_mode(command)
     for bucket in keyspace.list_buckets(await linearizable_state(session.backend)):
         await submit(session.backend, Clear(bucket), DeleteResult)
     return OK
-
-
-def _check_flush_mode(command: Command) -> None:
-    """Validate the ASYNC or SYNC option of a flush command.
-
-    In both modes, the keys disappear immediately and their space is reclaimed later.
-    """
-    if len(command) > 2 or (len(command) == 2 and command[1].upper() not in (b"ASYNC", b"SYNC")):
-        raise InvalidRequest("syntax error")
 
 
 @GENERIC.register(b"RANDOMKEY", alone, 1, "Return a random key", SLOW_READ, in_transaction=False)
@@ -197,11 +186,11 @@ async def matching_keys(session: RedisSession, text: bytes) -> list[bytes]:
 @GENERIC.register(b"SCAN", alone, -2, "Iterate over keys", SLOW_READ, in_transaction=False)
 async def scan(session: RedisSession, command: Command) -> Reply:
     """Handle ``SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]``: return the next cursor and a page of keys."""
-    pattern, limit, wants_strings = _parse_scan_options(command)
+    options = parse_scan_options(command[2:], allows_type=True)
     if not command[1].isdigit() or len(command[1]) > 20:
         raise InvalidRequest("invalid cursor")
     cursor = int(command[1])
-    key_range = KeyRange(prefix=pattern.prefix)
+    key_range = KeyRange(prefix=options.pattern.prefix)
     if cursor:
         position = session.server.cursors.find(cursor)
         if position is None or position.bucket != session.bucket:
@@ -209,90 +198,45 @@ async def scan(session: RedisSession, command: Command) -> Reply:
                 "invalid cursor: it expired or belongs to another node or bucket; restart the scan with 0"
             )
         key_range = key_range.after(position.after)
-    page = await read_page(session.backend, session.bucket, key_range, limit, session.server.reply_budget)
+    page = await read_page(session.backend, session.bucket, key_range, options.count, session.server.reply_budget)
     next_cursor = 0
     if page.has_more:
         next_cursor = session.server.cursors.create(session.bucket, page.entries[-1].key, previous=cursor)
-    keys = [entry.key for entry in page.entries if wants_strings and pattern.matches(entry.key)]
+    keys = [entry.key for entry in page.entries if options.accepts(entry.key, entry.type)]
     return [str(next_cursor).encode(), keys]
 
 
-def _parse_scan_options(command: Command) -> tuple[GlobPattern, int, bool]:
-    """Parse the options of SCAN, and return three values.
-
-    They are the MATCH pattern, the number of keys to examine, and whether the TYPE filter accepts string keys.
-    """
-    options = command[2:]
-    if len(options) % 2:
-        raise InvalidRequest("syntax error")
-    pattern, limit, wants_strings = b"*", SCAN_COUNT_DEFAULT, True
-    for name, argument in zip(options[::2], options[1::2], strict=True):
-        match name.upper():
-            case b"MATCH":
-                pattern = argument
-            case b"COUNT":
-                limit = parse_integer(argument)
-                if limit < 1:
-                    raise InvalidRequest("syntax error")
-            case b"TYPE":
-                wants_strings = argument.lower() == b"string"
-            case _:
-                raise InvalidRequest("syntax error")
-    return compile_pattern(pattern), min(limit, SCAN_COUNT_MAX), wants_strings
-
-
-# RENAME, RENAMENX, MOVE and COPY read a key and then write the target, on condition that the source is unchanged.
-#
-# The target gets the source's remaining TTL, so it may expire a few milliseconds later.
-
-NO_SUCH_KEY: Final = "no such key"
-SAME_OBJECT: Final = "source and destination objects are the same"
+# ------------------------------------------------------------- renaming and copying
 
 
 @GENERIC.register(b"RENAME", alone, 3, "Rename a key", WRITE, (1, 2, 1), in_transaction=False)
-async def rename(session: RedisSession, command: Command) -> Reply:
-    """Handle ``RENAME key newkey``: rename the key, overwriting ``newkey`` if it exists."""
-    if await _copy_or_move(session, command, session.bucket, replace=True, move=True) is None:
-        raise InvalidRequest(NO_SUCH_KEY)
-    return OK
-
-
 @GENERIC.register(
     b"RENAMENX", alone, 3, "Rename a key unless the target exists", WRITE, (1, 2, 1), in_transaction=False
 )
-async def rename_if_absent(session: RedisSession, command: Command) -> Reply:
-    """Handle ``RENAMENX key newkey``: rename the key, unless ``newkey`` exists."""
-    done = await _copy_or_move(session, command, session.bucket, replace=False, move=True)
+@GENERIC.register(b"COPY", alone, -3, "Copy a key", WRITE, (1, 2, 1), in_transaction=False)
+@GENERIC.register(b"MOVE", alone, 3, "Move a key to another bucket", WRITE, FIRST_KEY, in_transaction=False)
+async def rename_or_copy(session: RedisSession, command: Command) -> Reply:
+    """Handle ``RENAME``, ``RENAMENX``, ``COPY`` and ``MOVE``: see ``huton.kv.values.key_commands``.
+
+    A cluster that is too old for ``Call`` has only strings. This node then reads the key, and writes the target on
+    condition that the source is unchanged. The target gets the remaining TTL, so it may expire slightly later.
+    """
+    await require_version(session.backend, 1)
+    if session.backend.data_version >= CALLS_SINCE:
+        return await submit_call(session, command)
+    name = command[0].upper()
+    if name == b"COPY":
+        bucket, replace = parse_copy_options(command, session.bucket)
+        return int(bool(await _copy_or_move(session, command, check_bucket_name(bucket), replace=replace, move=False)))
+    if name == b"MOVE":
+        key, bucket = command[1], check_bucket_name(command[2])
+        if bucket == session.bucket:
+            raise InvalidRequest(SAME_OBJECT)
+        return int(bool(await _copy_or_move(session, (name, key, key), bucket, replace=False, move=True)))
+    done = await _copy_or_move(session, command, session.bucket, replace=name == b"RENAME", move=True)
     if done is None:
         raise InvalidRequest(NO_SUCH_KEY)
-    return int(done)
-
-
-@GENERIC.register(b"COPY", alone, -3, "Copy a key", WRITE, (1, 2, 1), in_transaction=False)
-async def copy(session: RedisSession, command: Command) -> Reply:
-    """Handle ``COPY source destination [DB bucket] [REPLACE]``: copy a key's value and TTL to another key."""
-    bucket, replace = session.bucket, False
-    options = iter(command[3:])
-    for option in options:
-        word = option.upper()
-        if word == b"REPLACE":
-            replace = True
-        elif word == b"DB" and (name := next(options, None)) is not None:
-            bucket = check_bucket_name(name)
-        else:
-            raise InvalidRequest("syntax error")
-    if (session.bucket, command[1]) == (bucket, command[2]):
-        raise InvalidRequest(SAME_OBJECT)
-    return int(bool(await _copy_or_move(session, command, bucket, replace=replace, move=False)))
-
-
-@GENERIC.register(b"MOVE", alone, 3, "Move a key to another bucket", WRITE, FIRST_KEY, in_transaction=False)
-async def move(session: RedisSession, command: Command) -> Reply:
-    """Handle ``MOVE key bucket``: move the key to another bucket, unless it already exists there."""
-    key, bucket = command[1], check_bucket_name(command[2])
-    if bucket == session.bucket:
-        raise InvalidRequest(SAME_OBJECT)
-    return int(bool(await _copy_or_move(session, (b"MOVE", key, key), bucket, replace=False, move=True)))
+    return OK if name == b"RENAME" else int(done)
 
 
 async def _copy_or_move(

@@ -8,6 +8,7 @@ from typing import Final
 
 from huton.api.backend import put, submit, submit_transaction, supports_transactions
 from huton.errors import CompareFailed, InvalidRequest, RemoteError
+from huton.kv.command_table import CALLS_SINCE
 from huton.kv.commands import (
     AddDecimal,
     Append,
@@ -23,9 +24,12 @@ from huton.kv.commands import (
     check_value,
 )
 from huton.kv.commands import SetWithOptions as StoreItems
+from huton.kv.keyspace import string_value
 from huton.kv.machine import KeyValue
 from huton.kv.results import DeleteResult, GetResult, IncrementResult, LengthResult, SumResult
+from huton.kv.values.string_commands import parse_amount, parse_offset, parse_set_options, substring
 from huton.server.common.tracebacks import clear_tracebacks
+from huton.server.redis.calls import submit_call
 from huton.server.redis.command_spec import (
     ALL_KEYS,
     FIRST_KEY,
@@ -59,21 +63,19 @@ STRING_BYTES_MAX: Final = 16 << 20
 @STRING.register(b"GET", read_key, 2, "Return a value", READ, FIRST_KEY)
 def get_reply(entries: Sequence[KeyValue | None]) -> Reply:
     """Build the reply to ``GET``: the key's value, or null if the key does not exist."""
-    entry = entries[0]
-    return None if entry is None else entry.value
+    return string_value(entries[0])
 
 
 @STRING.register(b"MGET", read_keys, -2, "Read keys atomically", READ, ALL_KEYS)
 def mget_reply(entries: Sequence[KeyValue | None]) -> Reply:
-    """Build the reply to ``MGET``: the value of each key, with null for a key that does not exist."""
-    return [None if entry is None else entry.value for entry in entries]
+    """Build the reply to ``MGET``: the value of each key, with null for a key that holds no string."""
+    return [None if entry is None or entry.type != "string" else entry.value for entry in entries]
 
 
 @STRING.register(b"STRLEN", read_key, 2, "Return a value's length", READ, FIRST_KEY)
 def strlen_reply(entries: Sequence[KeyValue | None]) -> Reply:
     """Build the reply to ``STRLEN``: the length of the key's value in bytes, or 0 if the key does not exist."""
-    entry = entries[0]
-    return 0 if entry is None else len(entry.value)
+    return len(string_value(entries[0]) or b"")
 
 
 @STRING.register(b"GETRANGE", Dispatch, 4, "Return a substring", READ, FIRST_KEY)
@@ -83,9 +85,7 @@ def get_range(command: Command) -> CommandKind:
     start, end = parse_integer(command[2]), parse_integer(command[3])
 
     def make_reply(entries: Sequence[KeyValue | None]) -> Reply:
-        value = entries[0].value if entries[0] is not None else b""
-        first, last = (max(bound + len(value), 0) if bound < 0 else bound for bound in (start, end))
-        return b"" if start < 0 and end < 0 and start > end else value[first : last + 1]
+        return substring(string_value(entries[0]) or b"", start, end)
 
     return read_key(make_reply)
 
@@ -143,25 +143,9 @@ def set_(command: Command) -> CommandKind:
     """
     if len(command) == 3:
         return PLAIN_SET
-    only_if: OnlyIf | None = None
-    get = keep_ttl = False
-    time: tuple[bytes, bytes] | None = None
-    options = iter(command[3:])
-    for option in options:
-        word = option.upper()
-        if word == b"GET":
-            get = True
-        elif word == b"NX" and only_if != "present":
-            only_if = "absent"
-        elif word == b"XX" and only_if != "absent":
-            only_if = "present"
-        elif word == b"KEEPTTL" and time is None:
-            keep_ttl = True
-        elif word in EXPIRY_OPTIONS and time is None and not keep_ttl and (argument := next(options, None)) is not None:
-            time = (word, argument)
-        else:
-            raise InvalidRequest("syntax error")
-    action = partial(_set, only_if=only_if, get=get, keep_ttl=keep_ttl, time=time)
+    options = parse_set_options(command)
+    get, only_if, time = options.get, options.only_if, options.time
+    action = partial(_set, only_if=only_if, get=get, keep_ttl=options.keep_ttl, time=time)
     # NX with a timestamp in the past turns into a read, which must wait for the connection's earlier writes.
     return (
         action
@@ -211,6 +195,8 @@ async def _put_if(
 async def _set_expired(session: RedisSession, command: Command, *, only_if: OnlyIf | None, get: bool) -> Reply:
     """Execute a SET whose expiry is in the past by deleting the key, so that the new value is never visible."""
     key = command[1]
+    if session.backend.data_version >= CALLS_SINCE:
+        return await submit_call(session, command)
     if only_if == "absent":
         value = await _read_value(session, key)
         return value if get else OK if value is None else None
@@ -286,8 +272,7 @@ async def get_and_expire(session: RedisSession, command: Command) -> Reply:
     ttl: int | None
     match options:
         case []:
-            entry = await read_entry(session, key)
-            return None if entry is None else entry.value
+            return string_value(await read_entry(session, key))
         case [b"PERSIST"]:
             ttl = None
         case [word, _] if word in EXPIRY_OPTIONS:
@@ -320,50 +305,26 @@ async def append(session: RedisSession, command: Command) -> Reply:
 @STRING.register(b"SETRANGE", alone, 4, "Overwrite part of a value", WRITE, FIRST_KEY)
 async def set_range(session: RedisSession, command: Command) -> Reply:
     """Handle ``SETRANGE key offset value``: overwrite part of the key's value, and reply with the new length."""
-    key, offset, part = command[1], parse_integer(command[2]), command[3]
-    if offset < 0:
-        raise InvalidRequest("offset is out of range")
-    if part and offset + len(part) > _value_bytes_max(session):
-        raise InvalidRequest("string exceeds maximum allowed size (proto-max-bulk-len)")
+    key, offset, part = command[1], parse_offset(command, _value_bytes_max(session)), command[3]
     if not await supports_transactions(session.backend):
         return await legacy_cas.overwrite(session, key, offset, part)
-    # With an empty value nothing is written, so any offset is valid.
-    overwrite = Overwrite(session.bucket, check_key(key), offset if part else 0, part, _value_bytes_max(session))
+    overwrite = Overwrite(session.bucket, check_key(key), offset, part, _value_bytes_max(session))
     return (await submit(session.backend, overwrite, LengthResult)).length
 
 
 # --------------------------------------------------------------------- counters
 
 
-async def _increment(session: RedisSession, key: bytes, amount: int) -> int:
-    return (await submit(session.backend, Increment(session.bucket, check_key(key), amount), IncrementResult)).value
-
-
 @STRING.register(b"INCR", WriteCommand, 2, "Increment by one", WRITE, FIRST_KEY)
-async def increment(session: RedisSession, command: Command) -> Reply:
-    """Handle ``INCR key``: add 1 to the key's integer value, and reply with the result."""
-    return await _increment(session, command[1], 1)
-
-
 @STRING.register(b"INCRBY", WriteCommand, 3, "Increment by an integer", WRITE, FIRST_KEY)
-async def increment_by(session: RedisSession, command: Command) -> Reply:
-    """Handle ``INCRBY key amount``: add the amount to the key's integer value, and reply with the result."""
-    return await _increment(session, command[1], parse_integer(command[2]))
-
-
 @STRING.register(b"DECR", WriteCommand, 2, "Decrement by one", WRITE, FIRST_KEY)
-async def decrement(session: RedisSession, command: Command) -> Reply:
-    """Handle ``DECR key``: subtract 1 from the key's integer value, and reply with the result."""
-    return await _increment(session, command[1], -1)
-
-
 @STRING.register(b"DECRBY", WriteCommand, 3, "Decrement by an integer", WRITE, FIRST_KEY)
-async def decrement_by(session: RedisSession, command: Command) -> Reply:
-    """Handle ``DECRBY key amount``: subtract the amount from the key's integer value, and reply with the result."""
-    amount = parse_integer(command[2])
-    if amount == -(1 << 63):
-        raise InvalidRequest("decrement would overflow")
-    return await _increment(session, command[1], -amount)
+async def increment(session: RedisSession, command: Command) -> Reply:
+    """Handle ``INCR key``, ``INCRBY key amount`` and their opposites: reply with the key's new integer value."""
+    amount = parse_amount(command)
+    return (
+        await submit(session.backend, Increment(session.bucket, check_key(command[1]), amount), IncrementResult)
+    ).value
 
 
 @STRING.register(b"INCRBYFLOAT", alone, 3, "Increment by a float", WRITE, FIRST_KEY)

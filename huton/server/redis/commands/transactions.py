@@ -6,7 +6,8 @@ Commands after MULTI are validated and queued. EXEC then works in three steps:
 2. It submits all recorded operations as one transaction.
 3. It resumes each command with the result of its operation, and the command builds its reply.
 
-Commands therefore behave the same inside and outside a transaction.
+Commands therefore behave the same inside and outside a transaction. If the cluster supports it, a command of
+``huton.kv.command_table`` submits a ``Call``, and a transaction whose calls only read is not written to the log.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Final, NoReturn
 from huton.api.backend import ReadWriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
 from huton.errors import InvalidRequest, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.kv.command_table import TABLE
 from huton.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
@@ -29,22 +31,26 @@ from huton.kv.commands import (
 )
 from huton.kv.keyspace import KeyValue, remaining_ns
 from huton.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
+from huton.kv.transactions import evaluate_reads, is_read_only
+from huton.kv.values.expiry import TTL_COMMANDS, ttl_reply
 from huton.replica import CommandSource
+from huton.server.redis.calls import needs_call, submit_call
 from huton.server.redis.command_spec import (
     ADMIN,
     ALL_KEYS,
     ALWAYS,
     COMMANDS,
     TRANSACTIONS,
+    CommandHandler,
     CommandKind,
     LocalCommand,
+    ReadCall,
     ReadCommand,
     SetCommand,
     WriteCommand,
     alone,
     read_key,
 )
-from huton.server.redis.commands.expiry import TTL_COMMANDS, ttl_reply
 from huton.server.redis.commands.strings import get_reply
 from huton.server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
@@ -91,7 +97,9 @@ def queue_command(session: RedisSession, action: CommandKind | LocalCommand | Re
         refusal = session.server.error_reply(action)
     elif command[0].upper() == b"WATCH":
         return ErrorReply("ERR WATCH inside MULTI is not allowed")  # As in Redis, the transaction continues.
-    elif not COMMANDS[command[0].upper()].in_transaction or _changes_permissions(session, command):
+    elif not (COMMANDS[command[0].upper()].in_transaction or command[0].upper() in TABLE) or _changes_permissions(
+        session, command
+    ):
         refusal = ErrorReply(f"ERR {command[0].upper().decode()} is not allowed in a transaction")
     elif not session.transaction_aborted:
         queued.append((action, command))
@@ -140,9 +148,10 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
     try:
         if is_broken:
             return ErrorReply("EXECABORT Transaction discarded because of previous errors.")
-        if not await supports_transactions(session.backend):
+        missing = _missing_feature(session, queued) if await supports_transactions(session.backend) else "transactions"
+        if missing is not None:
             return ErrorReply(
-                "EXECABORT a cluster member runs an older version of huton without transactions: upgrade it first"
+                f"EXECABORT a cluster member runs an older version of huton without {missing}: upgrade it first"
             )
         conditions = await session.server.watches.conditions(session.watched.values())
     finally:
@@ -165,14 +174,30 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
     # A queued SELECT takes effect only if the transaction commits.
     session.backend, session.bucket, selected_bucket = backend, bucket, session.bucket
     if recorder.operations or conditions:
-        result = await submit_transaction(
-            backend, TransactionCommand(tuple(conditions), tuple(recorder.operations), continue_on_error=True)
-        )
+        transaction = TransactionCommand(tuple(conditions), tuple(recorder.operations), continue_on_error=True)
+        if is_read_only(transaction):
+            result = evaluate_reads(transaction, await linearizable_state(backend), backend.cluster_time)
+        else:
+            result = await submit_transaction(backend, transaction)
         if result.unmet is not None:
             return aborted
         recorder.deliver_results(result)
     session.bucket = selected_bucket
     return replies
+
+
+def _missing_feature(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> str | None:
+    """Describe the first of the *queued* commands that the cluster is too old to run in a transaction, if any."""
+    for _, command in queued:
+        if needs_call(command) and not _is_callable(session, command):
+            return f"{command[0].upper().decode()} in transactions"
+    return None
+
+
+def _is_callable(session: RedisSession, command: Command) -> bool:
+    """Return whether all members can execute *command* as a ``Call``."""
+    row = TABLE.get(command[0].upper())
+    return row is not None and row.since <= session.backend.data_version
 
 
 def _set_batch_replies(replies: list[Reply], parts: slice, batch: WriteBatch, _: None) -> None:
@@ -185,26 +210,34 @@ async def _execute_queued(session: RedisSession, action: CommandKind | LocalComm
     During this call, the session's backend is a ``_CommandRecorder``, which collects the command's operations for the
     transaction instead of executing them.
     """
-    name = command[0].upper()
     try:
         if isinstance(action, LocalCommand):
             return action.execute(session, command)
-        if name in TTL_COMMANDS:
-            [found] = await _get(session, command[1:2], values=False)
-            unit, absolute = TTL_COMMANDS[name]
-            left = None if found is None else remaining_ns(found.expiry, session.backend.cluster_time)
-            return ttl_reply(session.server.clock, left, unit, absolute=absolute)
-        if name == b"GETEX" and len(command) == 2:
-            action = GET
-        if isinstance(action, ReadCommand):
-            keys = action.keys(command)
-            entries = zip(keys, await _get(session, keys), strict=True)
-            return action.make_reply([None if found is None else _entry(key, found) for key, found in entries])
-        if isinstance(action, SetCommand | WriteCommand):
-            return await submit_one(session, action, command)
-        return await action(session, command)
+        if isinstance(action, ReadCall) or (not isinstance(action, SetCommand) and _is_callable(session, command)):
+            return await submit_call(session, command)
+        return await _execute_with_operations(session, action, command)
     except RequestError as error:
         return session.server.error_reply(error)
+
+
+async def _execute_with_operations(
+    session: RedisSession, action: CommandHandler | ReadCommand | SetCommand | WriteCommand, command: Command
+) -> Reply:
+    """Execute a queued command with the operations that it submits outside MULTI, and with ``Get`` for its reads."""
+    name = command[0].upper()
+    if name in TTL_COMMANDS:
+        [found] = await _get(session, command[1:2], values=False)
+        left = None if found is None else remaining_ns(found.expiry, session.backend.cluster_time)
+        return ttl_reply(name, left, session.server.clock.utc())
+    if name == b"GETEX" and len(command) == 2:
+        action = GET
+    if isinstance(action, ReadCommand):
+        keys = action.keys(command)
+        entries = zip(keys, await _get(session, keys), strict=True)
+        return action.make_reply([None if found is None else _entry(key, found) for key, found in entries])
+    if isinstance(action, SetCommand | WriteCommand):
+        return await submit_one(session, action, command)
+    return await action(session, command)
 
 
 async def _get(session: RedisSession, keys: Sequence[bytes], *, values: bool = True) -> tuple[FoundKey | None, ...]:

@@ -8,10 +8,10 @@ from typing import Final
 __all__ = ["UNSUPPORTED_COMMANDS", "unsupported_hint"]
 
 UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
-    "huton has no hashes: store the hash as one value, such as JSON, or store each field as a key": (
-        "HDEL HEXISTS HEXPIRE HEXPIREAT HEXPIRETIME HGET HGETALL HGETDEL HGETEX HINCRBY HINCRBYFLOAT HKEYS HLEN HMGET "
-        "HMSET HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL HRANDFIELD HSCAN HSET HSETEX HSETNX HSTRLEN HTTL HVALS"
+    "the fields of a hash have no TTL: give the whole hash a TTL, or store each field as a key": (
+        "HEXPIRE HEXPIREAT HEXPIRETIME HGETEX HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL HSETEX HTTL"
     ),
+    "use HGET and HDEL between MULTI and EXEC": "HGETDEL",
     "huton has no lists: use sortable keys, such as queue:000017, and read them with SCAN or GETDEL": (
         "BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH LINDEX LINSERT LLEN LMOVE LMPOP LPOP LPOS LPUSH LPUSHX LRANGE LREM LSET "
         "LTRIM RPOP RPOPLPUSH RPUSH RPUSHX SORT SORT_RO"

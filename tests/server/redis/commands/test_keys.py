@@ -61,11 +61,8 @@ async def test_invalid_rename_copy_and_move_are_rejected(tmp_path: Path, monkeyp
                     with pytest.raises(redis.ResponseError, match=words):
                         client.execute_command(*command.split())
                 client.set("a", 1)
-                with (
-                    client.pipeline() as pipeline,
-                    pytest.raises(redis.ResponseError, match="not allowed in a transaction"),
-                ):
-                    pipeline.rename("a", "b").execute()
+                assert client.pipeline().rename("a", "b").keys().rename("b", "a").execute() == [True, [b"b"], True]
+                monkeypatch.setattr("huton.server.redis.commands.keys.CALLS_SINCE", DATA_VERSION + 1)
                 monkeypatch.setitem(COMMAND_SINCE, TransactionCommand, DATA_VERSION + 1)
                 for act in (client.rename, client.renamenx, client.copy):
                     with pytest.raises(redis.ResponseError, match="upgrade"):

@@ -57,7 +57,7 @@ EXCHANGES = [
     ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
     ("EXISTS a", ":0"),
     ("MULTI", "+OK"),
-    ("KEYS *", "-ERR KEYS is not allowed in a transaction"),
+    ("FLUSHALL", "-ERR FLUSHALL is not allowed in a transaction"),
     ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
     ("MULTI", "+OK"),
     ("SET x 1", "+QUEUED"),

@@ -1,0 +1,112 @@
+"""Parse the arguments of Redis commands as strictly as Redis does, and fail with its messages."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import attrs
+
+from huton.kv.command_table import Words, arity_error
+from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX
+from huton.kv.patterns import GlobPattern, compile_pattern
+from huton.kv.replies import command_error
+
+__all__ = [
+    "NOT_AN_INTEGER",
+    "SCAN_COUNT_MAX",
+    "SYNTAX_ERROR",
+    "ScanOptions",
+    "index_range",
+    "pairs",
+    "parse_integer",
+    "parse_key",
+    "parse_scan_options",
+    "to_integer",
+]
+
+SYNTAX_ERROR: Final = "syntax error"
+NOT_AN_INTEGER: Final = "value is not an integer or out of range"
+
+SCAN_COUNT_DEFAULT: Final = 10
+"""The number of keys or elements that one scan command examines if the client gives no COUNT option."""
+SCAN_COUNT_MAX: Final = 4_096
+"""The most keys or elements that one scan command examines. The COUNT option is only a hint."""
+
+_INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+
+
+def to_integer(text: bytes) -> int | None:
+    """Return the signed 64-bit integer that *text* holds in canonical decimal form, or None if it holds none."""
+    if _INTEGER.fullmatch(text) is None:
+        return None
+    number = int(text)
+    return number if INTEGER_MIN <= number <= INTEGER_MAX else None
+
+
+def parse_integer(argument: bytes, message: str = NOT_AN_INTEGER) -> int:
+    """Parse *argument* as a signed 64-bit integer, or raise ``CommandFailed`` with *message*."""
+    number = to_integer(argument)
+    if number is None:
+        raise command_error(message)
+    return number
+
+
+def parse_key(key: bytes) -> bytes:
+    """Return *key*, or raise ``CommandFailed`` if it is empty or too long."""
+    if not 1 <= len(key) <= KEY_BYTES_MAX:
+        raise command_error(f"expected a key of 1 to {KEY_BYTES_MAX} bytes, got {len(key)}")
+    return key
+
+
+def pairs(words: Words, start: int) -> list[tuple[bytes, bytes]]:
+    """Return the *words* from *start* onward as pairs, or raise ``CommandFailed`` if their number is odd."""
+    if (len(words) - start) % 2:
+        raise arity_error(words)
+    return list(zip(words[start::2], words[start + 1 :: 2], strict=True))
+
+
+def index_range(first: int, last: int, length: int) -> tuple[int, int]:
+    """Convert Redis' inclusive indexes, which count from the end if negative, to ``0 <= start <= stop <= length``."""
+    start = min(max(first + length, 0) if first < 0 else first, length)
+    return start, max(start, min((last + length if last < 0 else last) + 1, length))
+
+
+@attrs.frozen
+class ScanOptions:
+    """The options of SCAN, HSCAN, SSCAN or ZSCAN.
+
+    Attributes:
+        pattern: the MATCH pattern.
+        count: the number of keys or elements to examine.
+        type: the lower-case argument of the TYPE option, if any.
+    """
+
+    pattern: GlobPattern
+    count: int
+    type: bytes | None
+
+    def accepts(self, key: bytes, type: str) -> bool:
+        """Return whether SCAN returns *key*, whose value has this *type*."""
+        return self.type in (None, type.encode()) and self.pattern.matches(key)
+
+
+def parse_scan_options(options: Words, *, allows_type: bool = False) -> ScanOptions:
+    """Parse the words that follow the cursor of a scan command, or raise ``CommandFailed``."""
+    pattern, count, type = b"*", SCAN_COUNT_DEFAULT, None
+    for position in range(0, len(options), 2):
+        name = options[position].upper() if position + 1 < len(options) else b""
+        if name == b"MATCH":
+            pattern = options[position + 1]
+        elif name == b"COUNT":
+            count = parse_integer(options[position + 1])
+            if count < 1:
+                raise command_error(SYNTAX_ERROR)
+        elif name == b"TYPE" and allows_type:
+            type = options[position + 1].lower()
+        else:
+            raise command_error(SYNTAX_ERROR)
+    if not allows_type and len(pattern) > KEY_BYTES_MAX:
+        # ``compile_pattern`` assumes that no longer text exists, but an element may be longer than a key.
+        raise command_error(f"expected a pattern of at most {KEY_BYTES_MAX} bytes, got {len(pattern)}")
+    return ScanOptions(compile_pattern(pattern), min(count, SCAN_COUNT_MAX), type)

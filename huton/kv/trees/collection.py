@@ -1,0 +1,85 @@
+"""A collection: the value of a key that holds one or more trees, and the types of collections."""
+
+from __future__ import annotations
+
+from typing import Final, Generic, TypeVar
+
+from huton.kv.keyspace import ELEMENT_OVERHEAD_BYTES, SUMMARY, TYPE_NAMES, record_length, value_size
+from huton.kv.trees.pages import Body, Page, PageStore, decode_body, encode_body
+from huton.kv.trees.scored import ScoredTree
+from huton.kv.trees.tree import Tree
+from huton.kv.work import WorkMeter
+from huton.statemachine import StateWriter
+
+__all__ = ["COLLECTION_TYPES", "HASH", "LIST", "SET", "SORTED_SET", "Collection", "CollectionType"]
+
+T = TypeVar("T", bound=Tree)
+
+COLLECTION_TYPES: Final[dict[int, CollectionType[Tree]]] = {}
+"""The types of collections by their tags."""
+
+
+class CollectionType(Generic[T]):
+    """A type of collection. Creating the object registers the type.
+
+    Attributes:
+        name: the type's name in ``huton.kv.keyspace.TYPE_NAMES``.
+        tag: the number that marks the type in a key's header.
+        tree_classes: the class of each of the collection's trees. At most one is a ``ScoredTree``.
+        keeps_empty: whether the key continues to exist without elements.
+    """
+
+    def __init__(self, name: str, first: type[T], *others: type[Tree], keeps_empty: bool = False) -> None:
+        self.name = name
+        self.tag = TYPE_NAMES.index(name)
+        self.tree_classes: tuple[type[Tree], ...] = (first, *others)
+        self.keeps_empty = keeps_empty
+        COLLECTION_TYPES[self.tag] = self  # type: ignore[assignment]  # the registry needs only the base class
+
+
+HASH: Final = CollectionType("hash", Tree)
+LIST: Final = CollectionType("list", Tree)
+SET: Final = CollectionType("set", Tree)
+SORTED_SET: Final = CollectionType("zset", ScoredTree)
+
+
+class Collection:
+    """The collection with the type *tag* in a key's *record*, or a new and empty one if *record* is None.
+
+    Attributes:
+        type: the collection's type.
+        trees: its trees.
+        store: its records, apart from the key's own.
+    """
+
+    def __init__(self, state: StateWriter, meter: WorkMeter, tag: int, record: bytes | None) -> None:
+        self.type = COLLECTION_TYPES[tag]
+        classes = self.type.tree_classes
+        body: Body = (0, 0, 0, [[[], [], [], []] for _ in classes], b"") if record is None else decode_body(record)
+        self.store = PageStore(state, body[0], body[1], body[2])
+        self._metadata = body[4]
+        size = None
+        if record is not None and len(classes) == 1:
+            # The summary saves adding up the entries of the root.
+            size = value_size(record) - ELEMENT_OVERHEAD_BYTES * record_length(record) - len(self._metadata)
+        self.trees = [tree(self.store, meter, Page(root), size) for tree, root in zip(classes, body[3], strict=True)]
+
+    def __len__(self) -> int:
+        return sum([len(tree) for tree in self.trees])
+
+    @property
+    def metadata(self) -> bytes:
+        """A few bytes that the type stores beside its trees, such as a counter. A new collection has none."""
+        return self._metadata
+
+    def set_metadata(self, metadata: bytes) -> None:
+        """Replace the metadata. This counts as a change, even if the bytes are the same."""
+        self._metadata = metadata
+        self.store.is_changed = True
+
+    def flush(self) -> bytes:
+        """Write the changed pages, and return what the key's record must hold after its header."""
+        self.store.flush()
+        length = len(self)
+        size = sum([tree.size for tree in self.trees]) + ELEMENT_OVERHEAD_BYTES * length + len(self._metadata)
+        return SUMMARY.pack(length, size) + encode_body(self.store, [tree.root for tree in self.trees], self._metadata)

@@ -1,0 +1,118 @@
+"""Serve the commands of ``huton.kv.command_table``: writes through the log, and reads on this node's own copy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from huton.api.backend import linearizable_state, require_version, submit
+from huton.errors import InvalidRequest, RequestError
+from huton.kv.calls import Call, evaluate_call
+from huton.kv.command_table import TABLE
+from huton.kv.replies import decode_reply
+from huton.kv.results import CallResult
+from huton.kv.work import BYTES_PER_UNIT, WorkMeter
+from huton.server.common.reply_budget import REPLY_BYTES_MAX, SMALL_MESSAGE_BYTES
+from huton.server.redis.command_spec import COMMANDS, CommandSpec, ReadCall, WriteCommand
+from huton.server.redis.resp import Command, Reply
+from huton.server.redis.session import RedisSession
+
+__all__ = ["execute_read_calls", "make_call", "needs_call", "register_table", "submit_call"]
+
+READ_RUN_WORK: Final = 8_192
+"""Pipelined reads are answered together until they have done this much work. Then other clients get a turn."""
+
+_GENERIC: Final[set[bytes]] = set()
+"""The names of the commands that ``register_table`` has registered."""
+
+
+def register_table() -> None:
+    """Register each command of the table, unless the server has a handler of its own for that command."""
+    for name, row in TABLE.items():
+        if name not in COMMANDS:
+            _GENERIC.add(name)
+            action = ReadCall() if row.is_read_only else WriteCommand(submit_call)
+            COMMANDS[name] = CommandSpec(row.group, action, row.arity, row.summary, row.flags, row.keys, True)
+
+
+def needs_call(command: Command) -> bool:
+    """Return whether *command* can be part of a transaction only as a ``Call``."""
+    name = command[0].upper()
+    return name in _GENERIC or (name in TABLE and not COMMANDS[name].in_transaction)
+
+
+def make_call(session: RedisSession, command: Command) -> Call:
+    """Return the operation for *command*, which must be in the table and have a valid number of arguments.
+
+    Raises:
+        InvalidRequest: the command has a cursor that this server does not know.
+    """
+    server, words = session.server, tuple(command)
+    at = TABLE[command[0].upper()].cursor
+    if at:
+        words = (*words[:at], _find_cursor(session, words[at]), *words[at + 1 :])
+    return Call(
+        session.bucket, words, max(server.clock.utc(), 0), server.random_bits(32), session.backend.value_bytes_max
+    )
+
+
+async def submit_call(session: RedisSession, command: Command) -> Reply:
+    """Execute a command of the table through the log. It is submitted before this coroutine first suspends."""
+    since = TABLE[command[0].upper()].since
+    if session.backend.data_version < since:
+        await require_version(session.backend, since)
+    call = make_call(session, command)
+    result = await submit(session.backend, call, CallResult)
+    return _client_reply(session, call, command, decode_reply(result.reply))
+
+
+async def execute_read_calls(session: RedisSession, commands: Sequence[Command]) -> Sequence[Reply]:
+    """Execute read-only *commands* of the table after one read barrier. Return the replies to one or more of them."""
+    backend, server = session.backend, session.server
+    try:
+        await linearizable_state(backend)
+    except RequestError as error:
+        return [server.error_reply(error)] * len(commands)
+    replies: list[Reply] = []
+    work = 0
+    for command in commands:
+        meter = WorkMeter()
+        try:
+            since = TABLE[command[0].upper()].since
+            if backend.data_version < since:
+                await require_version(backend, since)
+            call = make_call(session, command)
+            reply = evaluate_call(call, backend.state(), backend.cluster_time, meter)
+            if meter.spent * BYTES_PER_UNIT > SMALL_MESSAGE_BYTES and server.reply_budget.size >= REPLY_BYTES_MAX:
+                del reply
+                await server.reply_budget.wait_for_space()
+                reply = evaluate_call(call, backend.state(), backend.cluster_time)
+            replies.append(_client_reply(session, call, command, reply))
+        except RequestError as error:
+            replies.append(server.error_reply(error))
+        work += meter.spent
+        if work > READ_RUN_WORK:
+            await server.reply_budget.wait_turn()  # Let other clients run.
+            break
+    return replies
+
+
+def _find_cursor(session: RedisSession, text: bytes) -> bytes:
+    """Return the state machine's cursor for the number that a client has sent."""
+    if not text.isdigit() or len(text) > 20:
+        raise InvalidRequest("invalid cursor")
+    if not int(text):
+        return b"0"
+    position = session.server.cursors.find(int(text))
+    if position is None or position.bucket != session.bucket:
+        raise InvalidRequest("invalid cursor: it expired or belongs to another node or bucket; restart the scan with 0")
+    return position.after
+
+
+def _client_reply(session: RedisSession, call: Call, command: Command, reply: Any) -> Reply:
+    """Return *reply* as the client gets it: clients expect a cursor to be a number."""
+    at = TABLE[command[0].upper()].cursor
+    if at and reply[0] != b"0":
+        return [b"%d" % session.server.cursors.create(call.bucket, reply[0], previous=int(command[at])), reply[1]]
+    result: Reply = reply
+    return result
