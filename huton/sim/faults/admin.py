@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["hand_over", "reconfigure"]
 
 NEXT_ROLES: Final[dict[MemberRole | None, tuple[MemberRole | None, ...]]] = {
-    None: (MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER, MemberRole.LEARNER, MemberRole.VOTER),
+    None: (MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER, MemberRole.LEARNER, MemberRole.VOTER, None),
     MemberRole.JOINING: (MemberRole.VOTER, None),
     MemberRole.LEARNER: (MemberRole.VOTER, MemberRole.VOTER, MemberRole.VOTER, None),
     MemberRole.VOTER: (MemberRole.LEARNER, MemberRole.LEARNER, None),

@@ -820,7 +820,7 @@ def test_read_sees_writes_acknowledged_before_it(world: World) -> None:
     assert answered > 10
 
     world.checks.on_read_served(leader, Index(answered), answered)
-    with raises_violation("read-freshness", f"entry {answered} was acknowledged"):
+    with raises_violation("read-freshness", f"entry {answered} was committed"):
         world.checks.on_read_served(leader, Index(answered - 1), answered)
 
 
