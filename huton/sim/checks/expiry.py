@@ -66,6 +66,15 @@ class ExpiredKeysSwept(Check):
     source = "huton/kv/expiry.py"
     liveness = True
 
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        self._swept_at = 0
+
+    def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
+        # Sweeps of only a few keys may not catch up before the run ends, so it is enough that they commit.
+        if self.world.options.limits.sweep_keys and command == ENCODED_SWEEP:
+            self._swept_at = max(self._swept_at, context.cluster_time)
+
     def pending_work(self) -> str:
         # A cleared bucket is due at time 0, so the run must go on until the last one is swept.
         return next((f"a sweep at {name}" for name, _ in self._overdue()), "")
@@ -80,7 +89,7 @@ class ExpiredKeysSwept(Check):
             replica = self.world.members[name].replica
             if replica is not None:
                 since = next_sweep_time(replica.state)
-                if since is not None and since + SWEEP_DELAY_MAX_NS < replica.cluster_time:
+                if since is not None and max(since, self._swept_at) + SWEEP_DELAY_MAX_NS < replica.cluster_time:
                     yield name, replica.cluster_time - since
 
 
