@@ -10,10 +10,12 @@ from typing import Any, Final
 
 import click
 
-from huton.base.cli_output import exit_with_error
+from huton.base.cli_output import exit_with_error, set_status_line
 from huton.base.secret_files import read_secret, warn_if_readable_by_others
 from huton.base.text import EscapingFormatter, clean_setting
+from huton.cli.config_file import config_option, print_settings
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, HTTP_DEFAULT, AddressType, PathType, env_option
+from huton.cli.progress import show_file_progress
 from huton.config import Address, Config
 from huton.errors import ConfigError, CorruptRecord, MemberRemoved, RemoteError, StorageError
 
@@ -46,6 +48,12 @@ def split_peers(ctx: click.Context, param: click.Parameter, values: tuple[str, .
     return tuple(peer for part in parts if (peer := address_type.convert(part, param, ctx)) is not None)
 
 
+def _erase_progress(_record: logging.LogRecord) -> bool:
+    """A log filter that erases the progress line of a restore, so that the message starts on an empty line."""
+    set_status_line("")
+    return True
+
+
 @click.command(
     epilog="""\b
 Examples:
@@ -72,6 +80,10 @@ Examples:
     huton agent
 
 \b
+  Use a settings file, and check it first:
+    huton agent --config huton.toml --check && huton agent --config huton.toml
+
+\b
 A cluster is bootstrapped once, when all expected members have connected. After
 that, a node reads its membership from its data directory and ignores --expect,
 --bootstrap, --restore and --join.
@@ -90,6 +102,9 @@ Ports that other machines can reach require TLS and authentication:
       --password-file password --token-file token
 On a trusted network, you can pass --insecure instead.""",
 )
+@config_option
+@click.option("--check", is_flag=True, help="Validate the settings, print them with their sources, and exit.")
+@click.option("--json", "as_json", is_flag=True, help="With --check, print JSON, one object per line.")
 @env_option("--name", required=True, help="This node's name, unique in its cluster.")
 @env_option(
     "--bind", type=AddressType(), default=BIND_DEFAULT, show_default=True, help="Address to listen on for other nodes."
@@ -254,6 +269,8 @@ On a trusted network, you can pass --insecure instead.""",
 )
 def agent(
     *,
+    check: bool,
+    as_json: bool,
     name: str,
     bind: Address,
     advertise: Address | None,
@@ -289,10 +306,14 @@ def agent(
     """Run a node that serves Redis and HTTP clients."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(EscapingFormatter(LOG_FORMAT))
+    handler.addFilter(_erase_progress)
     logging.basicConfig(level=log_level.upper(), handlers=[handler])
+    if as_json and not check:
+        raise click.UsageError("--json applies only to --check")
     if bootstrap and expect not in (None, 1):
         raise click.UsageError(f"--bootstrap means --expect 1 and conflicts with --expect {expect}: pass only one")
     # Imported here so that the other commands do not load trio, lmdb and the node.
+    from huton.node.restore import observe_restores
     from huton.server.agent import ListenAddresses, run_agent
     from huton.server.tls_reload import CertificateFiles
 
@@ -342,6 +363,10 @@ def agent(
         )
         if tls_key is not None:
             warn_if_readable_by_others("--tls-key", tls_key)
+        if check:
+            print_settings(as_json)
+            return
+        observe_restores(show_file_progress)
         run_agent(config, server_addresses, certificates)
     except ConfigError as error:
         exit_with_error(EXIT_USAGE, str(error))

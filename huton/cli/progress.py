@@ -8,13 +8,13 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Final, Self
 
 from huton.base.cli_output import set_status_line
 from huton.base.text import CHUNK_BYTES, open_chunks
 
-__all__ = ["Progress"]
+__all__ = ["Progress", "show_file_progress"]
 
 DELAY_S: Final = 0.5
 """A transfer that ends sooner shows nothing. The first estimate is based on this much time."""
@@ -91,6 +91,13 @@ class Progress:
         bar = ("#" * (BAR_WIDTH * done // total)).ljust(BAR_WIDTH, "-")
         left = _format_seconds(elapsed * (total - done) / done)
         return "  ".join([f"{self._label} [{bar}] {100 * done // total}%", *parts, f"{left} left"])
+
+
+@contextmanager
+def show_file_progress(label: str, file: io.BufferedIOBase) -> Iterator[io.BufferedIOBase]:
+    """Yield a reader of *file*, and show how much of the file has been read."""
+    with Progress(label) as progress:
+        yield progress.track(file)
 
 
 def _format_bytes(size: float) -> str:

@@ -14,7 +14,7 @@ from huton.cli.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import BUCKET_DEFAULT, client_options
-from huton.errors import HutonError, InvalidRequest
+from huton.errors import HutonError, InvalidRequest, NoLeader, PermissionDenied
 
 __all__ = ["status"]
 
@@ -93,9 +93,7 @@ def wait_until_ready(client: NodeClient, timeout: float) -> None:
     while True:
         remaining = deadline - time.monotonic()
         try:
-            attrs.evolve(client, timeout=min(client.timeout, max(remaining, POLL_TIMEOUT_MIN_S))).get(
-                BUCKET_DEFAULT, b"ready?"
-            )
+            _check_ready(attrs.evolve(client, timeout=min(client.timeout, max(remaining, POLL_TIMEOUT_MIN_S))))
         except InvalidRequest:
             raise  # Retrying would give the same error.
         except HutonError as error:
@@ -107,6 +105,14 @@ def wait_until_ready(client: NodeClient, timeout: float) -> None:
         else:
             return
         time.sleep(POLL_INTERVAL_S)
+
+
+def _check_ready(client: NodeClient) -> None:
+    try:
+        client.get(BUCKET_DEFAULT, b"ready?")
+    except PermissionDenied:  # The credential is for monitoring, or for other buckets.
+        if not client.is_ready():
+            raise NoLeader(f"{client.target} cannot complete a read") from None
 
 
 def _not_ready_reason(client: NodeClient) -> str | None:

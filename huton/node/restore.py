@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import logging
 import stat
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from io import BufferedIOBase
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 from huton.base.text import open_decompressed
 from huton.bootstrap.force_new_cluster import initial_state_records
@@ -16,9 +17,19 @@ from huton.errors import ConfigError, StorageError
 from huton.kv.backup import BackupReader
 from huton.storage.directory import is_data_directory
 
-__all__ = ["check_restore", "restored_state"]
+__all__ = ["check_restore", "observe_restores", "restored_state"]
 
 log = logging.getLogger("huton.node")
+
+RestoreObserver = Callable[[str, BufferedIOBase], AbstractContextManager[BufferedIOBase]]
+"""Takes the name of a step, "verify" or "restore", and the backup file. Yields the file that the step reads."""
+
+_observer: Final[list[RestoreObserver]] = [lambda _step, file: nullcontext(file)]
+
+
+def observe_restores(observer: RestoreObserver) -> None:
+    """Pass the backup file of each restore in this process through *observer*, which may show the progress."""
+    _observer[0] = observer
 
 
 def check_restore(config: Config) -> None:
@@ -31,7 +42,7 @@ def check_restore(config: Config) -> None:
         ConfigError: the backup is corrupt or unreadable.
     """
     if config.restore is not None and not is_data_directory(config.data_dir) and not _is_stream(config.restore):
-        with _open_backup(config.restore) as file:
+        with _open_backup(config.restore, "verify") as file:
             BackupReader(file).check()
 
 
@@ -48,19 +59,20 @@ def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:
     Raises:
         ConfigError: the backup is corrupt or unreadable.
     """
-    with _open_backup(path) as file:
+    with _open_backup(path, "restore") as file:
         backup = BackupReader(file)
         yield from initial_state_records(backup.records(), backup.revision)
-        log.info("restored %s, a backup of cluster %s at revision %d", path, backup.cluster_id.hex(), backup.revision)
+    log.info("restored %s, a backup of cluster %s at revision %d", path, backup.cluster_id.hex(), backup.revision)
 
 
 @contextmanager
-def _open_backup(path: Path) -> Iterator[BinaryIO]:
+def _open_backup(path: Path, step: str) -> Iterator[BinaryIO]:
     try:
         with path.open("rb") as file:
             if file.seekable():
                 file.seek(0)  # On macOS, /dev/stdin keeps its offset when it is opened again.
-            yield open_decompressed(file)
+            with _observer[0](step, file) as observed:
+                yield open_decompressed(observed)
     except StorageError as error:
         raise ConfigError(f"restore: {path}: {error}") from error
     except OSError as error:

@@ -14,12 +14,13 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
+import huton.cli.agent
 import huton.cli.demo.tour
 import huton.kv.backup
 import huton.node.recovery.force_new_cluster
 import huton.server.agent
 from huton.cli import main
-from huton.cli.http_client import HttpClient
+from huton.cli.http_client import NodeClient
 from huton.cli.local_node import LocalNodeClient
 
 SOURCE: Final = Path(huton.__file__).parent
@@ -38,9 +39,10 @@ def stub_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def reach(*_: object, **__: object) -> None:
         raise Reached
 
-    monkeypatch.setattr(HttpClient, "_request", reach)
-    monkeypatch.setattr(HttpClient, "backup", reach)
-    monkeypatch.setattr(HttpClient, "watch", reach)
+    monkeypatch.setattr(NodeClient, "_request", reach)
+    monkeypatch.setattr(huton.cli.agent, "print_settings", reach)
+    monkeypatch.setattr(NodeClient, "backup", reach)
+    monkeypatch.setattr(NodeClient, "watch", reach)
     monkeypatch.setattr(LocalNodeClient, "_connect", reach)
     monkeypatch.setattr(huton.kv.backup, "BackupReader", reach)
     monkeypatch.setattr(huton.node.recovery.force_new_cluster, "open_salvaged_directories", reach)
@@ -54,6 +56,7 @@ def stub_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate.private_key_pem.write_to_path("a.key")
     for secret in ("password", "token", "cluster.backup"):
         Path(secret).write_text(secret)
+    Path("huton.toml").write_text('name = "a"\ndata-dir = "data"\n')
 
 
 def commands(command: click.Command, path: tuple[str, ...] = ()) -> list[tuple[str, ...]]:

@@ -1,17 +1,54 @@
-"""HTTP endpoints that report a bucket's usage, and set or remove its size limit."""
+"""HTTP endpoints that list the buckets, report a bucket's usage, and set or remove its size limit."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import merge
+from itertools import groupby, islice
+from typing import Final
 
 import attrs
 
 from huton.api.backend import linearizable_state, submit
 from huton.api.server_context import ServerContext
+from huton.base.text import bytes_to_json_field
 from huton.kv.buckets import SetSizeLimit, bucket_usage
+from huton.kv.keyspace import bucket_key, count_keys, prefix_end
 from huton.kv.limits import INTEGER_MAX, check_bucket_name, check_size_limit
 from huton.kv.results import ChangeResult
+from huton.kv.size_limit import account_key, read_account
 from huton.server.http.messages import HttpProblem, Request, Response, json_response
+from huton.statemachine import StateReader
 
-__all__ = ["delete_size_limit", "get_usage", "put_size_limit"]
+__all__ = ["delete_size_limit", "get_usage", "list_buckets", "put_size_limit"]
+
+PAGE_BUCKETS: Final = 1_000
+"""The maximum number of buckets in one response."""
+
+
+async def list_buckets(context: ServerContext, request: Request) -> Response:
+    """List the buckets that have keys or a size limit, and that the client may use."""
+    after = request.query.pop_bytes("after")
+    request.query.reject_unknown()
+    start = b"" if after is None else check_bucket_name(after) + b"\0"
+    state, allowed = await linearizable_state(context.backend), request.permissions.buckets
+    names = _stored_names(state, start) if allowed is None else (name for name in sorted(allowed) if name >= start)
+    page = list(
+        islice((name for name in names if count_keys(state, name) or read_account(state, name)), PAGE_BUCKETS + 1)
+    )
+    buckets = [
+        {**bytes_to_json_field("name", name), **attrs.asdict(bucket_usage(state, name))} for name in page[:PAGE_BUCKETS]
+    ]
+    return json_response(200, {"buckets": buckets, "more": len(page) > PAGE_BUCKETS})
+
+
+def _stored_names(state: StateReader, start: bytes) -> Iterator[bytes]:
+    """Yield the names from *start* onward that have a bucket record or a size account, in byte order."""
+    scans = [
+        (state_key[1:] for state_key, _ in state.scan(key_of(start), prefix_end(key_of(b""))))
+        for key_of in (bucket_key, account_key)
+    ]
+    return (name for name, _ in groupby(merge(*scans)))
 
 
 async def get_usage(context: ServerContext, request: Request) -> Response:

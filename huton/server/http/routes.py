@@ -15,7 +15,7 @@ from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN
 from huton.errors import RequestError
 from huton.server.http.backup import get_backup
 from huton.server.http.browse import browse
-from huton.server.http.buckets import delete_size_limit, get_usage, put_size_limit
+from huton.server.http.buckets import delete_size_limit, get_usage, list_buckets, put_size_limit
 from huton.server.http.bulk import list_keys, put_keys
 from huton.server.http.keys import delete_key, get_key, put_key
 from huton.server.http.locks import delete_lock, describe_lock, list_locks, put_lock
@@ -195,6 +195,7 @@ ROUTES: Final[Sequence[Route]] = (
     Route((b"health",), {b"GET": get_health}),
     Route((b"ready",), {b"GET": get_ready}),
     Route((b"metrics",), {b"GET": get_metrics}),
+    Route((b"v1", b"buckets"), {b"GET": list_buckets}),
     Route((b"v1", b"buckets", None, b"keys"), {b"GET": list_keys, b"PUT": put_keys}),
     Route((b"v1", b"buckets", None, b"keys", None), {b"DELETE": delete_key, b"GET": get_key, b"PUT": put_key}),
     Route((b"v1", b"buckets", None, b"usage"), {b"GET": get_usage}),

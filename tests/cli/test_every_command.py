@@ -1,0 +1,164 @@
+"""Every command works with an embedded node, a shared node and an agent, and prints text or JSON."""
+
+from __future__ import annotations
+
+import json
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import pytest
+from click.testing import CliRunner
+
+import huton
+import huton.cli.watch
+from huton.cli import main
+from huton.errors import MemberRemoved
+from tests.rpc.test_shared import wait_for
+
+pytestmark = pytest.mark.real_time
+
+NO_RUNNING_NODE: Final = {"agent", "demo", "recover"}
+"""The commands that start nodes, or that need them to be stopped."""
+
+TESTED_ELSEWHERE: Final = {"ui"}
+"""The commands that serve until they are interrupted."""
+
+STEPS: Final[list[tuple[str, str, dict[str, Any]]]] = [
+    # command line, a part of its text, some fields of its last JSON line
+    ("status --wait", "leader     a\n", {"name": "a", "leader": "a"}),
+    ("set k one --bucket app --ttl 1h", "revision ", {}),
+    ("get k --bucket app", "one", {"key": "k", "value": "one", "version": 1}),
+    ("stat k --bucket app", "size      3 bytes\n", {"key": "k", "size": 3, "version": 1}),
+    ("import {tmp}/table.csv --bucket app", "2 rows were written\n", {"written": 2}),
+    ("delete x --bucket app", "", {"deleted": True}),
+    ("scan --bucket app", "k\tone\ny\t2\n", {"key": "y", "value": "2", "ttl": None}),
+    ("export y --bucket app", "\ny,2,", {"key": "y", "value": "2"}),
+    ("watch --bucket app --prefix y", "set\ty\t2\n", {"kind": "set", "key": "y", "value": "2"}),
+    ("size-limit --bucket zone 1MB", "0 keys, 0 of 1,000,000 bytes\n", {"keys": 0, "size_limit": 10**6}),
+    ("buckets --measure", "app        2    262          -\nzone", {"name": "zone", "keys": 0, "size_limit": 10**6}),
+    ("backup {tmp}/backup", "2 keys at revision ", {"keys": 2}),
+    ("locks list", "nightly  held by ", {"name": "nightly"}),
+    ("locks free nightly", "nightly is free\n", {"released": "nightly"}),
+    ("members add {b} --learner", "added b as a learner\n", {"added": "b", "learner": True}),
+    ("members add {c} --learner", "added c as a learner\n", {"added": "c"}),
+    ("members promote b", "b becomes a voter", {"promoted": "b"}),
+    ("members list", "learner", {"name": "c", "part": "learner"}),
+    ("transfer b", "the leader is b\n", {"leader": "b"}),
+    ("transfer a", "the leader is a\n", {"leader": "a"}),
+    ("members replace b c", "c replaces it as a voter\n", {"removed": "b", "replaced_by": "c"}),
+    ("members remove c", "removed c from the cluster\n", {"removed": "c"}),
+]
+
+
+def leaf_commands(group: click.Group = main) -> dict[str, click.Command]:
+    found: dict[str, click.Command] = {}
+    for name, command in group.commands.items():
+        if isinstance(command, click.Group):
+            found |= {f"{name} {word}": leaf for word, leaf in leaf_commands(command).items()}
+        else:
+            found[name] = command
+    return found
+
+
+def test_every_command_has_a_step() -> None:
+    """A new command must be added to ``STEPS``, which needs it to accept --data-dir, --address and --json."""
+    missing = {name for name in leaf_commands() if not any(f"{line} ".startswith(f"{name} ") for line, _, _ in STEPS)}
+
+    assert missing - TESTED_ELSEWHERE == NO_RUNNING_NODE
+
+
+def test_bucket_option_is_the_same_everywhere() -> None:
+    options = {
+        name: (param.opts[0], param.envvar, param.default)
+        for name, command in leaf_commands().items()
+        for param in command.params
+        if param.name == "bucket"
+    }
+
+    assert {"get", "watch", "import", "export"} < set(options)
+    assert set(options.values()) == {("--bucket", "HUTON_BUCKET", "0")}
+
+
+@contextmanager
+def running(kind: str, path: Path) -> Iterator[tuple[huton.sync.Node, str]]:
+    """Run the node "a". Yield a handle for it, and its HTTP address if it has one."""
+    if kind != "agent":
+        config = huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=kind == "shared")
+        with huton.sync.open_node(config) as node:
+            node.wait_ready()
+            yield node, ""
+        return
+    log, anywhere = path.with_name("agent.log"), "127.0.0.1:0"
+    options = [
+        "--name",
+        "a",
+        "--data-dir",
+        path,
+        "--bootstrap",
+        "--bind",
+        anywhere,
+        "--http",
+        anywhere,
+        "--resp",
+        "off",
+    ]
+    with (
+        log.open("w") as file,
+        subprocess.Popen([sys.executable, "-m", "huton", "agent", *options], stderr=file) as process,
+    ):
+        try:
+            wait_for(lambda: "ready:" in log.read_text())
+            ports = dict(re.findall(r"(peers|HTTP clients) are served at ([0-9.:]+)", log.read_text()))
+            with huton.sync.connect(ports["peers"]) as node:
+                yield node, ports["HTTP clients"]
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    ("kind", "option", "as_json"),
+    [
+        ("embedded", "--data-dir", False),
+        pytest.param("shared", "--data-dir", True, marks=pytest.mark.slow),
+        pytest.param("agent", "--data-dir", False, marks=pytest.mark.slow),
+        pytest.param("agent", "--address", True, marks=pytest.mark.slow),
+    ],
+)
+def test_every_command(kind: str, option: str, as_json: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(huton.cli.watch, "_is_stdout_closed", lambda: True)  # End the watch after its first batch.
+    (tmp_path / "table.csv").write_text("key,value\nx,1\ny,2\n")
+    with ExitStack() as stack:
+        node, http = stack.enter_context(running(kind, tmp_path / "a"))
+        # The other nodes join through a port that refuses connections, so they wait for 'members add'.
+        closed = stack.enter_context(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        names = {"tmp": str(tmp_path)}
+        for name in "bc":
+            join = [f"127.0.0.1:{closed.getsockname()[1]}"]
+            stack.enter_context(suppress(MemberRemoved))
+            config = huton.Config(name=name, data_dir=tmp_path / name, bind="127.0.0.1:0", join=join, learner=True)
+            names[name] = str(stack.enter_context(huton.sync.open_node(config)).address)
+        assert node.lock("nightly").acquire()
+        connection = [option, http if option == "--address" else str(tmp_path / "a")]
+
+        for line, text, fields in STEPS:
+            if line == "transfer b":
+                wait_for(lambda: [member.part for member in node.status().members].count("voter") == 2)
+            words = [word.format(**names) for word in line.split()]
+            result = CliRunner().invoke(main, [*words, *connection, *["--json"] * as_json])
+
+            assert result.exit_code == 0, f"{line}: {result.output}{result.exception!r}"
+            assert result.stderr == "", line
+            if as_json:
+                documents = [json.loads(printed) for printed in result.stdout.splitlines()]
+                assert fields.items() <= documents[-1].items(), line
+            else:
+                assert text in result.stdout, line
+        assert [member.name for member in node.status().members] == ["a"]
