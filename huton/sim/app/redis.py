@@ -64,7 +64,7 @@ def draw_redis_calls(draw: Draw) -> list[RedisCall]:
 async def execute_redis(backend: WatchBackend, bucket: bytes, pipeline: Sequence[Sequence[bytes]]) -> object:
     """Execute the only command of *pipeline*, or several commands between MULTI and EXEC, and return the reply."""
     clock = SimpleNamespace(utc=lambda: UNIX_TIME_NS, now=lambda: 0)
-    env: Any = SimpleNamespace(clock=clock, random=SimpleNamespace(getrandbits=None))
+    env: Any = SimpleNamespace(clock=clock, random=SimpleNamespace(getrandbits=lambda bits: 0))
     status = NodeStatus("", "", 0, None, 0, 0, None, ())
     server = ServerState(backend, lambda: status, env, ConnectionStats(), ReplyBudget(), version="simulated")
     session, command = RedisSession(server, 1), pipeline[0]
