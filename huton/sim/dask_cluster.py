@@ -57,11 +57,14 @@ def connect_to_dask(address: str, notify: Callable[[str], object]) -> Iterator[D
         ImportError: Dask is not installed.
         DaskClusterError: the scheduler is unreachable, or a worker is unsuitable.
     """
-    from distributed import Client
+    from distributed import Client, Security
 
     try:
+        # Dask reports this too, but then hangs while it closes the client.
+        if address.startswith("tls://") and Security().get_connection_args("client")["ssl_context"] is None:
+            raise ValueError("Dask's configuration (distributed.comm.tls) names no certificates")
         client = Client(address, timeout=CONNECT_TIMEOUT_S, set_as_default=False)
-    except (OSError, TypeError, RuntimeError) as error:  # The last two report incomplete TLS settings.
+    except (OSError, ValueError, RuntimeError) as error:
         raise DaskClusterError(f"cannot connect to a Dask scheduler at {address}: {error}") from None
     with client:
         cluster = DaskCluster(client, address, notify)

@@ -157,13 +157,16 @@ def test_campaign_resumes_locally_after_the_scheduler_is_killed(cluster: Cluster
     assert output.startswith(f"{seeds:,} runs")
 
 
-def test_unreachable_scheduler_is_reported(tmp_path: Path) -> None:
-    """The port is reserved, but does not accept connections."""
+@pytest.mark.parametrize(("scheme", "cause"), [("tcp", "Timed out"), ("tls", "names no certificates")])
+def test_unreachable_scheduler_is_reported(scheme: str, cause: str, tmp_path: Path) -> None:
+    """The port is reserved, but does not accept connections. The error is one line."""
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
-        address = f"tcp://127.0.0.1:{reserved.getsockname()[1]}"
+        address = f"{scheme}://127.0.0.1:{reserved.getsockname()[1]}"
         command = [sys.executable, "-m", "huton.sim", "campaign", "--seeds", "1", "--dask", address]
         process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
 
     assert process.returncode == 8
     assert process.stderr.startswith(f"Error: cannot connect to a Dask scheduler at {address}")
+    (line,) = process.stderr.splitlines()
+    assert cause in line
