@@ -4,6 +4,28 @@ A module's operations become valid log commands, and its functions enter ``huton
 imports the module.
 """
 
-from huton.kv.values import expiry, hashes, key_commands, keys, string_commands, strings
+from huton.kv.values import (
+    expiry,
+    hashes,
+    key_commands,
+    keys,
+    lists,
+    sets,
+    sorted_set_algebra,
+    sorted_sets,
+    string_commands,
+    strings,
+)
 
-__all__ = ["expiry", "hashes", "key_commands", "keys", "string_commands", "strings"]
+__all__ = [
+    "expiry",
+    "hashes",
+    "key_commands",
+    "keys",
+    "lists",
+    "sets",
+    "sorted_set_algebra",
+    "sorted_sets",
+    "string_commands",
+    "strings",
+]
