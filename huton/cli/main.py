@@ -24,6 +24,7 @@ from huton.cli.options import EXIT_OUTPUT_FAILED
 from huton.cli.recover import recover
 from huton.cli.size_limit import size_limit
 from huton.cli.status import status
+from huton.cli.ui import ui
 from huton.cli.watch import watch
 
 __all__ = ["main"]
@@ -93,6 +94,6 @@ def demo(once: bool) -> None:
 
 for command in (
     *(agent, status, get, stat, set_, delete, scan, watch, buckets, size_limit),
-    *(import_, export, backup, recover, locks, members, transfer),
+    *(import_, export, backup, recover, locks, members, transfer, ui),
 ):
     main.add_command(command)

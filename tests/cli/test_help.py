@@ -43,7 +43,7 @@ def stub_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(huton.cli.agent, "print_settings", reach)
     monkeypatch.setattr(NodeClient, "backup", reach)
     monkeypatch.setattr(NodeClient, "watch", reach)
-    monkeypatch.setattr(LocalNodeClient, "_connect", reach)
+    monkeypatch.setattr(LocalNodeClient, "open_http_socket", reach)
     monkeypatch.setattr(huton.kv.backup, "BackupReader", reach)
     monkeypatch.setattr(huton.node.recovery.force_new_cluster, "open_salvaged_directories", reach)
     monkeypatch.setattr(huton.server.agent, "run_agent", reach)
