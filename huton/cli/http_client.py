@@ -164,6 +164,10 @@ class NodeClient:
             return False
         return True
 
+    def metrics(self) -> str:
+        """Return the node's metrics in the Prometheus text format."""
+        return self._request("GET", "/metrics").body.decode()
+
     def get(self, bucket: str, key: bytes) -> bytes | None:
         """Return the value of *key*, or None if it does not exist. The read is linearizable."""
         pair = self.get_pair(bucket, key)

@@ -10,6 +10,7 @@ import http.client
 import os
 import re
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -133,8 +134,12 @@ class LocalNodeClient(NodeClient):
 
 
 def _select_http(connection: socket.socket) -> bool:
-    """Ask the node to speak HTTP on *connection*, and return whether it agrees."""
-    reader = FrameReader()
+    """Ask the node to speak HTTP on *connection*, and return whether it agrees.
+
+    Raises:
+        TimeoutError: the node has not answered within the connection's timeout, apart from keep-alives.
+    """
+    reader, deadline = FrameReader(), time.monotonic() + (connection.gettimeout() or 0)
     with suppress(ConnectionError):
         connection.sendall(HTTP_PREFACE)
         while data := connection.recv(4096):
@@ -144,6 +149,8 @@ def _select_http(connection: socket.socket) -> bool:
                 # The process of a shared node sends keep-alives until it has opened the node.
                 if not isinstance(message, ClientKeepAlive):
                     return isinstance(message, ClientHello)
+            if time.monotonic() > deadline:
+                raise TimeoutError("it is still starting")
     return False
 
 
