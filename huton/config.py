@@ -20,7 +20,9 @@ from huton.errors import ConfigError
 from huton.kv.limits import describe_value, to_builtin
 
 __all__ = [
+    "BACKUP_INTERVAL_S_MAX",
     "MAP_SIZE_BYTES_MIN",
+    "REDIS_REQUEST_TIMEOUT_S",
     "Address",
     "Config",
     "DirectoryConfig",
@@ -41,6 +43,15 @@ MAP_SIZE_BYTES_MIN: Final = 1 << 20
 
 MAP_SIZE_BYTES_MAX: Final = 1 << 47
 """The size of a process's address space on current 64-bit machines."""
+
+BACKUP_INTERVAL_S_MAX: Final = 366 * 86_400
+
+REDIS_REQUEST_TIMEOUT_S: Final = 4.0
+"""The request timeout of a node that serves Redis clients, in seconds.
+
+Many Redis clients time out after 5 seconds and resend the request. The node must reply sooner, because a resent write
+could be applied twice.
+"""
 
 DEFAULT_NAME: Final = "main"
 """The name that ``open`` gives the node of a new data directory."""
@@ -88,6 +99,11 @@ def _convert_credentials_file(value: str | bytes | os.PathLike[str] | None) -> P
     return None if value is None else _convert_path(value, "credentials_file")
 
 
+def _convert_backup_dir(value: str | bytes | os.PathLike[str] | None) -> Path | None:
+    # An absolute path stays valid when the program changes its working directory.
+    return None if value is None else _convert_path(value, "backup_dir").absolute()
+
+
 def _convert_data_dir(value: str | bytes | os.PathLike[str]) -> Path:
     path = _convert_path(value, "data_dir")
     if str(path).endswith("\r"):
@@ -112,18 +128,38 @@ def _convert_advertise(value: str | Address | None) -> Address | None:
     return None if value is None else _convert_address(value, "advertise")
 
 
+def _convert_http(value: str | Address | None) -> Address | None:
+    return None if value is None else _convert_address(value, "http")
+
+
+def _convert_resp(value: str | Address | None) -> Address | None:
+    return None if value is None else _convert_address(value, "resp")
+
+
 def _convert_allow_members(value: str | Iterable[str] | None) -> tuple[str, ...]:
+    return _convert_names(value, "allow_members")
+
+
+def _convert_http_hosts(value: str | Iterable[str] | None) -> tuple[str, ...]:
+    return _convert_names(value, "http_hosts")
+
+
+def _convert_plain(value: str | Iterable[str] | None) -> tuple[str, ...]:
+    return _convert_names(value, "plain")
+
+
+def _convert_names(value: str | Iterable[str] | None, setting: str) -> tuple[str, ...]:
     given: object = to_builtin(value)
     if given is None or given is False:
         return ()
     if isinstance(given, str):
         given = (given,)
     if not isinstance(given, Iterable):
-        raise ConfigError(f"allow_members: expected a list of names, got {describe_value(value)}")
+        raise ConfigError(f"{setting}: expected a list of names, got {describe_value(value)}")
     names: list[str] = []
     for item in map(to_builtin, given):
         if not isinstance(item, str):
-            raise ConfigError(f"allow_members: expected a name, got {describe_value(item)}")
+            raise ConfigError(f"{setting}: expected a name, got {describe_value(item)}")
         names += [name for name in re.split(r"[,\s]+", clean_setting(item)) if name]
     return tuple(names)
 
@@ -166,6 +202,11 @@ _FIELD_TYPES: Final[dict[str, type | tuple[type, ...]]] = {
     "client_token": (str, type(None)),
     "credentials_file": (Path, type(None)),
     "member_san": (str, type(None)),
+    "http": (Address, type(None)),
+    "resp": (Address, type(None)),
+    "password": (str, type(None)),
+    "admin_token": (str, type(None)),
+    "backup_dir": (Path, type(None)),
 }
 """The types of the settings whose type cannot be inferred from their default."""
 
@@ -202,12 +243,23 @@ class Config:
             buckets; see docs/security.md. The node reloads the file when it changes.
         client_token: the token that remote clients need; see ``huton.connect``. Without it, the node accepts a remote
             client only if the client's credentials would also let it join as a member.
-        insecure: allow listening for peers on a non-loopback address without TLS.
+        http, resp: the addresses on which the node serves HTTP and Redis clients, as an agent does; by default none.
+            The HTTP port requires ``client_token`` if that is set. Both ports use the certificate in ``tls``.
+        password: the password that Redis clients must send.
+        admin_token: the token that also lets HTTP clients change the membership and the leader.
+        http_hosts: host names to accept in HTTP requests, besides localhost, IP addresses and ``advertise``.
+        plain: the client ports that do not use TLS, for example behind a proxy: "http", "resp" or both.
+        insecure: allow listening on a non-loopback address without TLS, or on such a client port without credentials.
+        backup_dir: an existing directory outside ``data_dir``, to which the node writes scheduled backups. Of the
+            members that have this setting, one writes each backup.
+        backup_interval: seconds between scheduled backups; at least 1.
+        backup_keep: the number of scheduled backups to keep in ``backup_dir``.
         election_timeout: the time allowed for an election, in seconds; the actual limit is up to twice as long. A
             leader that is silent for half of ``election_timeout`` is replaced.
         heartbeat_interval: seconds between an idle leader's heartbeats. If ``election_timeout`` is shorter than a
             second, the default is reduced to a quarter of ``election_timeout``.
-        request_timeout: seconds after which a write or a linearizable read fails.
+        request_timeout: seconds after which a write or a linearizable read fails. With ``resp``, the default is reduced
+            to 4, because many Redis clients send a request again after 5 seconds.
         view_age_max: seconds after which a view (a read-only picture of the data at one moment) expires. An open view
             keeps old data on disk and in memory.
         max_value_bytes: the maximum size of a value.
@@ -239,7 +291,16 @@ class Config:
     member_san: str | None = None
     credentials_file: Path | None = attrs.field(default=None, converter=_convert_credentials_file)
     client_token: str | None = attrs.field(default=None, repr=False)
+    http: Address | None = attrs.field(default=None, converter=_convert_http)
+    resp: Address | None = attrs.field(default=None, converter=_convert_resp)
+    password: str | None = attrs.field(default=None, repr=False)
+    admin_token: str | None = attrs.field(default=None, repr=False)
+    http_hosts: tuple[str, ...] = attrs.field(default=(), converter=_convert_http_hosts)
+    plain: tuple[str, ...] = attrs.field(default=(), converter=_convert_plain)
     insecure: bool = False
+    backup_dir: Path | None = attrs.field(default=None, converter=_convert_backup_dir)
+    backup_interval: float = 3600.0
+    backup_keep: int = 24
     election_timeout: float = 1.0
     heartbeat_interval: float = 0.25
     request_timeout: float = 5.0
@@ -273,7 +334,7 @@ class Config:
             for name in names:
                 if not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", name):
                     raise ConfigError(f"{setting}: expected 1 to 64 letters, digits, '-', '_' or '.', got {name!r}")
-        for setting in ("peer_secret", "client_token"):
+        for setting in ("peer_secret", "client_token", "password", "admin_token"):
             if getattr(self, setting) == "":
                 raise ConfigError(f"{setting}: must not be empty")
             check_secret(setting, getattr(self, setting))
@@ -304,6 +365,8 @@ class Config:
             raise ConfigError(f"expect: expected at least 1 member, got {self.expect}")
         if self.expect is not None and self.expect > 1 and not self.peers:
             raise ConfigError(f"peers: at least one seed peer is required with expect={self.expect}")
+        if self.resp is not None and self.request_timeout == attrs.fields(Config).request_timeout.default:
+            object.__setattr__(self, "request_timeout", REDIS_REQUEST_TIMEOUT_S)
         default_heartbeat = attrs.fields(Config).heartbeat_interval.default
         if self.heartbeat_interval == default_heartbeat and self.election_timeout < 4 * default_heartbeat:
             object.__setattr__(self, "heartbeat_interval", self.election_timeout / 4)
@@ -324,6 +387,22 @@ class Config:
             raise ConfigError(f"map_size_bytes: {self.map_size_bytes} is below {MAP_SIZE_BYTES_MIN}")
         if self.map_size_bytes > MAP_SIZE_BYTES_MAX:
             raise ConfigError(f"map_size_bytes: {self.map_size_bytes} is above {MAP_SIZE_BYTES_MAX}")
+        self._check_backup_schedule()
+
+    def _check_backup_schedule(self) -> None:
+        if not 1 <= self.backup_interval <= BACKUP_INTERVAL_S_MAX:
+            raise ConfigError(
+                f"backup_interval: expected 1 to {BACKUP_INTERVAL_S_MAX} seconds, got {self.backup_interval}"
+            )
+        if self.backup_keep < 1:
+            raise ConfigError(f"backup_keep: expected at least 1 backup, got {self.backup_keep}")
+        if self.backup_dir is None:
+            for name in ("backup_interval", "backup_keep"):
+                if getattr(self, name) != getattr(attrs.fields(Config), name).default:
+                    raise ConfigError(f"{name}: no backups are scheduled without a directory: set backup_dir too")
+        # Resolving the paths would access the backup disk, which may hang.
+        elif Path(os.path.normpath(self.backup_dir)).is_relative_to(os.path.normpath(self.data_dir.absolute())):
+            raise ConfigError(f"backup_dir: expected a directory outside the data directory, got {self.backup_dir}")
 
 
 class Settings(TypedDict, total=False):
@@ -345,7 +424,16 @@ class Settings(TypedDict, total=False):
     member_san: str | None
     credentials_file: str | os.PathLike[str] | None
     client_token: str | None
+    http: str | Address | None
+    resp: str | Address | None
+    password: str | None
+    admin_token: str | None
+    http_hosts: str | Iterable[str] | None
+    plain: str | Iterable[str] | None
     insecure: bool
+    backup_dir: str | os.PathLike[str] | None
+    backup_interval: float
+    backup_keep: int
     election_timeout: float
     heartbeat_interval: float
     request_timeout: float

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
+from importlib import import_module
+from typing import Final
 
 import attrs
 import trio
@@ -31,6 +33,9 @@ from huton.wire.bootstrap import MEMBERS_MAX
 
 __all__ = ["open_embedded"]
 
+PORTS_MODULE: Final = "huton.server.embedded_ports"
+"""The module that serves HTTP and Redis clients. It is on a higher layer, and is loaded only if a port is set."""
+
 
 @asynccontextmanager
 async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
@@ -38,6 +43,9 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
     if env is None:
         env = system_env(config)
     await env.offload.run_sync(partial(check_restore, config))
+    ports = None
+    if config.http is not None or config.resp is not None:
+        ports = await env.offload.run_sync(lambda: import_module(PORTS_MODULE).EmbeddedPorts(config))
     credentials_file = None
     if config.credentials_file is not None:
         credentials_file = await env.offload.run_sync(partial(CredentialsFile, config.credentials_file))
@@ -65,7 +73,12 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
                     core.start_soon(credentials_file.reload_on_change, env)
                 if listeners:
                     warn_if_clients_can_join(config)
-                yield node
+                if config.backup_dir is not None:
+                    from huton.api.backup_scheduler import run_scheduled_backups
+
+                    core.start_soon(run_scheduled_backups, backend, config)
+                async with nullcontext() if ports is None else ports.serve(core, node):
+                    yield node
         finally:
             for listener in listeners:
                 await trio.aclose_forcefully(listener)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from huton.api.status import NodeStatus
+from huton.api.status import BackupStatus, NodeStatus
 
 __all__ = ["ClientMetrics", "Histogram", "Metrics"]
 
@@ -92,6 +92,7 @@ class Metrics:
         watches: the number of open watches on this node. Some other waiting calls, such as those for locks, count too.
         locks_held, lock_waiters: the number of held locks and permits in the cluster, and of callers that wait for
             one. Only the first 1,000 locks and 1,000 semaphores are counted.
+        backups: the state of scheduled backups; None if the cluster has never had any, and this node schedules none.
     """
 
     status: NodeStatus
@@ -116,6 +117,7 @@ class Metrics:
     watches: int = 0
     locks_held: int = 0
     lock_waiters: int = 0
+    backups: BackupStatus | None = None
 
     @property
     def log_free_bytes(self) -> int:

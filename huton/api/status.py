@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import attrs
 
-__all__ = ["MemberReport", "MemberStatus", "NodeStatus", "StatusDetails"]
+__all__ = ["BackupStatus", "MemberReport", "MemberStatus", "NodeStatus", "StatusDetails"]
 
 
 @attrs.frozen
@@ -84,6 +84,39 @@ class NodeStatus:
     cluster_id: str | None
     members: tuple[MemberStatus, ...]
     data_version: int = 0
+
+
+@attrs.frozen(kw_only=True)
+class BackupStatus:
+    """The state of the cluster's scheduled backups. It is replicated, so every member reports the same backup.
+
+    Times are in seconds, and points in time are Unix times. The attributes that describe the last good backup are None
+    until there is one.
+
+    Attributes:
+        enabled: whether this member has a ``Config.backup_dir``.
+        interval: the time between backups.
+        written_at: when the snapshot of the last good backup was taken.
+        age: the time since ``written_at``, by this member's clock.
+        member, file: the member that wrote that backup, and the file's name in its backup directory.
+        size, keys, revision: the backup's length in bytes, its number of keys, and the revision of its last write.
+        duration: how long it took to write and verify the backup.
+        failures: the number of failed attempts since the cluster was created.
+        error: the member and the reason of the last failed attempt; None if a backup has succeeded since then.
+    """
+
+    enabled: bool
+    interval: float
+    written_at: float | None = None
+    age: float | None = None
+    member: str | None = None
+    file: str | None = None
+    size: int | None = None
+    keys: int | None = None
+    revision: int | None = None
+    duration: float | None = None
+    failures: int = 0
+    error: str | None = None
 
 
 @attrs.frozen

@@ -11,9 +11,10 @@ import attrs
 
 from huton.api.connection_stats import ConnectionStats
 from huton.api.metrics import ClientMetrics, Histogram, Metrics
-from huton.api.status import MemberReport, MemberStatus, NodeStatus, StatusDetails
+from huton.api.status import BackupStatus, MemberReport, MemberStatus, NodeStatus, StatusDetails
 from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN, RateLimitedLog
 from huton.errors import CorruptRecord, NoLeader
+from huton.kv.backup_schedule import read_schedule
 from huton.kv.keyspace import bucket_counts
 from huton.kv.locks import is_abandoned, scan_locks
 from huton.kv.semaphores import scan_semaphores
@@ -127,7 +128,7 @@ def collect_metrics(
 
 
 async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
-    """Return *metrics* with the node's disk usage, per-bucket key counts and lock counts added.
+    """Return *metrics* with the node's disk usage, per-bucket key counts, lock counts and backup status added.
 
     Raises:
         Closed: the node is closed.
@@ -137,7 +138,7 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
         state = core.state()
         evicted = {name: count for name, _, _, count in islice(limited_buckets(state), BUCKETS_MAX)}
         metrics = attrs.evolve(metrics, keys=dict(bucket_counts(state, BUCKETS_MAX)), evicted_keys=evicted)
-        metrics = _add_lock_metrics(state, metrics)
+        metrics = attrs.evolve(_add_lock_metrics(state, metrics), backups=_backup_status(core, state))
     try:
         free_space = await core.free_space()
     except CorruptRecord:
@@ -160,6 +161,32 @@ def _add_lock_metrics(state: StateReader, metrics: Metrics) -> Metrics:
         metrics,
         locks_held=sum(now < lock.until for lock in locks) + sum(len(each.holders) for each in semaphores),
         lock_waiters=sum(len(lock.queue) for lock in locks) + sum(len(each.queue) for each in semaphores),
+    )
+
+
+def _backup_status(core: NodeCore, state: StateReader) -> BackupStatus | None:
+    schedule, enabled = read_schedule(state), core.config.backup_dir is not None
+    if not (enabled or schedule.interval):
+        return None
+    last, failure = schedule.last, schedule.failure
+    status = BackupStatus(
+        enabled=enabled,
+        interval=schedule.interval / 1e9 or float(core.config.backup_interval),
+        failures=schedule.failures,
+        error=None if failure is None else f"{failure.member}: {failure.reason}",
+    )
+    if last is None:
+        return status
+    return attrs.evolve(
+        status,
+        written_at=last.written / 1e9,
+        age=max(0, core.env.clock.utc() - last.written) / 1e9,
+        member=last.member,
+        file=last.file,
+        size=last.size,
+        keys=last.keys,
+        revision=last.revision,
+        duration=last.duration / 1e9,
     )
 
 

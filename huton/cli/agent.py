@@ -14,22 +14,24 @@ from huton.base.cli_output import exit_with_error, set_status_line
 from huton.base.secret_files import read_secret, warn_if_readable_by_others
 from huton.base.text import EscapingFormatter, clean_setting
 from huton.cli.config_file import config_option, print_settings
-from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, HTTP_DEFAULT, AddressType, PathType, env_option
+from huton.cli.options import (
+    EXIT_FAILED,
+    EXIT_REMOVED,
+    EXIT_USAGE,
+    HTTP_DEFAULT,
+    AddressType,
+    DurationType,
+    PathType,
+    env_option,
+)
 from huton.cli.progress import show_file_progress
-from huton.config import Address, Config
+from huton.config import BACKUP_INTERVAL_S_MAX, REDIS_REQUEST_TIMEOUT_S, Address, Config
 from huton.errors import ConfigError, CorruptRecord, MemberRemoved, RemoteError, StorageError
 
 __all__ = ["agent"]
 
 BIND_DEFAULT: Final = "127.0.0.1:7420"
 RESP_DEFAULT: Final = "127.0.0.1:7421"
-
-REQUEST_TIMEOUT_S: Final = 4.0
-"""The server-side request timeout, in seconds.
-
-Many Redis clients time out after 5 seconds and resend the request. The agent must reply sooner, because a resent write
-could be applied twice.
-"""
 
 LOG_FORMAT: Final = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 
@@ -174,6 +176,26 @@ On a trusted network, you can pass --insecure instead.""",
     help="Maximum size of a value that clients of this node may write.",
 )
 @env_option(
+    "--backup-dir",
+    type=PathType(directory=True),
+    help="Write scheduled backups to this existing directory. Of the members with this option, one writes each backup.",
+)
+@env_option(
+    "--backup-interval",
+    type=DurationType(BACKUP_INTERVAL_S_MAX),
+    default="1h",
+    show_default=True,
+    help="Time between scheduled backups, such as 15m or 1d.",
+)
+@env_option(
+    "--backup-keep",
+    type=click.IntRange(min=1),
+    default=24,
+    show_default=True,
+    metavar="N",
+    help="Number of scheduled backups to keep in --backup-dir.",
+)
+@env_option(
     "--resp",
     type=AddressType(allow_off=True),
     default=RESP_DEFAULT,
@@ -285,6 +307,9 @@ def agent(
     shared: bool,
     quota_mib: int,
     value_mib: int,
+    backup_dir: Path | None,
+    backup_interval: float,
+    backup_keep: int,
     resp: Address | None,
     http: Address | None,
     http_host: tuple[str, ...],
@@ -340,7 +365,10 @@ def agent(
             take_over=take_over,
             map_size_bytes=quota_mib << 20,
             max_value_bytes=value_mib << 20,
-            request_timeout=REQUEST_TIMEOUT_S,
+            backup_dir=backup_dir,
+            backup_interval=backup_interval,
+            backup_keep=backup_keep,
+            request_timeout=REDIS_REQUEST_TIMEOUT_S,
             tls=tls,
             peer_secret=read_secret("--peer-secret-file", peer_secret_file),
             allow_members=allow_member,

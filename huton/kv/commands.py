@@ -16,6 +16,7 @@ import msgspec
 
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv import semaphores  # noqa: F401  # declares the semaphore commands
+from huton.kv.backup_schedule import BackupCommand
 from huton.kv.buckets import SetSizeLimit
 from huton.kv.conditions import MARKS_SINCE, Condition, ExpiryIs
 from huton.kv.declarations import LogCommand, Operation, declared
@@ -138,7 +139,7 @@ class Sweep(LogCommand, frozen=True, tag=10):
         return DeleteResult(sweep(context, state))
 
 
-Command = Operation | LockCommand | Hit | TransactionCommand | SetSizeLimit | Sweep
+Command = Operation | LockCommand | Hit | TransactionCommand | SetSizeLimit | BackupCommand | Sweep
 """Any log command, for annotations and ``isinstance``."""
 
 COMMAND_SINCE: Final[Mapping[type[LogCommand], int]] = {command: command.since for command in declared(LogCommand)}

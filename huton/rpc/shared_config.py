@@ -15,9 +15,9 @@ from huton.errors import ConfigError
 
 __all__ = ["decode_settings", "describe_settings", "encode_settings"]
 
-PATH_FIELDS: Final = ("data_dir", "restore", "credentials_file")
+PATH_FIELDS: Final = ("data_dir", "restore", "credentials_file", "backup_dir")
 
-SECRET_FIELDS: Final = ("peer_secret", "client_token")
+SECRET_FIELDS: Final = ("peer_secret", "client_token", "password", "admin_token")
 
 PER_PROCESS_FIELDS: Final = ("name", "data_dir", "shared", "request_timeout", "restore", "take_over")
 """The settings that are not compared between the processes that share a node.

@@ -11,9 +11,7 @@ import logging
 import os
 import resource
 import signal
-import ssl
 import sys
-from functools import partial
 from typing import Final
 
 import attrs
@@ -21,14 +19,13 @@ import trio
 
 from huton.api.node import Node, make_server_context, serve_shared_directory
 from huton.api.open import open_node
-from huton.config import Address, Config
-from huton.errors import ConfigError, HutonError, SafetyViolation
+from huton.config import Config
+from huton.errors import HutonError, SafetyViolation
 from huton.eventloop.env import Env
 from huton.node.system import system_env
 from huton.rpc.shared_directory import SharedDirectory
-from huton.server.agent_ports import PortExposure, log_port_exposures, peer_port_exposure
-from huton.server.http.server import serve_http
-from huton.server.redis.server import serve_resp
+from huton.server.agent_ports import log_port_exposures, peer_port_exposure
+from huton.server.client_ports import ListenAddresses, start_client_ports, warn_if_insecure
 from huton.server.systemd import notify
 from huton.server.tls_reload import CertificateFiles, CertificateReloader
 
@@ -57,68 +54,6 @@ SIGNAL_DEBOUNCE_S: Final = 0.5
 
 A service manager may send the same signal to both the process and its process group.
 """
-
-
-@attrs.frozen
-class ListenAddresses:
-    """The addresses and security settings of an agent's client ports. An address of None disables that server.
-
-    Attributes:
-        tls: the TLS context for client connections, if any.
-        plain: the servers that do not use TLS, for example behind a proxy: "http", "resp".
-        password: the password that Redis clients must send with AUTH, if any.
-        token: the bearer token that HTTP clients must send, if any.
-        admin_token: the bearer token for membership and leadership changes; see ``serve_http``.
-        has_credentials: whether the node has named credentials, which secure both ports.
-        http_hosts: additional host names that HTTP clients may use for the node; see ``serve_http``.
-        insecure: allow non-loopback addresses without TLS or authentication.
-
-    Raises:
-        ConfigError: a non-loopback address lacks TLS or authentication.
-    """
-
-    resp: Address | None
-    http: Address | None
-    tls: ssl.SSLContext | None = None
-    password: str | None = None
-    token: str | None = None
-    admin_token: str | None = None
-    insecure: bool = False
-    http_hosts: tuple[str, ...] = ()
-    plain: tuple[str, ...] = ()
-    has_credentials: bool = False
-
-    def tls_for(self, option: str) -> ssl.SSLContext | None:
-        """Return the TLS context of the "http" or "resp" server, or None if that server uses plaintext."""
-        return None if option in self.plain else self.tls
-
-    @property
-    def allows_dns_rebinding(self) -> bool:
-        """Whether a web page could reach the HTTP port through DNS rebinding; see ``huton.server.http.auth``."""
-        unlocked = self.tls_for("http") is None and self.token is None and not self.http_hosts
-        return self.http is not None and not self.http.is_loopback and unlocked and not self.has_credentials
-
-    def __attrs_post_init__(self) -> None:
-        for option in self.plain:
-            if option not in ("http", "resp"):
-                raise ConfigError(f"plain: expected http or resp, got {option!r}")
-        if self.insecure:
-            return
-        listeners = (("resp", self.resp, "password", self.password), ("http", self.http, "token", self.token))
-        for option, address, secret, secret_value in listeners:
-            if address is None or address.is_loopback:
-                continue
-            tls = self.tls_for(option)
-            missing = " and ".join(
-                name
-                for name, value in (("tls", tls), (f"a {secret}", secret_value or self.has_credentials))
-                if not value
-            )
-            if missing:
-                raise ConfigError(
-                    f"{option}: {address} is reachable from other machines, which could read and change all data: "
-                    f"configure {missing}, or set insecure if the network is trusted"
-                )
 
 
 def run_agent(config: Config, listen_addresses: ListenAddresses, certificates: CertificateFiles | None = None) -> None:
@@ -220,51 +155,11 @@ async def _serve(config: Config, listen_addresses: ListenAddresses, env: Env) ->
         if config.shared:
             nursery.start_soon(serve_shared_directory, node, directory)
         log.info("%s has peer address %s and data directory %s", node.name, node.address, config.data_dir)
-        context = make_server_context(node)
-        http = partial(
-            serve_http,
-            tls=listen_addresses.tls_for("http"),
-            token=listen_addresses.token,
-            admin_token=listen_addresses.admin_token,
-            hosts=listen_addresses.http_hosts,
-        )
-        exposures = [peer_port_exposure(config, config.bind if config.bind.port else node.address)]
-        resp = partial(serve_resp, tls=listen_addresses.tls_for("resp"), password=listen_addresses.password)
-        for option, serve, address, key, secret in (
-            ("resp", resp, listen_addresses.resp, "password", listen_addresses.password),
-            ("http", http, listen_addresses.http, "token", listen_addresses.token),
-        ):
-            if address is not None:
-                try:
-                    bound = await nursery.start(serve, context, env, address)
-                except OSError as error:
-                    raise ConfigError(f"{option}: cannot listen on {address}: {error}") from error
-                exposures.append(
-                    PortExposure(
-                        f"{option.upper()} clients are served at {bound}",
-                        bound,
-                        credentials=_describe_credentials(key, secret, named=listen_addresses.has_credentials),
-                        securing_options=f"--{key}-file",
-                    )
-                )
-        log_port_exposures(exposures)
-        if listen_addresses.allows_dns_rebinding:
-            log.warning(
-                "insecure: a web page opened on any machine that can reach %s may access the data (DNS "
-                "rebinding); list this node's host names with --http-host",
-                listen_addresses.http,
-            )
-        if config.insecure:
-            log.warning("insecure: any client that can reach this node's ports may be able to read and change all data")
+        exposures = await start_client_ports(nursery, make_server_context(node), env, listen_addresses)
+        log_port_exposures([peer_port_exposure(config, config.bind if config.bind.port else node.address), *exposures])
+        warn_if_insecure(listen_addresses, "--http-host")
         await _report_ready(node)
         await trio.sleep_forever()
-
-
-def _describe_credentials(kind: str, secret: str | None, *, named: bool) -> tuple[str, ...]:
-    """Describe what a client port accepts: its *secret* of this *kind*, named credentials, or both."""
-    if secret is None:
-        return ("a named credential",) if named else ()
-    return (f"the {kind} or a named credential" if named else f"the {kind}",)
 
 
 async def _report_ready(node: Node) -> None:

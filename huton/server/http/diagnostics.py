@@ -71,7 +71,12 @@ def diagnose(
     member_diagnoses = (
         _diagnose_members(metrics, details, reports) if has_leader else _diagnose_no_leader(metrics, details)
     )
-    found = [*member_diagnoses, *_diagnose_disk(metrics, reports), *_diagnose_recent_history(metrics, samples)]
+    found = [
+        *member_diagnoses,
+        *_diagnose_disk(metrics, reports),
+        *_diagnose_backups(metrics),
+        *_diagnose_recent_history(metrics, samples),
+    ]
     return sorted(found, key=lambda diagnosis: not diagnosis.serious)
 
 
@@ -189,6 +194,27 @@ def _diagnose_disk(metrics: Metrics, reports: Mapping[str, MemberReport]) -> Ite
         )
     elif free_space < min(LOW_SPACE_BYTES, metrics.quota // 10):
         yield Diagnosis(False, f"The {limit_name} of this node is almost full: {free_space >> 20:,} MiB left.", remedy)
+
+
+def _diagnose_backups(metrics: Metrics) -> Iterator[Diagnosis]:
+    backups = metrics.backups
+    if backups is None:
+        return
+    writer_is_down = any(member.name == backups.member and not member.reachable for member in metrics.status.members)
+    if not (backups.enabled or writer_is_down):
+        return  # The operator may have stopped scheduling backups.
+    if backups.error is not None:
+        yield Diagnosis(
+            False,
+            f"The last scheduled backup failed on {backups.error}.",
+            "Fix the backup directory of that member. The member tries again within a minute.",
+        )
+    if backups.age is not None and backups.age > 2 * backups.interval:
+        yield Diagnosis(
+            False,
+            f"The last good backup is {_format_duration(backups.age)} old, which is more than two intervals.",
+            "Check that a member with a backup directory is running, and read its log.",
+        )
 
 
 def _diagnose_recent_history(metrics: Metrics, samples: Sequence[MetricsSample]) -> Iterator[Diagnosis]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
+from math import inf
 from typing import Final, Literal
 
 import attrs
@@ -14,6 +15,7 @@ import attrs
 from huton.api.metrics import Histogram, Metrics
 from huton.api.restricted import restrict_metrics
 from huton.api.server_context import ServerContext
+from huton.api.status import BackupStatus
 from huton.server.http.messages import Request, Response
 
 __all__ = ["get_metrics"]
@@ -45,11 +47,11 @@ class MetricFamily:
     name: str
     kind: Literal["gauge", "counter"]
     help: str
-    samples: Iterable[tuple[Labels, int]]
+    samples: Iterable[tuple[Labels, float]]
 
     def lines(self) -> Iterator[str]:
         """Yield the metric in the text format, or nothing if it has no samples."""
-        lines = [f"{self.name}{_format_labels(labels)} {number:d}\n" for labels, number in self.samples]
+        lines = [f"{self.name}{_format_labels(labels)} {_format_number(number)}\n" for labels, number in self.samples]
         if lines:
             yield _format_header(self.name, self.kind, self.help)
             yield from lines
@@ -67,6 +69,7 @@ def _format_metrics(metrics: Metrics) -> Iterator[str]:
         *_disk_metrics(metrics),
         *_client_metrics(metrics),
         *_bucket_metrics(metrics),
+        *_backup_metrics(metrics.backups),
     ):
         yield from family.lines()
     for name, help, histogram in (
@@ -217,6 +220,35 @@ def _bucket_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     )
 
 
+def _backup_metrics(backups: BackupStatus | None) -> Iterator[MetricFamily]:
+    if backups is None:
+        return
+    yield MetricFamily(
+        "huton_backup_age_seconds",
+        "gauge",
+        "Age of the cluster's last good scheduled backup; +Inf until there is one.",
+        [({}, inf if backups.age is None else backups.age)],
+    )
+    yield MetricFamily(
+        "huton_backup_interval_seconds", "gauge", "Time between scheduled backups.", [({}, backups.interval)]
+    )
+    yield MetricFamily(
+        "huton_backup_duration_seconds",
+        "gauge",
+        "Time that it took to write and verify the last good scheduled backup.",
+        [({}, backups.duration or 0)],
+    )
+    yield MetricFamily(
+        "huton_backup_size_bytes", "gauge", "Size of the last good scheduled backup.", [({}, backups.size or 0)]
+    )
+    yield MetricFamily(
+        "huton_backup_failures_total",
+        "counter",
+        "Failed attempts at a scheduled backup, on any member, since the cluster was created.",
+        [({}, backups.failures)],
+    )
+
+
 def _per_bucket(counts: Mapping[bytes, int]) -> list[tuple[dict[str, str], int]]:
     found: dict[str, int] = {}
     for name, count in counts.items():
@@ -237,6 +269,12 @@ def _format_histogram(name: str, help: str, histogram: Histogram) -> Iterator[st
 
 def _format_header(name: str, kind: str, help: str) -> str:
     return f"# HELP {name} {help}\n# TYPE {name} {kind}\n"
+
+
+def _format_number(number: float) -> str:
+    if isinstance(number, int):
+        return f"{number:d}"
+    return "+Inf" if number == inf else f"{number:.3f}"
 
 
 def _format_labels(labels: Labels) -> str:

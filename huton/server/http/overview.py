@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
+import attrs
+
 from huton.access.policy import Permissions
 from huton.api.metrics import Histogram, Metrics
 from huton.api.metrics_history import MetricsSample
@@ -79,6 +81,7 @@ async def get_overview(context: ServerContext, request: Request) -> Response:
             protocol: {"connections": client.connections, "connections_max": client.connections_max}
             for protocol, client in metrics.clients.items()
         },
+        "backups": None if metrics.backups is None else attrs.asdict(metrics.backups),
         "events": [{"at": at, "text": escape_controls(text)} for at, text in details.events],
         "locks": _local_locks_json(context, request.permissions),
         "buckets": [

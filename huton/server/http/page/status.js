@@ -46,6 +46,27 @@ function drawUsage(title, used, left, note) {
     createElement("p", "faint", `${formatBytes(used)} used${note}`));
 }
 
+function drawBackups(backups) {
+  const card = (title, number, ...notes) => createElement("div", "card", createElement("h3", "", title),
+    createElement("p", "number", ...number), ...notes.map(note => createElement("p", "faint", note)));
+  const schedule = `One is due every ${formatDuration(backups.interval)}`;
+  const failures = card("Failed attempts", [formatNumber(backups.failures)], "since the cluster was created");
+  if (backups.age === null) return [card("Last good backup", [badge("warn"), "none yet"], schedule), failures];
+  return [
+    card("Last good backup", [badge(backups.age > 2 * backups.interval ? "warn" : "good"), formatAge(backups.age)],
+      `Written by ${backups.member} at ${formatTime(backups.written_at)}`, schedule),
+    card("Size of that backup", [formatBytes(backups.size)],
+      `${formatNumber(backups.keys)} keys at revision ${formatNumber(backups.revision)}`,
+      `Written and verified in ${formatNumber(backups.duration, 1)} s`),
+    failures,
+  ];
+}
+
+function formatDuration(seconds) {
+  const [unit, size] = [["day", 86400], ["hour", 3600], ["minute", 60]].find(([, size]) => seconds % size === 0) ?? ["second", 1];
+  return seconds === size ? unit : `${formatNumber(seconds / size, 1)} ${unit}s`;
+}
+
 function drawStatus(overview) {
   byId("title").dataset.name = escapeControls(overview.name);
   update("title", `huton: ${overview.name}`);
@@ -65,6 +86,8 @@ function drawStatus(overview) {
     drawUsage("Log", disk.log, disk.log_room, `; ${formatBytes(disk.free)} free on disk`)] : []),
     ...clients.map(([protocol, client]) => createElement("div", "card", createElement("h3", "", `Connections: ${protocol}`),
       createElement("p", "number", formatNumber(client.connections)), createElement("p", "faint", `of ${formatNumber(client.connections_max)}`))));
+  byId("backups-title").hidden = !overview.backups;
+  update("backups", ...(overview.backups ? drawBackups(overview.backups) : []));
   update("events", ...overview.events.reverse().map(event => createElement("li", "", createElement("time", "", formatTime(event.at)), event.text)));
   if (!overview.events.length) update("events", createElement("li", "faint", "No events since this node started."));
   update("buckets-title", overview.buckets.length < 100 ? `Buckets: ${overview.buckets.length}` : "The first 100 buckets");

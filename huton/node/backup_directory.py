@@ -1,0 +1,282 @@
+"""The directory that receives a node's scheduled backups: write, verify, name and prune their files.
+
+The directory may be on a slow or hung network file system. Every disk operation therefore runs in a thread that the
+node can abandon, and never in the worker threads that write the node's log.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import re
+import stat
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from threading import Lock  # noqa: TID251  # orders the cleanup after an abandoned operation
+from time import gmtime, strftime  # noqa: TID251  # only formats a given time
+from typing import Final, TypeVar
+
+import attrs
+import trio
+from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abandon a thread
+
+from huton.base.text import open_chunks
+from huton.config import Config
+from huton.errors import StorageError
+from huton.kv.backup import BackupReader
+from huton.storage.directory import sync_directory
+from huton.storage.fsync import sync_file
+
+__all__ = ["BackupDirectory", "BackupFile"]
+
+log: Final = logging.getLogger("huton.backup")
+
+T = TypeVar("T")
+
+STALL_S: float = 30.0
+"""A backup fails if one disk operation takes longer than this."""
+
+VERIFY_BYTES_PER_S_MIN: Final = 1 << 20
+"""A verification fails if it takes ``STALL_S`` longer than it would at this speed."""
+
+CLEANUP_WAIT_S: Final = 1.0
+"""How long a cancelled or failed backup waits for the removal of its incomplete file."""
+
+SYNC_BYTES: Final = 4 << 20
+"""The file is synced whenever it has grown by this much. A large backlog would delay the syncs of the node's log."""
+
+READ_BYTES: Final = 1 << 20
+
+
+@attrs.frozen
+class BackupFile:
+    """A verified backup.
+
+    Attributes:
+        written_ns: the wall-clock time of its snapshot, in nanoseconds since 1970.
+        size: its length in bytes.
+    """
+
+    name: str
+    written_ns: int
+    revision: int
+    size: int
+    keys: int
+
+
+@attrs.frozen(order=True)
+class _Header:
+    """What the first block of a backup says, and the file name that follows from it."""
+
+    revision: int
+    written_ns: int
+    name: str
+
+    @classmethod
+    def from_reader(cls, reader: BackupReader) -> _Header:
+        time = strftime("%Y%m%dT%H%M%SZ", gmtime(reader.written_ns // 10**9))
+        name = f"huton-{reader.cluster_id.hex()[:8]}-{time}-{reader.revision}.backup"
+        return cls(reader.revision, reader.written_ns, name)
+
+
+class BackupDirectory:
+    """The scheduled backups of the cluster *cluster_id* in ``config.backup_dir``.
+
+    A file counts as a scheduled backup only if its name matches the cluster, time and revision in its header.
+
+    Raises (any method):
+        OSError: the directory is missing, full or unresponsive.
+    """
+
+    def __init__(self, config: Config, cluster_id: str) -> None:
+        assert config.backup_dir is not None, "backups are scheduled"
+        self.path: Final = config.backup_dir
+        self._config = config
+        self._prefix = f"huton-{cluster_id[:8]}-"
+        # An abandoned thread keeps its token, so a hung disk cannot accumulate threads.
+        self._one_thread = trio.CapacityLimiter(1)
+
+    async def remove_incomplete(self, member: str | None = None) -> None:
+        """Remove the incomplete files that crashes of *member*, or of any member, have left behind."""
+        pattern = re.compile(rf"\.{self._prefix}{'.+' if member is None else re.escape(member)}\.incomplete")
+
+        def remove() -> None:
+            for path in self.path.iterdir():
+                if pattern.fullmatch(path.name):
+                    path.unlink(missing_ok=True)
+
+        await self._run(remove)
+
+    async def find(self, start_ns: int, stop_ns: int) -> BackupFile | None:
+        """Return a backup that was written between the two wall-clock times and passes verification, or None."""
+
+        def verify(path: Path) -> BackupFile:
+            with path.open("rb") as file:
+                return _verify(file.fileno())
+
+        for header in await self._run(self._list):
+            if start_ns <= header.written_ns < stop_ns:
+                path = self.path / header.name
+                with suppress(StorageError):
+                    found = await self._run(partial(verify, path), (await self._run(path.stat)).st_size)
+                    await self._run(partial(sync_directory, self.path))
+                    return found
+        return None
+
+    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile:
+        """Write *blocks* to a new file, and verify it. Give the file its name unless *confirm* raises.
+
+        Raises:
+            StorageError: the file does not read back as a complete backup.
+        """
+        file = _NewFile(self._config, self.path / f".{self._prefix}{self._config.name}.incomplete")
+        try:
+            await self._run(file.create)
+            async for block in blocks:
+                await self._run(partial(file.write, block))
+            backup = await self._run(file.verify, file.size)
+            await confirm()
+            await self._run(partial(file.publish, self.path / backup.name))
+            return backup
+        finally:
+            with trio.move_on_after(CLEANUP_WAIT_S) as cleanup:
+                cleanup.shield = True
+                await run_sync(file.close, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
+
+    async def prune(self, newest: BackupFile) -> None:
+        """Delete the oldest backups beyond ``backup_keep``, but never *newest*."""
+        # Revisions order the backups even if the wall clock has jumped.
+        older = [header for header in await self._run(self._list) if header.name != newest.name]
+        for header in older[self._config.backup_keep - 1 :]:
+            await self._run(partial((self.path / header.name).unlink, missing_ok=True))
+            log.info("deleted the old backup %s", self.path / header.name)
+
+    def _list(self) -> list[_Header]:
+        """Return the headers of this cluster's scheduled backups, newest first."""
+        headers = []
+        for path in self.path.iterdir():
+            with suppress(OSError, StorageError, OverflowError):
+                if path.name.startswith(self._prefix) and stat.S_ISREG(path.lstat().st_mode):
+                    with path.open("rb") as file:
+                        header = _Header.from_reader(BackupReader(file))
+                    if header.name == path.name:
+                        headers.append(header)
+        return sorted(headers, reverse=True)
+
+    async def _run(self, operation: Callable[[], T], verified_bytes: int = 0) -> T:
+        """Run the blocking *operation*, and abandon it if it stalls or if the caller is cancelled."""
+        seconds = STALL_S + verified_bytes // VERIFY_BYTES_PER_S_MIN
+        with trio.move_on_after(seconds):
+            return await run_sync(operation, abandon_on_cancel=True, limiter=self._one_thread)
+        raise TimeoutError(errno.ETIMEDOUT, f"the disk did not respond within {seconds:g} seconds")
+
+
+class _NewFile:
+    """A backup that is being written. All methods block.
+
+    On Linux, most file systems let the file exist without a name, so a crash leaves nothing behind. Otherwise, the file
+    has the name *temporary*.
+    """
+
+    def __init__(self, config: Config, temporary: Path) -> None:
+        self.size = 0
+        self._config = config
+        self._temporary = temporary
+        self._lock = Lock()
+        self._fd = -1
+        self._is_named = False
+        self._is_closed = False
+        self._shares_disk = False
+        self._synced = 0
+
+    def create(self) -> None:
+        with self._lock:
+            if self._is_closed:
+                return
+            try:
+                self._fd = _open_unnamed(self._temporary.parent)
+            except OSError:
+                self._fd = os.open(self._temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+                self._is_named = True
+            self._shares_disk = os.fstat(self._fd).st_dev == self._config.data_dir.stat().st_dev
+
+    def write(self, block: bytes) -> None:
+        with self._lock:
+            if self._shares_disk:
+                # The node refuses writes at its reserve, so stop well before that.
+                disk = os.fstatvfs(self._fd)
+                if disk.f_bavail * disk.f_frsize < 2 * self._config.disk_reserve_bytes + len(block):
+                    raise OSError(errno.ENOSPC, "the disk is almost full, and the node needs the remaining space")
+            rest = memoryview(block)
+            while rest:
+                rest = rest[os.write(self._fd, rest) :]
+            self.size += len(block)
+            if self.size - self._synced >= SYNC_BYTES:
+                self._sync()
+
+    def verify(self) -> BackupFile:
+        with self._lock:
+            self._sync()
+            return _verify(self._fd)
+
+    def publish(self, path: Path) -> None:
+        with self._lock:
+            if self._is_named:
+                self._temporary.rename(path)
+                self._is_named = False
+            else:
+                # With an absolute source, the descriptor only selects linkat, which can follow the link in /proc.
+                os.link(f"/proc/self/fd/{self._fd}", path, src_dir_fd=self._fd, follow_symlinks=True)
+                sync_file(self._fd)
+            sync_directory(path.parent)
+
+    def close(self) -> None:
+        """Close the file, and remove it unless it was published. Wait for an abandoned operation to end first."""
+        with self._lock:
+            fd, self._fd, self._is_closed = self._fd, -1, True
+            with suppress(OSError):
+                if self._is_named and os.path.samestat(os.fstat(fd), self._temporary.stat()):
+                    self._temporary.unlink()
+            with suppress(OSError):
+                os.close(fd)
+
+    def _sync(self) -> None:
+        sync_file(self._fd)
+        self._synced = self.size
+        # Verification must read the disk, and the backup must not push the node's data out of the page cache.
+        if hasattr(os, "posix_fadvise"):
+            os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def _open_unnamed(directory: Path) -> int:
+    """Return the descriptor of a new file in *directory* that has no name yet.
+
+    Raises:
+        OSError: the system cannot create such a file, or could not name it later.
+    """
+    if not hasattr(os, "O_TMPFILE") or not Path("/proc/self/fd").is_dir():
+        raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
+    return os.open(directory, os.O_RDWR | os.O_TMPFILE, 0o600)
+
+
+def _verify(fd: int) -> BackupFile:
+    """Read the whole backup in the file *fd*, in a worker thread, and check all its checksums.
+
+    Raises:
+        StorageError: the file is not a complete backup.
+    """
+    size = 0
+
+    def read_chunks() -> Iterator[bytes]:
+        nonlocal size
+        while chunk := os.pread(fd, READ_BYTES, size):
+            trio.from_thread.check_cancelled()
+            size += len(chunk)
+            yield chunk
+
+    reader = BackupReader(open_chunks(read_chunks()))
+    keys, header = reader.check(), _Header.from_reader(reader)
+    return BackupFile(header.name, header.written_ns, header.revision, size, keys)

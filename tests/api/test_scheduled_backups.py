@@ -1,0 +1,101 @@
+"""Scheduled backups of real nodes. tests/testing/test_scheduled_backups.py covers the schedule under faults."""
+
+from __future__ import annotations
+
+import json
+import sys
+import threading
+import time
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+import pytest
+
+import huton
+from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
+from huton.node import backup_directory
+from tests.support.command import TIMEOUT
+
+pytestmark = pytest.mark.real_time
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"backup_dir": 5}, "backup_dir: expected a path"),
+        ({"backup_dir": "data/backups"}, "backup_dir: expected a directory outside"),
+        ({"backup_dir": "b", "backup_interval": 0.5}, "backup_interval: expected 1 to"),
+        ({"backup_dir": "b", "backup_interval": float("nan")}, "backup_interval: expected 1 to"),
+        ({"backup_dir": "b", "backup_interval": "1h"}, "backup_interval: .* wrong type"),
+        ({"backup_dir": "b", "backup_keep": 0}, "backup_keep: expected at least 1"),
+        ({"backup_interval": 60}, "set backup_dir too"),
+    ],
+)
+def test_invalid_settings_are_named(settings: dict[str, Any], message: str) -> None:
+    with pytest.raises(huton.ConfigError, match=message):
+        huton.Config(name="a", data_dir="data", **settings)
+
+
+def test_missing_directory_is_reported_until_a_restorable_backup_exists(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    target, (http,) = tmp_path / "backups", free_addresses(1)
+    with huton.sync.open(tmp_path / "data", shared=False, http=http, backup_dir=target, backup_interval=1) as db:
+        db.bucket("b").set("k", b"v")
+        assert wait_for(lambda: db.metrics().backups.failures > 0, TIMEOUT)
+        assert b"huton_backup_age_seconds +Inf\n" in urlopen(f"http://{http}/metrics").read()
+        overview = json.load(urlopen(f"http://{http}/v1/overview"))
+        assert f"main: {target}: the directory does not exist" in overview["advice"][0]["what"]
+        assert "the directory does not exist" in caplog.text
+
+        target.mkdir()
+        assert wait_for(lambda: db.metrics().backups.file is not None, TIMEOUT)
+        backups = db.metrics().backups
+        assert (backups.error, backups.keys, db.buckets()) == (None, 1, [b"b"])
+        assert 0 <= backups.age < TIMEOUT
+
+    with huton.sync.open(tmp_path / "restored", shared=False, restore=target / backups.file) as db:
+        assert (db.bucket("b").get("k"), db.metrics().backups) == (b"v", None)
+
+
+def test_hung_backup_disk_delays_neither_writes_nor_closing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    hangs, responds = threading.Event(), threading.Event()
+    monkeypatch.setattr(backup_directory, "sync_file", lambda _: hangs.set() or responds.wait(2 * TIMEOUT))
+    monkeypatch.setattr(backup_directory, "CLEANUP_WAIT_S", 0.01)
+    (target := tmp_path / "backups").mkdir()
+    started_at = time.monotonic()
+    with huton.sync.open(tmp_path / "data", shared=False, backup_dir=target) as db:
+        assert hangs.wait(TIMEOUT)
+        db.bucket("b").set("k", b"v")
+    assert time.monotonic() - started_at < backup_directory.STALL_S
+    responds.set()
+
+    assert wait_for(lambda: not list(target.iterdir()), TIMEOUT)
+
+
+def status_of(agent: AgentProcess) -> dict[str, Any]:
+    return json.load(urlopen(f"http://{agent.http}/v1/overview"))["backups"] or {}
+
+
+@pytest.mark.slow
+def test_another_agent_takes_over_after_kill(tmp_path: Path) -> None:
+    """The agents share one directory, and keep two backups in it."""
+    agents, target = make_agents(["a", "b", "c"], tmp_path), tmp_path / "backups"
+    target.mkdir()
+    settings = (f"HUTON_BACKUP_DIR={target}", "HUTON_BACKUP_INTERVAL=2s", "HUTON_BACKUP_KEEP=2")
+    with stop_on_exit(agents):
+        for agent in agents:
+            agent.command = ("env", *settings, sys.executable, "-m", "huton")
+            agent.start()
+        for agent in agents:
+            agent.wait_ready(TIMEOUT)
+        assert wait_for(lambda: len(list(target.glob("*.backup"))) == 2, TIMEOUT)
+        before = set(target.iterdir())
+        (writer,) = [agent for agent in agents if agent.name == status_of(agents[0])["member"]]
+        writer.kill()
+        first, second = (agent for agent in agents if agent is not writer)
+
+        assert wait_for(lambda: not before & set(target.iterdir()) and len(list(target.iterdir())) == 2, TIMEOUT)
+        assert status_of(first)["member"] != writer.name
+        assert wait_for(lambda: status_of(first)["written_at"] == status_of(second)["written_at"], TIMEOUT)

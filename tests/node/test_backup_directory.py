@@ -1,0 +1,149 @@
+"""The files of scheduled backups: their names, verification, pruning, and directories that fail."""
+
+from __future__ import annotations
+
+import errno
+import os
+import threading
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import trio
+
+from huton.config import Config
+from huton.errors import CorruptRecord
+from huton.kv.backup import backup_blocks
+from huton.node import backup_directory
+from huton.node.backup_directory import BackupDirectory, BackupFile
+from tests.storage.dict_state import DictState
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+CLUSTER = b"\xab" * 16
+SECOND = 10**9
+
+
+@pytest.fixture(params=["unnamed", "named"])
+def path(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An empty backup directory, on a file system with or without unnamed files."""
+    if request.param == "named":
+        monkeypatch.delattr(os, "O_TMPFILE", raising=False)
+    for name in ("data", "backups"):
+        (tmp_path / name).mkdir()
+    return tmp_path / "backups"
+
+
+def open_directory(path: Path, cluster: bytes = CLUSTER, **settings: int) -> BackupDirectory:
+    config = Config(name="a", data_dir=path.parent / "data", backup_dir=path, **{"backup_keep": 2, **settings})
+    return BackupDirectory(config, cluster.hex())
+
+
+async def blocks(revision: int, second: int = 0, cluster: bytes = CLUSTER) -> AsyncIterator[bytes]:
+    for block in backup_blocks(
+        DictState({}), revision=revision, cluster_time=0, cluster_id=cluster, written_ns=second * SECOND
+    ):
+        yield block
+
+
+async def save(directory: BackupDirectory, revision: int, second: int = 0, cluster: bytes = CLUSTER) -> BackupFile:
+    return await directory.save(blocks(revision, second, cluster), trio.lowlevel.checkpoint)
+
+
+def names(path: Path) -> list[str]:
+    return sorted(entry.name for entry in path.iterdir())
+
+
+async def test_file_is_private_and_named_after_its_content(path: Path) -> None:
+    backup = await save(open_directory(path), 7, 86_401)
+
+    assert names(path) == [backup.name] == ["huton-abababab-19700102T000001Z-7.backup"]
+    assert ((path / backup.name).stat().st_mode & 0o777, (path / backup.name).stat().st_size) == (0o600, backup.size)
+
+
+async def test_file_that_reads_back_damaged_gets_no_name(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pread = os.pread
+    monkeypatch.setattr(os, "pread", lambda *args: pread(*args).replace(CLUSTER, bytes(16)))
+
+    with pytest.raises(CorruptRecord):
+        await save(open_directory(path), 1)
+    assert names(path) == []
+
+
+async def test_unconfirmed_file_gets_no_name(path: Path) -> None:
+    async def refuse() -> None:
+        assert not any(name.endswith(".backup") for name in names(path))
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        await open_directory(path).save(blocks(1), refuse)
+    assert names(path) == []
+
+
+async def test_prune_deletes_only_old_backups_of_this_cluster(path: Path) -> None:
+    """The order is by revision, because the clock may have jumped."""
+    directory = open_directory(path)
+    oldest, older = await save(directory, 1, 50), await save(directory, 2, 20)
+    await save(open_directory(path, bytes(16)), 1, 1, bytes(16))
+    (path / oldest.name.replace("-1.", "-0.")).write_bytes((path / oldest.name).read_bytes())
+    (path / oldest.name.replace("-1.", "-00.")).write_text("notes")
+    os.mkfifo(path / oldest.name.replace("-1.", "-000."))
+    newest = await save(directory, 3, 10)
+    before = names(path)
+    await directory.prune(newest)
+
+    assert set(before) - set(names(path)) == {oldest.name}
+    assert {older.name, newest.name} < set(names(path))
+
+
+async def test_prune_keeps_the_backup_that_was_just_written(path: Path) -> None:
+    """A data directory from an old disk image has lower revisions than the existing backups."""
+    directory = open_directory(path, backup_keep=1)
+    await save(directory, 9)
+    await directory.prune(newest := await save(directory, 1))
+
+    assert names(path) == [newest.name]
+
+
+async def test_find_returns_only_an_intact_backup_of_the_period(path: Path) -> None:
+    directory = open_directory(path)
+    backup = await save(directory, 1, 5)
+
+    assert await directory.find(5 * SECOND, 6 * SECOND) == backup
+    assert await directory.find(6 * SECOND, 7 * SECOND) is None
+    os.truncate(path / backup.name, backup.size - 1)
+    assert await directory.find(5 * SECOND, 6 * SECOND) is None
+
+
+async def test_incomplete_files_are_removed(path: Path) -> None:
+    kept = [".huton-00000000-a.incomplete", "notes.incomplete"]
+    for name in (*kept, ".huton-abababab-a.incomplete", ".huton-abababab-b.incomplete"):
+        (path / name).touch()
+
+    await open_directory(path).remove_incomplete("a")
+    assert names(path) == sorted([*kept, ".huton-abababab-b.incomplete"])
+    await open_directory(path).remove_incomplete()
+    assert names(path) == kept
+
+
+async def test_backup_leaves_the_last_free_space_to_the_node(path: Path) -> None:
+    with pytest.raises(OSError, match="almost full") as raised:
+        await save(open_directory(path, disk_reserve_bytes=1 << 60), 1)
+
+    assert (raised.value.errno, names(path)) == (errno.ENOSPC, [])
+
+
+async def test_hung_disk_fails_the_backup_and_is_cleaned_up_later(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory, responds = open_directory(path), threading.Event()
+    with monkeypatch.context() as patch:
+        patch.setattr(backup_directory, "STALL_S", 0.2)
+        patch.setattr(backup_directory, "CLEANUP_WAIT_S", 0.01)
+        patch.setattr(backup_directory, "sync_file", lambda _: responds.wait(30))
+        with pytest.raises(TimeoutError, match="did not respond"):
+            await save(directory, 1)
+    responds.set()
+
+    with trio.fail_after(10):
+        while names(path):
+            await trio.sleep(0.01)
+    assert (await save(directory, 2)).revision == 2
