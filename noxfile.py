@@ -284,8 +284,9 @@ def mistakes(session: nox.Session) -> None:
 
     Takes about half an hour. Arguments are the number of seeds to search, and the number that must pass.
     """
-    session.install("-e", ".")
+    session.install("-e", ".", *group("quick"), *group("examples"))
     session.run("python", "-m", "tests.testing.mistakes", *session.posargs)
+    session.run("python", "-m", "tests.testing.web_mistakes", *session.posargs)
 
 
 @nox.session
