@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
+from hashlib import sha256
 from typing import Any, Final, TypeVar, cast
 
 import attrs
@@ -198,6 +199,15 @@ class Permissions:
     name: str
     role: Role
     buckets: frozenset[bytes] | None = None
+
+    @property
+    def session_owner(self) -> int:
+        """The number from 1 to 65,535 that marks this client's sessions, or 0 if the client may use any session.
+
+        A session stores the results of recent writes, and its id is easy to guess. So a credential that is limited to
+        buckets may use only the sessions that it has opened itself.
+        """
+        return 0 if self.buckets is None else int.from_bytes(sha256(self.name.encode()).digest()[:8]) % 0xFFFF + 1
 
     def allows(self, role: Role, bucket: bytes) -> bool:
         """Return whether the client has *role* for *bucket*."""

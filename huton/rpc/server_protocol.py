@@ -25,11 +25,16 @@ from huton.kv.commands import (
     decode_command,
 )
 from huton.kv.queries import ReadContext, decode_query
-from huton.replica import ClientWrite, Replica, WriteSource
+from huton.replica import ClientWrite, Replica, SessionOver, WriteSource
 from huton.replica.changed_keys import changed_keys
 from huton.replica.sessions.client import ClientSession
-from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION, encode_close_client_session
-from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, CLIENT_SESSIONS_SINCE
+from huton.replica.sessions.encoding import encode_close_client_session, encode_open_client_session
+from huton.replica.sessions.table import (
+    CLIENT_SESSION_ID_BASE,
+    CLIENT_SESSIONS_SINCE,
+    SESSION_OWNERS_SINCE,
+    session_owner,
+)
 from huton.rpc.errors import error_reply
 from huton.wire.rpc import (
     BeginSession,
@@ -93,6 +98,7 @@ class RpcRequestHandler:
         self.pending = 0
         self._node = node
         self._permissions = permissions
+        self._owner = permissions.session_owner
         self._send = send
         self._value_bytes_max = value_bytes_max
         self._sessions: OrderedDict[int, ClientSession] = OrderedDict()
@@ -112,7 +118,8 @@ class RpcRequestHandler:
         elif isinstance(message, EndSession) and message.session >= CLIENT_SESSION_ID_BASE:
             with suppress(PermissionDenied):  # This request has no reply.
                 self._permissions.check(rpc_rule("session"), "a write")
-                self._node.start_write(encode_close_client_session(message.session), _ignore_result)
+                if self._may_use(message.session):
+                    self._node.start_write(encode_close_client_session(message.session), _ignore_result)
         else:
             raise FrameError(f"expected a request, got a {type(message).__name__}")
 
@@ -128,7 +135,14 @@ class RpcRequestHandler:
         if self._node.replica.revisions.version < CLIENT_SESSIONS_SINCE:
             self._reject(id, NotUpgraded("a cluster member runs an older version: upgrade it first"))
         else:
-            self._node.start_write(OPEN_CLIENT_SESSION, partial(self._on_write_done, id))
+            self._node.start_write(encode_open_client_session(self._required_owner()), partial(self._on_write_done, id))
+
+    def _required_owner(self) -> int:
+        """Return the owner that this client's sessions must have, or 0 if the client may use any session."""
+        return self._owner if self._owner and self._node.replica.revisions.version >= SESSION_OWNERS_SINCE else 0
+
+    def _may_use(self, session: int) -> bool:
+        return self._required_owner() in (0, session_owner(session))
 
     def _handle_write(self, request: WriteRequest) -> None:
         self.pending += 1
@@ -145,6 +159,10 @@ class RpcRequestHandler:
             return
         if isinstance(command, Sweep):
             self._reject(request.id, InvalidRequest(f"clients may not submit a {type(command).__name__} command"))
+            return
+        if self._owner and not self._may_use(request.session):
+            # The session may be from before the credential was limited. This error makes the client open a new one.
+            self._reject(request.id, SessionOver("the session was not opened with this credential"))
             return
         session = self._sessions.get(request.session)
         if session is None:

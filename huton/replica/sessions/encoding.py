@@ -24,6 +24,7 @@ __all__ = [
     "encode_batch",
     "encode_close_client_session",
     "encode_command",
+    "encode_open_client_session",
     "is_client_session_command",
     "last_sequences",
     "pack_outcomes",
@@ -65,6 +66,11 @@ _encoder: Final = msgspec.msgpack.Encoder()
 _groups_decoder: Final = msgspec.msgpack.Decoder(list[SessionCommands])
 _sequences_decoder: Final = msgspec.msgpack.Decoder(list[tuple[_Number, _Number, list[tuple[_Number, msgspec.Raw]]]])
 _outcomes_decoder: Final = msgspec.msgpack.Decoder(list[_OutcomeFields])
+
+
+def encode_open_client_session(owner: int) -> bytes:
+    """Return the command that opens a remote client's session for *owner*: a 16-bit number, or 0 for no owner."""
+    return OPEN_CLIENT_SESSION + owner.to_bytes(2, "big") if owner else OPEN_CLIENT_SESSION
 
 
 def encode_close_client_session(session: int) -> bytes:

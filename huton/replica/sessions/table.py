@@ -44,11 +44,13 @@ __all__ = [
     "CLIENT_SESSIONS_SINCE",
     "CLIENT_SESSION_ID_BASE",
     "RESULT_CACHE_FULL",
+    "SESSION_OWNERS_SINCE",
     "SHORT_RESULT_BYTES_MAX",
     "Session",
     "SessionTable",
     "decode_session",
     "encode_session",
+    "session_owner",
 ]
 
 
@@ -143,6 +145,17 @@ CLIENT_SESSION_ID_BASE: Final = 1 << 62
 
 The ids of members' sessions are log indexes, which stay below this value.
 """
+
+SESSION_OWNERS_SINCE: Final = 9
+"""The data version from which the id of a remote client's session can name an owner."""
+
+_OWNER_SHIFT: Final = 46
+
+
+def session_owner(id: int) -> int:
+    """Return the owner that is part of the *id* of a remote client's session, or 0 if the session has none."""
+    return (id - CLIENT_SESSION_ID_BASE) >> _OWNER_SHIFT
+
 
 CLIENT_SESSIONS_SINCE: Final = 5
 """The first data version (format of log and state) that supports sessions for remote clients."""
@@ -365,7 +378,7 @@ class SessionTable:
         changes = self._history.newest
         context = ApplyContext(index, cluster_time, self._revisions.allocate(index), self._revisions.version, changes)
         if is_client_session_command(command) and context.version >= CLIENT_SESSIONS_SINCE:
-            return self._apply_client_session_command(command, context.revision, cluster_time)
+            return self._apply_client_session_command(command, context)
         outcome = _apply_atomically(self._machine, context, command, overlay, session)
         if outcome.status is not _DONE:
             self._history.roll_back(context.revision)
@@ -389,15 +402,18 @@ class SessionTable:
 
     # ------------------------------------------------------------------ clients
 
-    def _apply_client_session_command(self, command: bytes, revision: int, cluster_time: int) -> WriteOutcome:
-        """Open or close a remote client's session. A new session gets a unique id, derived from *revision*."""
-        if command != OPEN_CLIENT_SESSION:
+    def _apply_client_session_command(self, command: bytes, context: ApplyContext) -> WriteOutcome:
+        """Open or close a remote client's session. A new session gets a unique id, derived from the revision."""
+        owner = 0
+        if context.version >= SESSION_OWNERS_SINCE and len(command) == 3 and command.startswith(OPEN_CLIENT_SESSION):
+            owner = int.from_bytes(command[1:], "big")
+        elif command != OPEN_CLIENT_SESSION:
             self._close_client(decode_session_id(command[1:]))
             return WriteOutcome(OutcomeStatus.DONE)
         while len(self._client_sessions) >= self._clients_max:
             self._close_client(self._idlest_client())
-        id = CLIENT_SESSION_ID_BASE | revision
-        self._client_sessions[id] = Session(cluster_time)
+        id = CLIENT_SESSION_ID_BASE | owner << _OWNER_SHIFT | context.revision
+        self._client_sessions[id] = Session(context.cluster_time)
         self._changed.add(id)
         return WriteOutcome(OutcomeStatus.DONE, data=id.to_bytes(8, "big"))
 

@@ -11,14 +11,17 @@ __all__ = ["authorize_command"]
 
 
 def authorize_command(session: RedisSession, command: Command) -> None:
-    """Check that the client may run *command*, which has a known name and a valid number of arguments.
+    """Check that the client may run *command*. An unknown command passes, and is rejected later.
 
     Raises:
         PermissionDenied: the command is not allowed.
     """
     name = command[0].upper()
+    spec = COMMANDS.get(name)
+    if spec is None or (name == b"SELECT" and len(command) != 2):
+        return
     # Inside MULTI, a command will run in the bucket of the last queued SELECT.
     bucket = command[1] if name == b"SELECT" else session.queued_bucket or session.bucket
-    session.permissions.check(redis_rule(name, COMMANDS[name].flags), name.decode(), bucket)
+    session.permissions.check(redis_rule(name, spec.flags), name.decode(), bucket)
     if name == b"SELECT" and session.queue is not None:
         session.queued_bucket = bucket

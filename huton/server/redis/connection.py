@@ -250,9 +250,8 @@ class RedisConnection:
 
 def _resolve_or_error(session: RedisSession, command: Command) -> CommandKind | LocalCommand | RequestError:
     try:
-        action = resolve_command(command)
         if session.permissions.name:
             authorize_command(session, command)
+        return resolve_command(command)
     except RequestError as error:
         return error
-    return action

@@ -1,0 +1,252 @@
+"""Try every route, Redis command and client call with every role, in an allowed and in a forbidden bucket.
+
+The expected roles are written down here independently of ``huton.access.policy``.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
+from pathlib import Path
+from typing import Any, get_args
+
+import pytest
+import trio
+
+import huton
+from huton.access.policy import declaration_rule, redis_rule, route_rule, rpc_rule
+from huton.api.bucket import Bucket
+from huton.api.remote import handlers
+from huton.errors import CompareFailed, ConfigError, InvalidRequest, OrderRefused, PermissionDenied
+from huton.kv.commands import COMMAND_SINCE
+from huton.kv.conditions import Condition
+from huton.kv.queries import Query
+from huton.server.http.routes import ROUTE_NAMES
+from huton.server.redis.command_table import COMMANDS
+from tests.access.harness import OTHER, OWN, ROLES, USERS, connect, http, open_secured, resp, secret
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+
+def cases() -> Iterator[tuple[str, str]]:
+    """Yield each credential with each bucket that is worth trying."""
+    for user, (_, is_limited) in USERS.items():
+        yield user, OWN
+        if is_limited:
+            yield user, OTHER
+
+
+def is_allowed(needs: str, user: str, bucket: str) -> bool:
+    """*needs* is a role, optionally followed by "bucket" or "all" if the request needs its bucket or all buckets."""
+    (role, is_limited), (needed_role, _, scope) = USERS[user], needs.partition(" ")
+    is_outside = is_limited and (scope == "all" or (scope == "bucket" and bucket == OTHER))
+    return ROLES.index(role) >= ROLES.index(needed_role) and not is_outside
+
+
+def test_everything_has_a_rule() -> None:
+    """If this fails, add a line to a table in huton/access/policy.py."""
+    declared = (*COMMAND_SINCE, *get_args(Condition), *Query.__subclasses__())
+    source = inspect.getsource(handlers)
+    methods = {*handlers.ADMIN_METHODS, *handlers.READ_ONLY_METHODS, *re.findall(r'method == "(\w+)"', source)}
+    methods.update(re.findall(r'"(\w+)": self\._handle', source))
+
+    assert {"status", "changes", "add_member"} <= methods
+    assert [kind for kind in declared if declaration_rule(kind) is None] == []
+    assert [name for name, spec in COMMANDS.items() if redis_rule(name, spec.flags) is None] == []
+    assert [route for route in ROUTE_NAMES.values() if route_rule(route) is None] == []
+    assert [method for method in methods if rpc_rule(method) is None] == []
+
+
+# ------------------------------------------------------------------ HTTP
+
+ROUTES = {
+    "GET /health": "monitor",
+    "GET /ready": "monitor",
+    "GET /metrics": "monitor",
+    "GET /v1/status": "monitor",
+    "GET /v1/whoami": "monitor",
+    "GET /v1/overview": "monitor",
+    "GET /v1/members": "monitor",
+    "GET /v1/backup": "read all",
+    "GET /v1/locks": "read",
+    "GET /v1/locks/*": "read bucket",
+    "PUT /v1/locks/*": "write bucket",
+    "DELETE /v1/locks/*": "write bucket",
+    "PUT /v1/transaction": "write bucket",
+    "PUT /v1/members": "admin",
+    "DELETE /v1/members/*": "admin",
+    "PUT /v1/members/*/vote": "admin",
+    "PUT /v1/leader": "admin",
+}
+"""What each route needs, apart from the routes of a bucket."""
+
+
+async def test_every_route(tmp_path: Path) -> None:
+    """A route answers 403 exactly if the credential lacks the role or the bucket, and 401 without a credential."""
+    async with open_secured(tmp_path) as servers:
+        for route in ROUTE_NAMES.values():
+            method, path = route.split()
+            is_bucket_route = path.startswith("/v1/buckets/*")
+            needs = ("read bucket" if method == "GET" else "write bucket") if is_bucket_route else ROUTES[route]
+            for user, bucket in cases():
+                target = path.replace("*", bucket if is_bucket_route else f"{bucket}%2Fx", 1).replace("*", "k")
+                body = b'{"bucket": "%b", "key": "k", "value": "v"}' % bucket.encode() if method == "PUT" else b""
+
+                status, _ = await http(servers, secret(user), method, target, body)
+
+                assert status != 401
+                assert (status != 403) == is_allowed(needs, user, bucket), (route, user, bucket)
+            assert (await http(servers, "", method, target))[0] == (200 if path in ("/health", "/ready") else 401)
+
+
+# ------------------------------------------------------------------ Redis
+
+REDIS = {
+    **dict.fromkeys(
+        [
+            "AUTH",
+            "CLIENT",
+            "COMMAND",
+            "CONFIG",
+            "ECHO",
+            "HELLO",
+            "HOST:",
+            "INFO",
+            "PING",
+            "POST",
+            "QUIT",
+            "RESET",
+            "TIME",
+        ],
+        "monitor",
+    ),
+    **dict.fromkeys(["DISCARD", "EXEC", "MULTI", "SCRIPT", "UNWATCH", "WAIT"], "read"),
+    "FLUSHALL": "write all",
+    "SELECT": "monitor bucket",
+    "WATCH": "read bucket",
+}
+"""What each Redis command needs, apart from those that read or write the selected bucket."""
+
+
+@pytest.mark.slow
+async def test_every_redis_command(tmp_path: Path) -> None:
+    """A command gets NOPERM exactly if the credential lacks the role or the bucket. Readers never change the data."""
+    async with open_secured(tmp_path) as servers:
+        for name, spec in COMMANDS.items():
+            needs = REDIS.get(name.decode()) or {"write": "write bucket", "readonly": "read bucket"}[spec.flags[0]]
+            for user, bucket in cases():
+                data = servers.node.bucket(bucket)
+                # Every argument is the bucket's name. The key exists, so that no command blocks.
+                if data.get_local(bucket) != b"1":
+                    await data.set(bucket, b"1")
+                before = data.get_entry_local(bucket)
+                command = " ".join([name.decode(), *[bucket] * (abs(spec.arity) - 1)])
+
+                lines = await resp(servers, user, *[f"SELECT {OWN}"] * (bucket == OWN), command)
+
+                was_denied = any(line.startswith(b"-NOPERM") for line in lines)
+                assert was_denied != is_allowed(needs, user, bucket), (command, user, lines)
+                if not is_allowed("write bucket", user, bucket):
+                    assert data.get_entry_local(bucket) == before, (command, user)
+
+
+# ------------------------------------------------------------------ connect
+
+
+async def enter(
+    manager: AbstractAsyncContextManager[Any], use: Callable[[Any], Awaitable[object]] | None = None
+) -> None:
+    async with manager as entered:
+        if use is not None:
+            await use(entered)
+
+
+async def first(items: AsyncGenerator[Any, None]) -> None:
+    async with aclosing(items):
+        await anext(items, None)
+
+
+async def write_in(transaction: huton.Transaction, bucket: bytes) -> None:
+    await transaction.bucket(bucket).set("k", b"1")
+
+
+async def compute() -> bytes:
+    return b"1"
+
+
+Call = Callable[[huton.Node, Any], Awaitable[object]]
+
+CALLS: dict[str, tuple[str, Call]] = {
+    "Node.add_member": ("admin", lambda node, b: node.add_member("no address")),
+    "Node.promote_member": ("admin", lambda node, b: node.promote_member("x")),
+    "Node.remove_member": ("admin", lambda node, b: node.remove_member("x")),
+    "Node.replace_member": ("admin", lambda node, b: node.replace_member("x", "y")),
+    "Node.transfer_leadership": ("admin", lambda node, b: node.transfer_leadership("x")),
+    "Node.behind": ("monitor", lambda node, b: node.behind()),
+    "Node.members": ("monitor", lambda node, b: trio.to_thread.run_sync(node.members)),
+    "Node.metrics": ("monitor", lambda node, b: node.metrics()),
+    "Node.report": ("monitor", lambda node, b: node.report()),
+    "Node.status": ("monitor", lambda node, b: trio.to_thread.run_sync(node.status)),
+    "Node.wait_ready": ("monitor", lambda node, b: node.wait_ready()),
+    "Node.backup": ("read all", lambda node, b: first(node.backup())),
+    "Node.buckets": ("read", lambda node, b: node.buckets()),
+    "Node.view": ("read bucket", lambda node, b: enter(node.view(), lambda view: view.bucket(b.name).get("k"))),
+    "Node.lead": ("write bucket", lambda node, b: first(node.lead(b.name + b"/lead"))),
+    "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock"))),
+    "Node.rate_limit": ("write bucket", lambda node, b: node.rate_limit(b.name + b"/rate", 1)),
+    "Node.semaphore": ("write bucket", lambda node, b: enter(node.semaphore(b.name + b"/permit", 9))),
+    "Node.transact": ("write bucket", lambda node, b: node.transact(write_in, b.name)),
+    "Node.transaction": ("write bucket", lambda node, b: enter(node.transaction(), lambda t: write_in(t, b.name))),
+    "Bucket.count": ("read bucket", lambda node, b: b.count()),
+    "Bucket.get": ("read bucket", lambda node, b: b.get("k")),
+    "Bucket.get_entry": ("read bucket", lambda node, b: b.get_entry("k")),
+    "Bucket.get_many": ("read bucket", lambda node, b: b.get_many(["k"])),
+    "Bucket.items": ("read bucket", lambda node, b: anext(b.items(), None)),
+    "Bucket.keys": ("read bucket", lambda node, b: anext(b.keys(), None)),
+    "Bucket.values": ("read bucket", lambda node, b: anext(b.values(), None)),
+    "Bucket.mirror": ("read bucket", lambda node, b: enter(b.mirror())),
+    "Bucket.scan": ("read bucket", lambda node, b: b.scan()),
+    "Bucket.ttl": ("read bucket", lambda node, b: b.ttl("k")),
+    "Bucket.usage": ("read bucket", lambda node, b: b.usage()),
+    "Bucket.watch": ("read bucket", lambda node, b: enter(b.watch())),
+    "Bucket.clear": ("write bucket", lambda node, b: b.clear()),
+    "Bucket.memoize": ("write bucket", lambda node, b: b.memoize(ttl=1)(compute)()),
+    "Bucket.compare_and_delete": ("write bucket", lambda node, b: b.compare_and_delete("k", expected_revision=1)),
+    "Bucket.compare_and_set": ("write bucket", lambda node, b: b.compare_and_set("k", b"1", expected_revision=1)),
+    "Bucket.delete": ("write bucket", lambda node, b: b.delete("k")),
+    "Bucket.expire": ("write bucket", lambda node, b: b.expire("k", 9)),
+    "Bucket.increment": ("write bucket", lambda node, b: b.increment("k")),
+    "Bucket.persist": ("write bucket", lambda node, b: b.persist("k")),
+    "Bucket.set": ("write bucket", lambda node, b: b.set("k", b"1")),
+    "Bucket.set_many": ("write bucket", lambda node, b: b.set_many({"k": b"1", "l": b"2"})),
+    "Bucket.set_size_limit": ("write bucket", lambda node, b: b.set_size_limit(None)),
+}
+"""For each public method that sends a request: what it needs, and a call that takes a node and a bucket."""
+
+NO_REQUEST = {"Node.address", "Node.bucket", "Node.name", "Node.tries", "Bucket.name"}
+
+
+def test_every_method_is_listed() -> None:
+    """If this fails, add the new method to ``CALLS``. Remote clients have no ``_local`` methods."""
+    public = {f"{kind.__name__}.{name}" for kind in (huton.Node, Bucket) for name in dir(kind) if name[0] != "_"}
+
+    assert {name for name in public if not name.endswith("_local")} == CALLS.keys() | NO_REQUEST
+
+
+async def test_every_client_call(tmp_path: Path) -> None:
+    """A call raises ``PermissionDenied`` exactly if the credential lacks the role or the bucket."""
+    async with open_secured(tmp_path) as servers:
+        for user, bucket in cases():
+            await servers.node.bucket(bucket).clear()
+            async with connect(servers, user) as node:
+                for name, (needs, call) in CALLS.items():
+                    was_denied = False
+                    with suppress(OrderRefused, CompareFailed, InvalidRequest, ConfigError):
+                        try:
+                            await call(node, node.bucket(bucket))
+                        except PermissionDenied:
+                            was_denied = True
+
+                    assert was_denied != is_allowed(needs, user, bucket), (name, user, bucket)

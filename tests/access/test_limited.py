@@ -1,0 +1,170 @@
+"""A credential that is limited to buckets cannot reach another bucket indirectly, and its own features work."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+import trio
+
+import huton
+from huton.access.policy import DATA_ACCESS, Permissions, Role
+from huton.api.backend import submit_transaction
+from huton.errors import NotCertified, NotShared, PermissionDenied
+from huton.kv.commands import Delete, Get, Set, TransactionCommand, encode_command
+from huton.kv.conditions import LockHeld, ValueIs
+from huton.kv.queries import ChangesQuery, EntriesQuery, TransactionQuery
+from huton.kv.turns import turn_lock_name
+from huton.replica.sessions.client import ClientSession
+from huton.replica.sessions.table import session_owner
+from tests.access.harness import OTHER, OWN, connect, http, log_in, open_secured, resp, secret
+from tests.server.harness import read_until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+LIMITED = Permissions("shop", Role.WRITE, frozenset([b"own"]))
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        TransactionCommand((ValueIs(b"0", b"k", b"v"),), (Set(b"own", b"k", b"v"),)),
+        TransactionCommand((LockHeld(b"0/lock", 1),), ()),
+        TransactionCommand((), (Set(b"own", b"k", b"v"), Get(b"0", (b"k",)))),
+        TransactionCommand((), (), (Delete(b"0", (b"k",)),)),
+        TransactionQuery((ValueIs(b"0", b"k", b"v"),)),
+        TransactionQuery((), EntriesQuery(b"0", (b"k",))),
+        object(),
+    ],
+)
+def test_each_part_of_a_transaction_is_checked(request_: object) -> None:
+    """A request without a rule is denied too, but only to a named credential."""
+    with pytest.raises(PermissionDenied):
+        LIMITED.check_declared(request_)
+    DATA_ACCESS.check_declared(request_)
+
+
+def test_names_belong_to_the_bucket_that_they_start_with() -> None:
+    """That includes the locks of ``memoize``. Every writer may queue for a transaction's turn."""
+    allowed = [b"own/", b"own/x", b"memoize/own/f", turn_lock_name((b"own", b"k"))]
+    denied = [b"own", b"owner/x", b"x/own/", b"memoize/0/own/", b"memoize/owner/f"]
+
+    assert [name for name in allowed + denied if LIMITED.allows_name(Role.WRITE, name)] == allowed
+    assert not Permissions("m", Role.WRITE, frozenset([b"memoize"])).allows_name(Role.WRITE, b"memoize/0/f")
+
+
+async def test_redis_commands_cannot_reach_another_bucket(tmp_path: Path) -> None:
+    """Not through a second bucket, MULTI with SELECT, a script, a pipeline or the fast path."""
+    async with open_secured(tmp_path) as servers:
+
+        async def words(user: str, *commands: str) -> str:
+            return " ".join(line.split()[0].decode() for line in await resp(servers, user, *commands))
+
+        script = "EVALSHA 4d15273b16b10c15e1d9202cbe93c959ab7d250b 1 n 1"
+        assert await words("write-own", "SELECT own", "SET k v", "MOVE k 0", "COPY k k DB 0", "COPY k l", script) == (
+            "+OK +OK -NOPERM -NOPERM :1 :1"
+        )
+        assert await words("write-own", script, "SET a 1", "SET b 2", "SELECT 1") == "-NOPERM -NOPERM -NOPERM -NOPERM"
+        assert await words("write-own", "MULTI", "SELECT own", "INCR n", "EXEC") == "+OK +QUEUED +QUEUED *2 +OK :2"
+        assert await words("write-own", "MULTI", "SELECT own", "DISCARD", "GET k") == "+OK +QUEUED +OK -NOPERM"
+        assert await words("write-own", "SELECT own", "MULTI", "SELECT 0", "SET k w", "EXEC") == (
+            "+OK +OK -NOPERM +QUEUED -EXECABORT"
+        )
+        assert await words("write-own", "MULTI", f"AUTH read {secret('read')}") == "+OK -ERR"
+        assert await words("read-own", "SELECT own", "WATCH k", "MULTI", "GET k", "EXEC") == (
+            "+OK +OK +OK +QUEUED *1 $1 v"
+        )
+        assert await words("read-own", "SELECT own", "MULTI", "DEL k", "EXEC") == "+OK +OK -NOPERM -EXECABORT"
+        assert await words("write", "RESET", "GET k") == "+RESET -NOAUTH"
+        assert await words("monitor", f"AUTH read {secret('write')}", f"AUTH {secret('write')}", "GET k") == (
+            "-WRONGPASS -WRONGPASS -NOPERM"
+        )
+        for user in ("read", "write-own"):
+            async with await log_in(servers, user) as stream:
+                await stream.send_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n")
+                assert (await read_until(stream, b"\r\n")).startswith(b"-NOPERM the credential")
+        assert await servers.node.buckets() == [b"own"]
+
+
+async def test_listings_omit_other_buckets(tmp_path: Path) -> None:
+    """Metrics, the overview, INFO and the lists of buckets, locks and changed keys are filtered."""
+    async with open_secured(tmp_path) as servers, servers.node.lock("own/a"), servers.node.lock("hidden/a") as lock:
+        revision = await servers.node.bucket(OWN).set("first", b"v")
+        for name in (OWN, OTHER, "hidden"):
+            await servers.node.bucket(name).set_size_limit(1 << 20)
+            await servers.node.bucket(name).set("k", b"v")
+
+        for path in ("/metrics", "/v1/overview", "/v1/locks"):
+            assert b"hidden" in (await http(servers, secret("read"), "GET", path))[1]
+            _, body = await http(servers, secret("read-own"), "GET", path)
+            assert b"hidden" not in body
+            assert b'"own' in body
+        assert json.loads((await http(servers, secret("monitor"), "GET", "/v1/overview"))[1])["locks"] == []
+        assert json.loads((await http(servers, secret("read-own"), "GET", "/v1/whoami"))[1]) == {
+            "name": "read-own",
+            "role": "read",
+            "buckets": ["own"],
+        }
+        fenced = f"/v1/buckets/own/keys/k?lock=hidden/a&fence={lock.fence}"
+        assert (await http(servers, secret("write-own"), "PUT", fenced))[0] == 403
+        assert b"db0:keys=1" in await resp(servers, "monitor", "INFO keyspace")
+        assert b"db0:keys=1" not in await resp(servers, "monitor-own", "INFO keyspace")
+        async with connect(servers, "read-own") as node, node.view() as view:
+            metrics = await node.metrics()
+            assert (
+                await node.buckets() == await view.buckets() == [*metrics.keys] == [*metrics.evicted_keys] == [b"own"]
+            )
+            _, _, changed = await node._backend.query(ChangesQuery(revision, 0, 100))
+            assert changed == [(b"own", b"k")]
+
+
+async def test_contended_transactions_work(tmp_path: Path) -> None:
+    """Two limited clients that update one key lose no update."""
+
+    async def increment(transaction: huton.Transaction) -> None:
+        bucket = transaction.bucket(OWN)
+        await bucket.set("n", b"%d" % (int(await bucket.get("n") or 0) + 1))
+
+    async with (
+        open_secured(tmp_path) as servers,
+        connect(servers, "write-own") as a,
+        connect(servers, "write-own") as b,
+    ):
+        async with trio.open_nursery() as nursery:
+            for node in (a, b) * 10:
+                nursery.start_soon(node.transact, increment)
+
+        assert await a.bucket(OWN).get("n") == b"20"
+
+
+async def test_the_session_of_another_credential_is_not_used(tmp_path: Path) -> None:
+    """A session stores recent results, so a write that repeats its id and sequence number must not return them."""
+    async with open_secured(tmp_path) as servers, connect(servers, "write") as a, connect(servers, "write-own") as b:
+        await a.bucket(OTHER).set("k", b"private")
+        await submit_transaction(a._backend, TransactionCommand((), (Get(b"0", (b"k",)),)))
+        theirs, calls = a._backend.connection.client.calls._session, b._backend.connection.client.calls
+        calls._session = ClientSession(theirs.id, theirs.used_at)
+        calls._session.last_sequence = theirs.last_sequence - 1
+
+        result = await b._backend.submit(encode_command(Set(b"own", b"k", b"v")))
+
+        assert b"private" not in result
+        assert await a.bucket(OWN).get("k") == b"v"
+        assert session_owner(calls._session.id) != session_owner(theirs.id) == 0
+
+
+async def test_unnamed_secrets_keep_their_meaning(tmp_path: Path) -> None:
+    """The token and the password give access to all data, and only the admin token changes the members."""
+    async with open_secured(tmp_path, token="t", client_token="t", admin_token="a", password="p") as servers:
+        assert [(await http(servers, token, "GET", "/v1/backup"))[0] for token in "tap"] == [200, 200, 401]
+        assert [(await http(servers, token, "PUT", "/v1/members"))[0] for token in "ta"] == [401, 400]
+        assert await resp(servers, "monitor", "AUTH p", "FLUSHALL") == [b"+OK", b"+OK"]
+        async with huton.connect(str(servers.node.address), token="t") as node:
+            await node.bucket(OTHER).set("k", b"v")
+            with pytest.raises(NotShared):
+                await node.remove_member("x")
+        for token in (None, "a"):
+            with pytest.raises(NotCertified):
+                async with huton.connect(str(servers.node.address), token=token):
+                    pass
