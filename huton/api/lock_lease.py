@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from huton.api.backend import WatchBackend, WriteBackend, submit
-from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, Overloaded, StorageFull
+from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, Overloaded, PermissionDenied, StorageFull
 from huton.kv.commands import Acquire, AcquireAttempt, Release, Renew, Withdraw
 from huton.kv.locks import LOCK_NAMESPACE, QUEUE_FULL, acquirable_at, get_lock, is_waiting
 from huton.kv.results import ChangeResult, LockResult
@@ -170,6 +170,9 @@ class LockLease:
             except TRANSIENT_ERRORS:
                 next_at = sleeper.now() + min(RETRY_NS, self._command.ttl // RENEWALS_PER_TTL)
                 continue
+            except PermissionDenied as error:
+                self.mark_lost(str(error))
+                return
             if not result.fence:
                 self.mark_lost("another client released it, or it could not be renewed in time")
             elif not self.ended:
@@ -211,6 +214,8 @@ class LockLease:
             except TRANSIENT_ERRORS:
                 self.requested = sleeper.now() < deadline
                 await sleeper.wake_at(sleeper.now() + RETRY_NS)
+            except PermissionDenied:
+                self.requested = False  # Any earlier request expires after its TTL.
             else:
                 self.requested = False
 

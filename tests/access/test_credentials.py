@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import AsyncIterable
 from pathlib import Path
+from typing import Any
 
 import attrs
 import pytest
@@ -74,6 +76,11 @@ async def test_a_missing_file_stops_the_start(tmp_path: Path) -> None:
             pass
 
 
+async def expect_no_changes(watch: AsyncIterable[Any]) -> None:
+    async for batch in watch:
+        assert not batch.changes
+
+
 async def test_reloading_ends_the_access_of_changed_credentials(tmp_path: Path) -> None:
     """Open connections, watches and blocked calls end. Other credentials are not disturbed."""
     async with (
@@ -105,7 +112,7 @@ async def test_reloading_ends_the_access_of_changed_credentials(tmp_path: Path) 
             await wait_closed(removed_watch)
             await servers.node.bucket(OTHER).set("k", b"private")
             with pytest.raises(PermissionDenied):
-                await anext(watch)
+                await expect_no_changes(watch)
 
         with pytest.raises(NoLeader, match="wrong client token"):
             await removed.bucket(OTHER).get("k")

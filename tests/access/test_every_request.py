@@ -26,6 +26,7 @@ from huton.kv.queries import Query
 from huton.server.http.routes import ROUTE_NAMES
 from huton.server.redis.command_table import COMMANDS
 from tests.access.harness import OTHER, OWN, ROLES, USERS, connect, http, open_secured, resp, secret
+from tests.server.harness import Servers
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -69,6 +70,8 @@ ROUTES = {
     "GET /v1/whoami": "monitor",
     "GET /v1/overview": "monitor",
     "GET /v1/members": "monitor",
+    "GET /v1/browse": "read",
+    "GET /v1/buckets": "monitor",
     "GET /v1/backup": "read all",
     "GET /v1/locks": "read",
     "GET /v1/locks/*": "read bucket",
@@ -104,24 +107,8 @@ async def test_every_route(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ Redis
 
 REDIS = {
-    **dict.fromkeys(
-        [
-            "AUTH",
-            "CLIENT",
-            "COMMAND",
-            "CONFIG",
-            "ECHO",
-            "HELLO",
-            "HOST:",
-            "INFO",
-            "PING",
-            "POST",
-            "QUIT",
-            "RESET",
-            "TIME",
-        ],
-        "monitor",
-    ),
+    **dict.fromkeys(["AUTH", "CLIENT", "COMMAND", "CONFIG", "ECHO", "HELLO", "HOST:", "INFO", "PING"], "monitor"),
+    **dict.fromkeys(["POST", "QUIT", "RESET", "TIME"], "monitor"),
     **dict.fromkeys(["DISCARD", "EXEC", "MULTI", "SCRIPT", "UNWATCH", "WAIT"], "read"),
     "FLUSHALL": "write all",
     "SELECT": "monitor bucket",
@@ -172,11 +159,16 @@ async def write_in(transaction: huton.Transaction, bucket: bytes) -> None:
     await transaction.bucket(bucket).set("k", b"1")
 
 
+def read_in_view(node: huton.Node, bucket: bytes) -> None:
+    with node.view() as view:
+        view.bucket(bucket).get("k")
+
+
 async def compute() -> bytes:
     return b"1"
 
 
-Call = Callable[[huton.Node, Any], Awaitable[object]]
+Call = Callable[[huton.Node, Any], object]
 
 CALLS: dict[str, tuple[str, Call]] = {
     "Node.add_member": ("admin", lambda node, b: node.add_member("no address")),
@@ -185,14 +177,14 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Node.replace_member": ("admin", lambda node, b: node.replace_member("x", "y")),
     "Node.transfer_leadership": ("admin", lambda node, b: node.transfer_leadership("x")),
     "Node.behind": ("monitor", lambda node, b: node.behind()),
-    "Node.members": ("monitor", lambda node, b: trio.to_thread.run_sync(node.members)),
+    "Node.members": ("monitor", lambda node, b: node.members()),
     "Node.metrics": ("monitor", lambda node, b: node.metrics()),
     "Node.report": ("monitor", lambda node, b: node.report()),
-    "Node.status": ("monitor", lambda node, b: trio.to_thread.run_sync(node.status)),
+    "Node.status": ("monitor", lambda node, b: node.status()),
     "Node.wait_ready": ("monitor", lambda node, b: node.wait_ready()),
     "Node.backup": ("read all", lambda node, b: first(node.backup())),
     "Node.buckets": ("read", lambda node, b: node.buckets()),
-    "Node.view": ("read bucket", lambda node, b: enter(node.view(), lambda view: view.bucket(b.name).get("k"))),
+    "Node.view": ("read bucket", lambda node, b: read_in_view(node, b.name)),
     "Node.lead": ("write bucket", lambda node, b: first(node.lead(b.name + b"/lead"))),
     "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock"))),
     "Node.rate_limit": ("write bucket", lambda node, b: node.rate_limit(b.name + b"/rate", 1)),
@@ -235,18 +227,24 @@ def test_every_method_is_listed() -> None:
     assert {name for name in public if not name.endswith("_local")} == CALLS.keys() | NO_REQUEST
 
 
+async def try_every_call(servers: Servers, user: str, bucket: str) -> None:
+    async with connect(servers, user) as node:
+        for name, (needs, call) in CALLS.items():
+            was_denied = False
+            with suppress(OrderRefused, CompareFailed, InvalidRequest, ConfigError):
+                try:
+                    if inspect.isawaitable(result := call(node, node.bucket(bucket))):
+                        await result
+                except PermissionDenied:
+                    was_denied = True
+
+            assert was_denied != is_allowed(needs, user, bucket), (name, user, bucket)
+
+
 async def test_every_client_call(tmp_path: Path) -> None:
     """A call raises ``PermissionDenied`` exactly if the credential lacks the role or the bucket."""
     async with open_secured(tmp_path) as servers:
         for user, bucket in cases():
             await servers.node.bucket(bucket).clear()
-            async with connect(servers, user) as node:
-                for name, (needs, call) in CALLS.items():
-                    was_denied = False
-                    with suppress(OrderRefused, CompareFailed, InvalidRequest, ConfigError):
-                        try:
-                            await call(node, node.bucket(bucket))
-                        except PermissionDenied:
-                            was_denied = True
-
-                    assert was_denied != is_allowed(needs, user, bucket), (name, user, bucket)
+            # Some calls block, so the client needs its own thread.
+            await trio.to_thread.run_sync(trio.run, try_every_call, servers, user, bucket)

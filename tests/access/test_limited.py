@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
 import huton
+import huton.sync
 from huton.access.policy import DATA_ACCESS, Permissions, Role
 from huton.api.backend import submit_transaction
 from huton.errors import NotCertified, NotShared, PermissionDenied
@@ -19,7 +21,7 @@ from huton.kv.turns import turn_lock_name
 from huton.replica.sessions.client import ClientSession
 from huton.replica.sessions.table import session_owner
 from tests.access.harness import OTHER, OWN, connect, http, log_in, open_secured, resp, secret
-from tests.server.harness import read_until
+from tests.server.harness import in_thread, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -87,6 +89,11 @@ async def test_redis_commands_cannot_reach_another_bucket(tmp_path: Path) -> Non
         assert await servers.node.buckets() == [b"own"]
 
 
+def buckets_in_view(address: str) -> list[bytes]:
+    with huton.sync.connect(address, token=secret("read-own")) as node, node.view() as view:
+        return view.buckets()
+
+
 async def test_listings_omit_other_buckets(tmp_path: Path) -> None:
     """Metrics, the overview, INFO and the lists of buckets, locks and changed keys are filtered."""
     async with open_secured(tmp_path) as servers, servers.node.lock("own/a"), servers.node.lock("hidden/a") as lock:
@@ -110,11 +117,10 @@ async def test_listings_omit_other_buckets(tmp_path: Path) -> None:
         assert (await http(servers, secret("write-own"), "PUT", fenced))[0] == 403
         assert b"db0:keys=1" in await resp(servers, "monitor", "INFO keyspace")
         assert b"db0:keys=1" not in await resp(servers, "monitor-own", "INFO keyspace")
-        async with connect(servers, "read-own") as node, node.view() as view:
+        assert await in_thread(partial(buckets_in_view, str(servers.node.address))) == [b"own"]
+        async with connect(servers, "read-own") as node:
             metrics = await node.metrics()
-            assert (
-                await node.buckets() == await view.buckets() == [*metrics.keys] == [*metrics.evicted_keys] == [b"own"]
-            )
+            assert await node.buckets() == [*metrics.keys] == [*metrics.evicted_keys] == [b"own"]
             _, _, changed = await node._backend.query(ChangesQuery(revision, 0, 100))
             assert changed == [(b"own", b"k")]
 

@@ -134,7 +134,7 @@ def format_entry_data(data: bytes) -> str:
 
 def _format_encoded_command(data: bytes) -> str:
     if is_client_session_command(data):
-        return f"{'open' if data == OPEN_CLIENT_SESSION else 'close'} a client session"
+        return f"{'open' if data.startswith(OPEN_CLIENT_SESSION) else 'close'} a client session"
     try:
         return _format_command(decode_command(data))
     except CommandFailed:
