@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from pathlib import Path
 from typing import Any, get_args
@@ -142,12 +142,9 @@ async def test_every_redis_command(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ connect
 
 
-async def enter(
-    manager: AbstractAsyncContextManager[Any], use: Callable[[Any], Awaitable[object]] | None = None
-) -> None:
-    async with manager as entered:
-        if use is not None:
-            await use(entered)
+async def enter(manager: AbstractAsyncContextManager[Any]) -> None:
+    async with manager:
+        pass
 
 
 async def first(items: AsyncGenerator[Any, None]) -> None:
@@ -155,8 +152,13 @@ async def first(items: AsyncGenerator[Any, None]) -> None:
         await anext(items, None)
 
 
-async def write_in(transaction: huton.Transaction, bucket: bytes) -> None:
-    await transaction.bucket(bucket).set("k", b"1")
+def write_in(transaction: huton.Transaction, bucket: bytes) -> None:
+    transaction.bucket(bucket).set("k", b"1")
+
+
+async def commit(node: huton.Node, bucket: bytes) -> None:
+    async with node.transaction() as transaction:
+        write_in(transaction, bucket)
 
 
 def read_in_view(node: huton.Node, bucket: bytes) -> None:
@@ -190,7 +192,7 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Node.rate_limit": ("write bucket", lambda node, b: node.rate_limit(b.name + b"/rate", 1)),
     "Node.semaphore": ("write bucket", lambda node, b: enter(node.semaphore(b.name + b"/permit", 9))),
     "Node.transact": ("write bucket", lambda node, b: node.transact(write_in, b.name)),
-    "Node.transaction": ("write bucket", lambda node, b: enter(node.transaction(), lambda t: write_in(t, b.name))),
+    "Node.transaction": ("write bucket", lambda node, b: commit(node, b.name)),
     "Bucket.count": ("read bucket", lambda node, b: b.count()),
     "Bucket.get": ("read bucket", lambda node, b: b.get("k")),
     "Bucket.get_entry": ("read bucket", lambda node, b: b.get_entry("k")),

@@ -126,22 +126,23 @@ async def test_listings_omit_other_buckets(tmp_path: Path) -> None:
 
 
 async def test_contended_transactions_work(tmp_path: Path) -> None:
-    """Two limited clients that update one key lose no update."""
+    """Limited clients that update one key lose no update."""
 
-    async def increment(transaction: huton.Transaction) -> None:
+    def increment(transaction: huton.sync.Transaction) -> None:
         bucket = transaction.bucket(OWN)
-        await bucket.set("n", b"%d" % (int(await bucket.get("n") or 0) + 1))
+        bucket.set("n", b"%d" % (int(bucket.get("n") or 0) + 1))
 
-    async with (
-        open_secured(tmp_path) as servers,
-        connect(servers, "write-own") as a,
-        connect(servers, "write-own") as b,
-    ):
+    def run_client(address: str) -> None:
+        with huton.sync.connect(address, token=secret("write-own")) as node:
+            for _ in range(10):
+                node.transact(increment)
+
+    async with open_secured(tmp_path) as servers:
         async with trio.open_nursery() as nursery:
-            for node in (a, b) * 10:
-                nursery.start_soon(node.transact, increment)
+            for _ in range(3):
+                nursery.start_soon(in_thread, partial(run_client, str(servers.node.address)))
 
-        assert await a.bucket(OWN).get("n") == b"20"
+        assert await servers.node.bucket(OWN).get("n") == b"30"
 
 
 async def test_the_session_of_another_credential_is_not_used(tmp_path: Path) -> None:
