@@ -24,7 +24,7 @@ from huton.cli.options import (
     env_option,
 )
 from huton.config import Address, load_client_tls
-from huton.errors import ConfigError, HutonError, InvalidRequest, OutcomeUnknown
+from huton.errors import ConfigError, HutonError, InvalidRequest, OutcomeUnknown, PermissionDenied
 
 __all__ = ["BUCKET_DEFAULT", "bucket_option", "client_options"]
 
@@ -56,7 +56,7 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     @env_option(
         "--token-file",
         type=PathType(),
-        help="File with the bearer token that the agent requires.",
+        help="File with the agent's token, or with the secret of a named credential.",
     )
     @env_option(
         "--insecure",
@@ -92,7 +92,7 @@ def _exit_on_error() -> Iterator[None]:
     """Print any huton error raised in the block, and exit with the matching exit code."""
     try:
         yield
-    except (ConfigError, InvalidRequest) as error:
+    except (ConfigError, InvalidRequest, PermissionDenied) as error:
         exit_with_error(EXIT_USAGE, str(error))
     except OutcomeUnknown as error:
         exit_with_error(EXIT_OUTCOME_UNKNOWN, f"{error} (the write may or may not have been applied)")

@@ -215,7 +215,7 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Bucket.persist": ("write bucket", lambda node, b: b.persist("k")),
     "Bucket.set": ("write bucket", lambda node, b: b.set("k", b"1")),
     "Bucket.set_many": ("write bucket", lambda node, b: b.set_many({"k": b"1", "l": b"2"})),
-    "Bucket.set_size_limit": ("write bucket", lambda node, b: b.set_size_limit(None)),
+    "Bucket.set_size_limit": ("write bucket", lambda node, b: b.set_size_limit(1 << 20)),
 }
 """For each public method that sends a request: what it needs, and a call that takes a node and a bucket."""
 
@@ -248,5 +248,6 @@ async def test_every_client_call(tmp_path: Path) -> None:
     async with open_secured(tmp_path) as servers:
         for user, bucket in cases():
             await servers.node.bucket(bucket).clear()
+            await servers.node.bucket(bucket).set_size_limit(None)
             # Some calls block, so the client needs its own thread.
             await trio.to_thread.run_sync(trio.run, try_every_call, servers, user, bucket)
