@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from huton.api.protocols import WatchProtocol as WatchProtocol
     from huton.api.rate_limits import RateLimitResult as RateLimitResult
     from huton.api.simulation_hook import process_local as process_local
+    from huton.api.status import BackupStatus as BackupStatus
     from huton.api.status import MemberReport as MemberReport
     from huton.api.status import MemberStatus as MemberStatus
     from huton.api.status import NodeStatus as NodeStatus
@@ -111,6 +112,7 @@ _HOMES = {
     "AdminRequestRefused": "huton.errors",
     "AsyncMemoized": "huton.api.memoize",
     "Batch": "huton.api.changes",
+    "BackupStatus": "huton.api.status",
     "Bucket": "huton.api.bucket",
     "BucketProtocol": "huton.api.protocols",
     "BucketUsage": "huton.kv.buckets",
