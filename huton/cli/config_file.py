@@ -6,6 +6,7 @@ The file's values become click's defaults, so the command line and the environme
 
 from __future__ import annotations
 
+import re
 import tomllib
 from difflib import get_close_matches
 from pathlib import Path
@@ -91,6 +92,10 @@ def _parse(path: Path) -> dict[str, Any]:
         if len(data) > FILE_BYTES_MAX:
             raise ConfigError(f"expected a settings file of at most {FILE_BYTES_MAX:,} bytes")
         lines = decode_text(data).split("\n")
+        for number, line in enumerate(lines, start=1):
+            # Text copied from a web page may have no-break spaces, which look like spaces but are invalid in TOML.
+            if re.match(r"[^\"'#]*\xa0", line):
+                raise ConfigError(f"line {number} contains a no-break space: replace it with a normal space")
         return tomllib.loads("\n".join("" if line.startswith(MARKDOWN_FENCE) else line for line in lines))
     except OSError as error:
         raise ConfigError(error.strerror or str(error)) from None

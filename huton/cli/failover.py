@@ -31,7 +31,7 @@ class FailoverClient(NodeClient):
     An agent is asked whether it is ready before it gets its first request. Otherwise a write could go to an agent that
     hangs or is cut off, and end with an unknown outcome although another agent works.
 
-    The caller of ``watch`` must use the *agents* directly, because only the caller knows where to resume.
+    The caller of ``watch`` must use ``agents_ready_first``, because only the caller knows where to resume.
     """
 
     agents: tuple[HttpClient, ...]
@@ -41,6 +41,11 @@ class FailoverClient(NodeClient):
     @property
     def target(self) -> str:
         return ", ".join(agent.target for agent in self._current or self.agents)
+
+    def agents_ready_first(self) -> list[HttpClient]:
+        """Return all agents, beginning with the one that a request would go to."""
+        first = list(itertools.islice(self._candidates([]), 1))
+        return first + [agent for agent in self.agents if agent not in first]
 
     def backup(self, *, local: bool = False) -> Iterator[bytes]:
         def start(agent: HttpClient) -> Iterator[bytes]:

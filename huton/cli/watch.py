@@ -77,7 +77,7 @@ def watch(
         if name != bucket and click.get_current_context().get_parameter_source("bucket") is ParameterSource.COMMANDLINE:
             raise click.UsageError(f"expected one bucket, got {name!r} and --bucket {bucket!r}")
         bucket = name
-    clients: list[NodeClient] = list(client.agents) if isinstance(client, FailoverClient) else [client]
+    clients: list[NodeClient] = [*client.agents_ready_first()] if isinstance(client, FailoverClient) else [client]
     if isinstance(agent := clients[0], HttpClient):
         clients += [attrs.evolve(agent, address=address) for address in also]
     elif also:

@@ -70,6 +70,7 @@ def test_every_option_of_the_agent_is_a_setting(tmp_path: Path) -> None:
         ("http = 7422", "huton.toml: http: "),
         ('data-dir = "other"', "data-dir: this setting appears twice"),
         ('[tls]\ncert = "a"', "[tls]: the file has no sections"),
+        ("expect =\xa03", "line 3 contains a no-break space"),
         ("bind = 127.0.0.1:7420", "(at line 3, "),
         ('token-file = "missing"', "--token-file"),
         ('tls-ca = "ca.crt"', "--tls-cert, --tls-key and --tls-ca must be given together"),
