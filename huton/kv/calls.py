@@ -67,13 +67,16 @@ class Call(Operation, frozen=True, tag=33):
         check_result_size(len(reply))
         return CallResult(reply, context.revision)
 
-    def environment(self, context: ApplyContext, meter: WorkMeter | None) -> CallEnvironment:
-        """Return the environment in which the command runs at the point in the log that *context* describes."""
+    def environment(self, context: ApplyContext, meter: WorkMeter | None, now: int = 0) -> CallEnvironment:
+        """Return the environment in which the command runs. Outside the log, *now* is the current cluster time."""
         meter = WorkMeter() if meter is None else meter
         meter.limit += CALL_WORK
         # A caller without a source of randomness still gets different choices at different times.
-        seed = self.seed ^ context.cluster_time ^ (context.revision << 32) ^ meter.spent
-        return CallEnvironment(context, meter, self.unix_time, seed, self.bytes_max)
+        now = max(now, context.cluster_time)
+        seed = self.seed ^ now ^ (context.revision << 32) ^ meter.spent
+        environment = CallEnvironment(context, meter, self.unix_time, seed, self.bytes_max)
+        environment.ttl_time = now
+        return environment
 
 
 def evaluate_call(call: Call, state: StateReader, now: int = 0, meter: WorkMeter | None = None) -> Any:
@@ -89,8 +92,7 @@ def evaluate_call(call: Call, state: StateReader, now: int = 0, meter: WorkMeter
         CommandFailed: the command failed.
     """
     # The caller has checked that the cluster supports the command, so any row is allowed.
-    environment = call.environment(ApplyContext(0, state.cluster_time, 0, INTEGER_MAX), meter)
-    environment.ttl_time = max(now, state.cluster_time)
+    environment = call.environment(ApplyContext(0, state.cluster_time, 0, INTEGER_MAX), meter, now)
     return run_command(
         environment, state if isinstance(state, ScratchState) else ScratchState(state), call.bucket, call.words
     )

@@ -10,7 +10,7 @@ import attrs
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_key
 from huton.kv.call_context import CallContext
-from huton.kv.command_table import ALL_KEYS, READ, WRITE, Words, command
+from huton.kv.command_table import ALL_KEYS, DELETE, READ, WRITE, Words, command
 from huton.kv.keyspace import record_kind, record_value
 from huton.kv.limits import COMMAND_BYTES_MAX, INTEGER_MIN, OnlyIf
 from huton.kv.replies import Reply, command_error
@@ -145,7 +145,7 @@ def get_and_set(call: CallContext, words: Words) -> Reply:
     return set_(call, (*words, b"GET"))
 
 
-@command("string", b"GETDEL", 2, "Return a value and delete its key", WRITE)
+@command("string", b"GETDEL", 2, "Return a value and delete its key", DELETE)
 def get_and_delete(call: CallContext, words: Words) -> Reply:
     """``GETDEL key``."""
     value = get(call, words)

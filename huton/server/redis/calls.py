@@ -17,7 +17,7 @@ from huton.server.redis.command_spec import COMMANDS, CommandSpec, ReadCall, Wri
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
 
-__all__ = ["execute_read_calls", "make_call", "needs_call", "register_table", "submit_call"]
+__all__ = ["execute_read_calls", "find_cursor", "make_call", "needs_call", "register_table", "submit_call"]
 
 READ_RUN_WORK: Final = 8_192
 """Pipelined reads are answered together until they have done this much work. Then other clients get a turn."""
@@ -50,7 +50,7 @@ def make_call(session: RedisSession, command: Command) -> Call:
     server, words = session.server, tuple(command)
     at = TABLE[command[0].upper()].cursor
     if at:
-        words = (*words[:at], _find_cursor(session, words[at]), *words[at + 1 :])
+        words = (*words[:at], find_cursor(session, words[at]), *words[at + 1 :])
     return Call(
         session.bucket, words, max(server.clock.utc(), 0), server.random_bits(32), session.backend.value_bytes_max
     )
@@ -97,8 +97,12 @@ async def execute_read_calls(session: RedisSession, commands: Sequence[Command])
     return replies
 
 
-def _find_cursor(session: RedisSession, text: bytes) -> bytes:
-    """Return the state machine's cursor for the number that a client has sent."""
+def find_cursor(session: RedisSession, text: bytes) -> bytes:
+    """Return the state machine's cursor for the number that a client has sent.
+
+    Raises:
+        InvalidRequest: this server does not know the cursor.
+    """
     if not text.isdigit() or len(text) > 20:
         raise InvalidRequest("invalid cursor")
     if not int(text):

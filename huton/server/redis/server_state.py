@@ -34,6 +34,10 @@ __all__ = ["ScanCursors", "ScanPosition", "ServerState"]
 CURSORS_MAX: Final = 4_096
 """Maximum number of SCAN cursors per server. The least recently used one is evicted."""
 
+LONG_CURSOR_BYTES: Final = 1_024
+LONG_CURSORS_MAX: Final = 64
+"""Of the cursors whose position is a member longer than ``LONG_CURSOR_BYTES``, only this many newest ones are kept."""
+
 CURSOR_BITS: Final = 53
 """The number of bits in a SCAN cursor. Many clients store a cursor as a double, which holds up to 53 bits exactly."""
 
@@ -58,7 +62,7 @@ class ScanPosition:
 
     Attributes:
         bucket: the bucket being scanned.
-        after: the last key examined.
+        after: where the scan continues, as a cursor of ``huton.kv.values.elements``.
         previous: the preceding cursor of this scan, or 0 at its start.
     """
 
@@ -71,7 +75,7 @@ class ScanCursors:
     """Maps cursor numbers to the positions of unfinished SCANs.
 
     Cursors belong to the server instead of a connection, because a client with a connection pool may send each SCAN on
-    a different connection. A position is the last key examined, and keys are scanned in order, so a key that exists
+    a different connection. A position names the next key or member, and keys are scanned in order, so a key that exists
     throughout the scan is returned exactly once. Cursor numbers are random, so that a cursor from before a restart is
     rejected instead of resuming at a wrong position.
 
@@ -82,12 +86,13 @@ class ScanCursors:
     def __init__(self, random_bits: Callable[[int], int]) -> None:
         self._random_bits = random_bits
         self._positions: dict[int, ScanPosition] = {}
+        self._long_cursors: list[int] = []
 
     def __len__(self) -> int:
         return len(self._positions)
 
     def create(self, bucket: bytes, after: bytes, *, previous: int) -> int:
-        """Return a new cursor for a scan that resumes after the key *after*.
+        """Return a new cursor for a scan that resumes at the position *after*.
 
         *previous*, the cursor that the client just sent, remains valid so that a client that lost the reply can retry.
         The cursor before *previous* is dropped.
@@ -96,6 +101,10 @@ class ScanCursors:
             self._positions.pop(self._positions[previous].previous, None)
         cursor = self._random_bits(CURSOR_BITS) | 1  # Never 0, which marks the start and end of a scan.
         self._positions[cursor] = ScanPosition(bucket, after, previous)
+        if len(after) > LONG_CURSOR_BYTES:
+            self._long_cursors = [*[other for other in self._long_cursors if other in self._positions], cursor]
+            if len(self._long_cursors) > LONG_CURSORS_MAX:
+                del self._positions[self._long_cursors.pop(0)]
         if len(self._positions) > CURSORS_MAX:
             del self._positions[next(iter(self._positions))]
         return cursor

@@ -22,12 +22,14 @@ from huton.kv.commands import (
     check_keys,
 )
 from huton.kv.conditions import AtRevision
+from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.machine import KeyValue
 from huton.kv.patterns import compile_pattern
 from huton.kv.ttl import pack_time
+from huton.kv.values.elements import make_cursor, parse_cursor
 from huton.kv.values.key_commands import NO_SUCH_KEY, SAME_OBJECT, check_flush_mode, parse_copy_options
 from huton.server.common.paging import PAGE_BYTES_MAX, KeyRange, read_page
-from huton.server.redis.calls import submit_call
+from huton.server.redis.calls import find_cursor, submit_call
 from huton.server.redis.command_spec import (
     ALL_KEYS,
     DELETE,
@@ -187,21 +189,14 @@ async def matching_keys(session: RedisSession, text: bytes) -> list[bytes]:
 async def scan(session: RedisSession, command: Command) -> Reply:
     """Handle ``SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]``: return the next cursor and a page of keys."""
     options = parse_scan_options(command[2:], allows_type=True)
-    if not command[1].isdigit() or len(command[1]) > 20:
-        raise InvalidRequest("invalid cursor")
-    cursor = int(command[1])
-    key_range = KeyRange(prefix=options.pattern.prefix)
-    if cursor:
-        position = session.server.cursors.find(cursor)
-        if position is None or position.bucket != session.bucket:
-            raise InvalidRequest(
-                "invalid cursor: it expired or belongs to another node or bucket; restart the scan with 0"
-            )
-        key_range = key_range.after(position.after)
+    # A scan may continue inside MULTI, so the stored cursors are those of the state machine.
+    start = parse_cursor(find_cursor(session, command[1]))[: KEY_BYTES_MAX + 1]
+    key_range = KeyRange(prefix=options.pattern.prefix, start=start)
     page = await read_page(session.backend, session.bucket, key_range, options.count, session.server.reply_budget)
     next_cursor = 0
     if page.has_more:
-        next_cursor = session.server.cursors.create(session.bucket, page.entries[-1].key, previous=cursor)
+        after = make_cursor(page.entries[-1].key + b"\0")
+        next_cursor = session.server.cursors.create(session.bucket, after, previous=int(command[1]))
     keys = [entry.key for entry in page.entries if options.accepts(entry.key, entry.type)]
     return [str(next_cursor).encode(), keys]
 

@@ -6,7 +6,7 @@ from itertools import count
 
 import attrs
 
-from huton.server.redis.server_state import CURSORS_MAX, ScanCursors, ScanPosition
+from huton.server.redis.server_state import CURSORS_MAX, LONG_CURSOR_BYTES, LONG_CURSORS_MAX, ScanCursors, ScanPosition
 
 
 def counting_cursors() -> ScanCursors:
@@ -54,3 +54,14 @@ def test_least_recently_used_cursor_is_evicted() -> None:
     assert len(cursors) == CURSORS_MAX
     assert cursors.find(second) is None
     assert cursors.find(first)
+
+
+def test_few_long_cursors_are_kept() -> None:
+    """A cursor can be as long as a value, so 4,096 of them would take gigabytes."""
+    cursors = counting_cursors()
+    short = cursors.create(b"users", b"ada", previous=0)
+    for _ in range(2 * LONG_CURSORS_MAX):
+        newest = cursors.create(b"users", bytes(LONG_CURSOR_BYTES + 1), previous=0)
+    assert len(cursors) == LONG_CURSORS_MAX + 1
+    assert cursors.find(short)
+    assert cursors.find(newest)
