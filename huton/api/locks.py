@@ -361,9 +361,9 @@ class Lock:
                         nursery.cancel_scope.cancel()
             acquisition.settled.set()
             await lease.release()
-        except trio.ClosedResourceError:
+        except* trio.ClosedResourceError:
             pass
-        except Exception as error:
+        except* Exception as error:
             _error_log.report(f"renewing {self._description}", error)
         finally:
             # The node may have been closed.

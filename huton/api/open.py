@@ -99,7 +99,8 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
 async def _wait_ready(node: Node, config: Config) -> None:
     with trio.move_on_after(NOT_READY_WARNING_S):
         return await node.wait_ready()
-    log.warning("%s: still waiting for a leader; is a majority of the members running?", config.data_dir)
+    if simulated_process.get() is None:
+        log.warning("%s: still waiting for a leader; is a majority of the members running?", config.data_dir)
     return await node.wait_ready()
 
 

@@ -109,6 +109,8 @@ def _format(value: object, depth: int) -> str:  # noqa: PLR0911  # one case for 
         return f"[{items}]" if isinstance(value, list) else f"({items})"
     if isinstance(value, _Unpickled):
         return f"{type(value).__name__}({', '.join(_format(part, depth - 1) for part in value.parts)})"
+    if isinstance(value, map):
+        return "iterator"
     if isroutine(value):
         return value.__name__
     if (fields := _fields_of(value)) is not None:

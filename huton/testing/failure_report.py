@@ -22,7 +22,7 @@ __all__ = ["explain_failure", "format_timeline", "write_failure_page"]
 TITLE_MAX: Final = 300
 """The maximum length of the title of a failed run's HTML page."""
 
-ROWS_MAX: Final = 70
+ROWS_MAX: Final = 120
 """The maximum number of events in the text of a failure report."""
 
 PLACE_WIDTH_MAX: Final = 30
@@ -57,6 +57,8 @@ def explain_failure(
             (
                 f"simulated with seed {failure.seed}; {len(failure.faults)} of its {failure.total_faults} "
                 "faults are enough to fail"
+                if failure.total_faults
+                else f"simulated with seed {failure.seed}, without any random fault"
             ),
             *format_timeline(select_rows(rows, ROWS_MAX)),
             check_reproducible(failure, test_id, {seed_variable: seed_setting}, event_log_variable),
