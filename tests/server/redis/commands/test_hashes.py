@@ -13,6 +13,8 @@ from huton.kv.command_table import TABLE
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers, read_until
 
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
 WRONG_TYPE = "-WRONGTYPE Operation against a key holding the wrong kind of value"
 
 EXCHANGES = [
