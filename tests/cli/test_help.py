@@ -117,7 +117,9 @@ def texts(path: Path) -> Iterator[str]:
 @pytest.mark.slow
 def test_messages_mention_only_existing_options_and_commands() -> None:
     """Advice in messages must work. In particular, redis-cli without a port would reach an unrelated Redis."""
-    modules = [path for path in SOURCE.rglob("*.py") if path.relative_to(SOURCE).parts[0] not in ("sim", "bench")]
+    # These packages have their own command lines, or mention the options of Django and pytest.
+    skipped = ("sim", "bench", "contrib", "testing")
+    modules = [path for path in SOURCE.rglob("*.py") if path.relative_to(SOURCE).parts[0] not in skipped]
     assert len(modules) > 100
     for path in modules:
         for text in texts(path):
