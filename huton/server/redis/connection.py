@@ -24,7 +24,7 @@ from huton.access.policy import Role
 from huton.api.connection_stats import RequestKind
 from huton.errors import RequestError
 from huton.server.redis.authorization import authorize_command
-from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCommand, SetCommand, WriteCommand
+from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCall, ReadCommand, SetCommand, WriteCommand
 from huton.server.redis.command_table import resolve_command
 from huton.server.redis.commands.transactions import queue_command
 from huton.server.redis.resp import Command, CommandParser, ErrorReply, Reply, encode
@@ -52,6 +52,7 @@ CommandRun = Sequence[tuple[CommandKind, Command]]
 A run consists of one of the following:
 
 - any number of ``ReadCommand`` items;
+- any number of ``ReadCall`` items;
 - any mix of ``SetCommand`` and ``WriteCommand`` items;
 - a single ``CommandHandler``.
 """
@@ -231,14 +232,14 @@ class RedisConnection:
         *action* is the implementation of the first command.
         """
         run = [(action, self._commands[self._replied])]
-        kinds = (
-            (ReadCommand,)
-            if isinstance(action, ReadCommand)
+        kinds: tuple[type[ReadCall | ReadCommand | SetCommand | WriteCommand], ...] = (
+            (type(action),)
+            if isinstance(action, ReadCall | ReadCommand)
             else (SetCommand, WriteCommand)
             if isinstance(action, SetCommand | WriteCommand)
             else ()
         )
-        self._kind = "read" if isinstance(action, ReadCommand) else "write" if kinds else "other"
+        self._kind = "read" if isinstance(action, ReadCall | ReadCommand) else "write" if kinds else "other"
         if kinds:
             for command in self._commands[self._replied + 1 : self._replied + RUN_COMMANDS_MAX]:
                 other = _resolve_or_error(self.session, command)
