@@ -306,6 +306,9 @@ class _Clock:
     def now(self) -> int:
         return self.member.now()
 
+    def utc(self) -> int:
+        return self.member.now()
+
 
 @attrs.frozen
 class _Random:
