@@ -16,6 +16,7 @@ import attrs
 
 from huton.base.text import quote_bytes
 from huton.errors import PermissionDenied
+from huton.kv.backup_schedule import BackupCommand
 from huton.kv.commands import LockCommand, Operation, Sweep, TransactionCommand
 from huton.kv.conditions import LockHeld
 from huton.kv.declarations import LogCommand
@@ -94,6 +95,7 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     Hit: WRITE_NAME,
     LockHeld: READ_NAME,
     Sweep: ADMIN,
+    BackupCommand: ADMIN,
     TransactionCommand: WRITE,  # Each part has its own rule.
     TransactionQuery: READ,  # Each part has its own rule.
     BucketsQuery: READ,  # The result is filtered.

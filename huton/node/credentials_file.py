@@ -49,7 +49,7 @@ class CredentialsFile:
                     log.warning("cannot reload the credentials, keeping the old ones: %s", error)
                 else:
                     self.credentials.replace(credentials)
-                    log.info("reloaded %s, which now has %d credentials", self._path, len(credentials))
+                    log.info("reloaded %s; credentials: %d", self._path, len(credentials))
             previous = content
 
     def _read(self) -> bytes | str:
