@@ -223,7 +223,8 @@ class Permissions:
         # The locks on which transactions queue are named by a digest, and no write depends on them.
         if self.buckets is None or name.startswith(TURN_PREFIX):
             return True
-        return name.removeprefix(MEMOIZE_PREFIX).startswith(tuple(bucket + b"/" for bucket in self.buckets))
+        name = name.removeprefix(MEMOIZE_PREFIX)
+        return any(name.startswith(bucket + b"/") for bucket in self.buckets)
 
     def check(self, rule: Rule | None, what: str, subject: bytes | None = None) -> None:
         """Check that the client may make the request *what*, which has *rule*.

@@ -69,6 +69,15 @@ def test_invalid_files_are_explained_without_secrets(text: str, message: str) ->
     assert "s3cret" not in str(caught.value) + repr(parse_credentials(VALID.encode()))
 
 
+def test_the_documented_file_is_valid() -> None:
+    """The example in the security guide grants what it says."""
+    page = (Path(__file__).parents[2] / "docs/security.md").read_bytes()
+
+    credentials = parse_credentials(page.split(b"```toml")[1].split(b"```")[0])
+
+    assert credentials["shop"].permissions.buckets == {b"shop", b"sessions"}
+
+
 async def test_a_missing_file_stops_the_start(tmp_path: Path) -> None:
     """The node never runs without the credentials that it was told to require."""
     with pytest.raises(ConfigError, match=r"credentials_file: .*No such file"):

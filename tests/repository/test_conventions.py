@@ -49,7 +49,7 @@ IO_MODULES: Final = (
 SIMULATED: Final = sorted(
     path
     for place in (
-        *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage"),
+        *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access"),
         *("server/redis", "server/common", "rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/errors.py"),
         *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "api/read_set.py"),
         *(
@@ -69,6 +69,9 @@ SIMULATED: Final = sorted(
             "api/key_conditions.py",
             "api/transaction_bucket.py",
             "api/replica_backend.py",
+            "api/metrics.py",
+            "api/rate_limits.py",
+            "api/restricted.py",
             "api/status.py",
             "api/connection_stats.py",
             "api/lock_lease.py",

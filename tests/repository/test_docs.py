@@ -88,6 +88,7 @@ NOT_RUN: Final = {
     ("docs/testing.md", "$ python -m pytest -q test_payments.py"): "it is slow; test_mistakes.py finds the same bug",
     ("docs/backup.md", "set -o pipefail"): "it needs an object store; tests/cli/test_backup.py covers the pipes",
     ("docs/monitoring.md", "$ huton ui --data-dir data/web"): "it runs until Ctrl-C; tests/cli/test_ui.py starts it",
+    ("docs/security.md", "[prometheus]"): "a configuration file; tests/access/test_credentials.py loads it",
     ("docs/project.md", "[project]"): "a fragment of the reader's pyproject.toml",
     ("docs/deploying.md", "[Unit]"): "tests/deploying/test_systemd.py starts agents from it",
     ("docs/deploying.md", "python3 -m venv /opt/huton && /opt/huton/bin/pip install ."): "it changes the machine",
