@@ -4,6 +4,9 @@ Transactions are optimistic: they take no locks and keep no snapshot open. If a 
 the earlier reads, the transaction checks that the earlier results are still current. So all reads are consistent with
 one point in time, the read point. On commit, a single command checks that the data read is unchanged, and applies the
 writes.
+
+The buffer itself applies its writes of strings to later reads. Any other operation is kept as it is, and the node
+replays it for each later read of its key: see ``add_operations`` and ``preview``.
 """
 
 from __future__ import annotations
@@ -15,11 +18,12 @@ from typing import Any, TypeVar
 
 import attrs
 
-from huton.api.backend import submit_transaction, supports_transactions
+from huton.api.backend import require_version, submit_transaction, supports_transactions
 from huton.api.fencing import lock_lost_error
 from huton.api.interface import TransactionBackend
+from huton.api.pending_operations import PendingOperations
 from huton.api.read_set import ReadSet
-from huton.errors import Conflict, InvalidRequest, NotUpgraded
+from huton.errors import Conflict, InvalidRequest, NotUpgraded, command_failed
 from huton.kv.commands import (
     KEYS_MAX,
     Clear,
@@ -33,10 +37,13 @@ from huton.kv.commands import (
 from huton.kv.conditions import AtRevision, LockHeld, RangeUnchanged
 from huton.kv.keyspace import prefix_end
 from huton.kv.machine import KeyValue
+from huton.kv.preview import Preview
 from huton.kv.queries import (
     ChangesQuery,
     CountQuery,
     EntriesQuery,
+    EntryQuery,
+    PreviewQuery,
     Query,
     ReadPoint,
     ScanQuery,
@@ -44,6 +51,7 @@ from huton.kv.queries import (
     TtlQuery,
     ValueQuery,
 )
+from huton.kv.results import CommandResult, FailureResult
 from huton.kv.turns import Subject
 
 __all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
@@ -103,6 +111,8 @@ class TransactionBuffer:
         self._new_ttls: dict[tuple[bytes, bytes], int | None] = {}
         # The TTLs that the stored keys had when they were read, in seconds.
         self._stored_ttls: dict[tuple[bytes, bytes], float] = {}
+        # A key that has such an operation is in neither ``_writes`` nor ``_new_ttls``.
+        self._pending = PendingOperations()
         self._write_count = 0
 
     @property
@@ -142,6 +152,7 @@ class TransactionBuffer:
         if not self._write_count or not self.is_open:
             return
         self.is_open = False
+        await require_version(self._backend, max([operation.since for operation in self._pending], default=0))
         conditions, fence_condition = (
             tuple(self._conditions),
             () if self._fence_condition is None else (self._fence_condition,),
@@ -163,12 +174,14 @@ class TransactionBuffer:
             *[Clear(bucket) for bucket in self._cleared],
             *build_operations(self._writes),
             *[Expire(bucket, key, ttl) for (bucket, key), ttl in self._new_ttls.items()],
+            *self._pending,
         )
 
     def overwritten(self) -> list[Subject]:
         """Return the keys and ranges that the transaction has read and also writes. Call this after the last read."""
         self._read_set.add(self._conditions[self._read_set.size :])
-        written = {bucket: sorted(keys) for bucket, keys in self._writes.items()}
+        buckets = [*self._writes, *self._pending.buckets()]
+        written = {bucket: sorted(self._written_keys(bucket)) for bucket in buckets}
         subjects: list[Subject] = [
             (bucket, key) for bucket, keys in written.items() for key in keys if self._read_set.contains(bucket, key)
         ]
@@ -178,6 +191,9 @@ class TransactionBuffer:
             if first < len(keys) and _in_range(keys[first], low, high):
                 subjects.append((bucket, low, high))
         return subjects
+
+    def _written_keys(self, bucket: bytes) -> list[bytes]:
+        return [*self._writes.get(bucket, ()), *self._pending.keys(bucket)]
 
     def _conflict(self, unmet: AtRevision | RangeUnchanged) -> Conflict:
         """Record that the condition *unmet* no longer holds, and return the error to raise."""
@@ -220,11 +236,18 @@ class TransactionBuffer:
         """Read the stored entries for the distinct *keys*, and require at commit that they are unchanged."""
         if not keys or bucket in self._cleared:
             return {}
-        earlier_count = len(self._conditions)
         entries, now = self._read(EntriesQuery(bucket, tuple(keys)))
         found = dict(zip(keys, entries, strict=True))
         for key, entry in found.items():
-            revisions = (0 if entry is None else entry.mod_revision,)
+            self._stored_ttls[bucket, key] = inf if entry is None else entry.ttl
+        self._note_read(bucket, {key: 0 if entry is None else entry.mod_revision for key, entry in found.items()}, now)
+        return found
+
+    def _note_read(self, bucket: bytes, mod_revisions: Mapping[bytes, int], now: ReadPoint) -> None:
+        """Require at commit that keys still have the *mod_revisions* that they had at *now*. An absent key has 0."""
+        earlier_count = len(self._conditions)
+        for key, mod_revision in mod_revisions.items():
+            revisions = (mod_revision,)
             earlier = self._key_conditions.get((bucket, key))
             if earlier is None:
                 condition = self._key_conditions[bucket, key] = AtRevision(bucket, key, revisions)
@@ -232,11 +255,46 @@ class TransactionBuffer:
             elif earlier.revisions != revisions:
                 # Revalidation can miss this change: a key that was absent at first may be deleted again by then.
                 raise self._conflict(earlier)
-            self._stored_ttls[bucket, key] = inf if entry is None else entry.ttl
         # A key that has not been modified since the read point needs no revalidation.
-        if [key for key, entry in found.items() if entry is None or entry.mod_revision > self._read_point[0]]:
+        if [revision for revision in mod_revisions.values() if not 0 < revision <= self._read_point[0]]:
             self._advance_read_point(now, earlier_count)
-        return found
+
+    def preview(
+        self, key: bytes, operations: Sequence[Operation], elements: Sequence[bytes] | None = None
+    ) -> tuple[CommandResult, ...]:
+        """Return the results that *operations* on *key* would have after the transaction's writes so far.
+
+        This counts as a read of the whole key. To commit the operations, also pass them to ``add_operations``. They
+        must not depend on time or randomness, because the commit runs them again.
+
+        Args:
+            elements: the only elements of the collection that the results depend on, if known.
+
+        Raises:
+            CommandFailed: one of the operations fails, or an earlier operation on the key does.
+            Conflict: a key or range that was read earlier has changed.
+        """
+        self.check_open()
+        return self._preview(operations[0].bucket, key, operations, elements).results
+
+    def _preview(
+        self, bucket: bytes, key: bytes, operations: Sequence[Operation], elements: Sequence[bytes] | None
+    ) -> Preview:
+        is_cleared = bucket in self._cleared
+        earlier = [*self._plain_writes(bucket, key), *self._pending.select(bucket, key, elements)]
+        query = PreviewQuery(bucket, key, (*[Clear(bucket)] * is_cleared, *earlier, *operations), len(operations))
+        preview = self._query_at(query, self._read_point)
+        if not is_cleared:
+            self._note_read(bucket, {key: preview.mod_revision}, preview.read_point)
+        if preview.results and isinstance(failure := preview.results[0], FailureResult):
+            raise command_failed(failure.code, failure.message)
+        return preview
+
+    def _plain_writes(self, bucket: bytes, key: bytes) -> list[Operation]:
+        """Return the operation that commits the entry of *key* in ``_writes`` or ``_new_ttls``, if there is one."""
+        if key in self._writes.get(bucket, ()):
+            return list(build_operations({bucket: {key: self._writes[bucket][key]}}))
+        return [Expire(bucket, key, self._new_ttls[bucket, key])] if (bucket, key) in self._new_ttls else []
 
     def _ttl(self, bucket: bytes, key: bytes) -> float | None:
         pending = self._writes.get(bucket, {}).get(key)
@@ -247,6 +305,8 @@ class TransactionBuffer:
 
     def _with_own_writes(self, bucket: bytes, key: bytes, stored: KeyValue | None) -> KeyValue | None:
         """Return the entry of *key* after applying the transaction's writes to its *stored* entry."""
+        if self._pending.has_key(bucket, key):
+            return EntryQuery(bucket, (key,)).decode_result(self._preview(bucket, key, (), None).entry)[0]
         writes = self._writes.get(bucket, {})
         if key not in writes:
             if stored is None or (bucket, key) not in self._new_ttls:
@@ -282,7 +342,7 @@ class TransactionBuffer:
         high = stop if high is None or (stop is not None and stop < high) else high
         if limit == 0 or (high is not None and low >= high):
             return []
-        writes = {key: pending for key, pending in self._writes.get(bucket, {}).items() if _in_range(key, low, high)}
+        writes = [key for key in self._written_keys(bucket) if _in_range(key, low, high)]
         # Fetch extra entries, because each buffered write may hide a stored key.
         fetch_limit = KEYS_MAX + 1 if limit is None else min(limit + len(writes), KEYS_MAX + 1)
         if bucket in self._cleared:
@@ -364,7 +424,7 @@ class TransactionBuffer:
         The arguments are those of ``SetWithOptions``, already validated.
         """
         value = check_value(value, self._backend.value_bytes_max)
-        if keep_ttl:
+        if keep_ttl and not self._pending.has_key(bucket, key):
             # If the transaction has already changed the key's TTL, keep that one instead of the stored one.
             writes = self._writes.get(bucket, {})
             if key in writes:
@@ -383,6 +443,8 @@ class TransactionBuffer:
         pending = self._writes.get(bucket, {}).get(key)
         if ttl == 0:
             self.delete(bucket, key)
+        elif self._pending.has_key(bucket, key):
+            self.add_operations((Expire(bucket, key, ttl),), key)
         elif pending is not None:
             self._write(bucket, key, PendingPut(pending.value, ttl, keep_ttl=False))
         else:
@@ -395,9 +457,37 @@ class TransactionBuffer:
         new_ttls = {bucket_key: ttl for bucket_key, ttl in self._new_ttls.items() if bucket_key[0] != bucket}
         replaced = len(self._writes.pop(bucket, ())) + len(self._new_ttls) - len(new_ttls) + (bucket in self._cleared)
         self._new_ttls, self._cleared[bucket] = new_ttls, None
-        self._count_writes(1 - replaced)
+        self._count_writes(1 - replaced - self._pending.discard_bucket(bucket))
+
+    def add_operations(
+        self, operations: Sequence[Operation], key: bytes | None = None, elements: Sequence[bytes] | None = None
+    ) -> None:
+        """Buffer *operations*, without reading anything. At commit they run in the order in which they were added.
+
+        An operation that fails at commit aborts the transaction, unless it fails with ``CompareFailed``.
+
+        Args:
+            key: the only key that the operations change, or None if they change no key. Later reads see the changes.
+            elements: the only elements of that key's collection that they change, if known. A read of other elements
+                then does not replay the operations.
+        """
+        self.check_open()
+        if self._write_count + len(operations) > KEYS_MAX:
+            raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys; each call on a collection counts")
+        bucket = operations[0].bucket
+        if key is not None:
+            for earlier in self._plain_writes(bucket, key):
+                self._pending.add(earlier, key)
+                self._writes.get(bucket, {}).pop(key, None)
+                self._new_ttls.pop((bucket, key), None)
+        for operation in operations:
+            self._pending.add(operation, key, elements)
+        self._count_writes(len(operations))
 
     def _write(self, bucket: bytes, key: bytes, pending: PendingPut | None) -> None:
+        if self._pending.has_key(bucket, key):
+            self.add_operations(list(build_operations({bucket: {key: pending}})), key)
+            return
         writes = self._writes.setdefault(bucket, {})
         is_new = key not in writes and (bucket, key) not in self._new_ttls
         self._new_ttls.pop((bucket, key), None)

@@ -26,16 +26,20 @@ from huton.kv.keyspace import (
     count_keys,
     get_entry,
     get_expiry,
+    get_record,
     get_value,
     list_buckets,
     record_kind,
+    record_revisions,
     record_value,
     remaining_ns,
     scan,
     scan_range,
 )
+from huton.kv.preview import Preview, try_operations
 from huton.kv.replies import decode_reply, encode_reply
-from huton.kv.transactions import first_unmet, is_too_large
+from huton.kv.scratch import ScratchState
+from huton.kv.transactions import AnyOperation, first_unmet, is_too_large
 from huton.kv.turns import contended_locks
 from huton.statemachine import StateReader
 
@@ -50,6 +54,7 @@ __all__ = [
     "EntryQuery",
     "Page",
     "PageQuery",
+    "PreviewQuery",
     "Query",
     "ReadContext",
     "ReadPoint",
@@ -401,6 +406,32 @@ class CallQuery(Query[Any], frozen=True, tag=15):
 
     def decode_result(self, data: bytes) -> Any:
         return decode_reply(data)
+
+
+class PreviewQuery(Query[Preview], frozen=True, tag=16):
+    """Run *operations* on *key* without storing their effects. Transactions use this query to read their own writes.
+
+    The result contains the results of the last *result_count* operations, or the key's entry if that count is 0.
+    """
+
+    since: ClassVar[int] = 3
+
+    bucket: BucketName
+    key: Key
+    operations: Annotated[tuple[AnyOperation, ...], AtMostKeysMax]
+    result_count: Revision
+
+    def evaluate(self, context: ReadContext) -> Preview:
+        state, scratch, bucket, key = context.state, ScratchState(context.state), self.bucket, self.key
+        results, entry = try_operations(bucket, self.operations, self.result_count, scratch), b""
+        if not self.result_count:
+            # A TTL that the operations have set starts at the commit, so none of it has elapsed.
+            keeps_ttl = get_expiry(scratch, bucket, key) == get_expiry(state, bucket, key)
+            now = context.now if keeps_ttl else state.cluster_time
+            entry = EntryQuery(bucket, (key,)).encode_result([get_entry(scratch, bucket, key, now)])
+        record = get_record(state, bucket, key)
+        mod_revision = 0 if record is None else record_revisions(record)[1]
+        return Preview((context.revision, state.cluster_time), mod_revision, results, entry)
 
 
 # ---------------------------------------------------------------------- remote clients

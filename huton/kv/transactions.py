@@ -37,7 +37,15 @@ from huton.kv.size_limit import EVICTED_KEYS_MAX, account_key
 from huton.kv.work import WorkMeter
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["TransactionCommand", "evaluate_reads", "evict_after", "first_unmet", "is_read_only", "is_too_large"]
+__all__ = [
+    "AnyOperation",
+    "TransactionCommand",
+    "evaluate_reads",
+    "evict_after",
+    "first_unmet",
+    "is_read_only",
+    "is_too_large",
+]
 
 EXPIRED_KEYS_MAX: int = KEYS_MAX
 """The maximum number of expired but still stored keys that a ``RangeUnchanged`` check skips.

@@ -1,0 +1,69 @@
+"""Run operations without storing their effects, so that an open transaction can read its own writes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from huton.errors import CommandFailed, InvalidRequest
+from huton.kv.calls import Call
+from huton.kv.declarations import Operation
+from huton.kv.limits import INTEGER_MAX, KEYS_MAX
+from huton.kv.results import CallResult, CommandResult, FailureResult, check_result_size
+from huton.kv.scratch import ScratchState
+from huton.kv.work import WorkMeter
+from huton.statemachine import ApplyContext
+
+__all__ = ["Preview", "try_operations"]
+
+
+class Preview(msgspec.Struct, frozen=True, array_like=True):
+    """The result of a ``PreviewQuery``.
+
+    Attributes:
+        read_point: the revision and the cluster time of the state that was read.
+        mod_revision: the stored key's revision, or 0 if the key is absent.
+        results: the requested results, or a single ``FailureResult`` if any operation failed.
+        entry: the key's entry after the operations, as ``EntryQuery`` encodes it. Empty if results were requested.
+    """
+
+    read_point: tuple[int, int]
+    mod_revision: int
+    results: tuple[CommandResult, ...]
+    entry: bytes
+
+
+def try_operations(
+    bucket: bytes, operations: Sequence[Operation], result_count: int, state: ScratchState
+) -> tuple[CommandResult, ...]:
+    """Apply *operations* to *state* at the revision 0, and return the last *result_count* results.
+
+    If an operation fails, return only its ``FailureResult``.
+
+    Raises:
+        InvalidRequest: an operation names a bucket other than *bucket*, or the operations have too many keys.
+    """
+    # The access policy checks only the bucket of the query.
+    if any(name != bucket for operation in operations for name in operation.buckets):
+        raise InvalidRequest("expected operations on a single bucket")
+    if sum([operation.key_count for operation in operations]) > KEYS_MAX:
+        raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys")
+    # The commit checks that the cluster supports the operations, so any data version is allowed here.
+    context, meter = ApplyContext(0, state.cluster_time, 0, INTEGER_MAX), WorkMeter()
+    results: list[CommandResult] = []
+    size = 0
+    try:
+        for position, operation in enumerate(operations):
+            result: CommandResult
+            if isinstance(operation, Call):
+                result = operation.execute(context, state, meter)
+            else:
+                result = operation.execute(context, state)
+            if position >= len(operations) - result_count:
+                size += len(result.reply) if isinstance(result, CallResult) else 0
+                check_result_size(size)
+                results.append(result)
+    except CommandFailed as error:
+        return (FailureResult(error.code, str(error)),)
+    return tuple(results)
