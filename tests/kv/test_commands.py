@@ -250,7 +250,8 @@ def test_released_versions_keep_their_commands_and_tags() -> None:
 
 
 def test_every_module_with_operations_is_loaded() -> None:
-    """The decoder does not know the operations of a module that ``huton.kv.values`` does not import."""
+    """huton does not know the operations and commands of a module that ``huton.kv.values`` does not import."""
     paths = Path(value_modules.__file__).parent.glob("*.py")
 
-    assert sorted(path.stem for path in paths if "(Operation, " in path.read_text()) == value_modules.__all__
+    declaring = [path.stem for path in paths if "(Operation, " in path.read_text() or "@command(" in path.read_text()]
+    assert sorted(declaring) == value_modules.__all__

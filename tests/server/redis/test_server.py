@@ -87,7 +87,7 @@ INVALID_COMMANDS = [
     (("GET",), "wrong number of arguments for 'get' command"),
     (("get", "a", "b"), "wrong number of arguments for 'get' command"),
     (("MSET", "a", "1", "b"), "wrong number of arguments for 'mset' command"),
-    (("HGET", "a", "b"), "unknown command 'HGET', with args beginning with: 'a' 'b'"),
+    (("HTTL", "a", "b"), "unknown command 'HTTL', with args beginning with: 'a' 'b'"),
     (("SET", "a", "1", "NX", "XX"), "syntax error"),
     (("SET", "a", "1", "SOON"), "syntax error"),
     (("SET", "", "1"), "400 bytes, got 0"),

@@ -292,7 +292,7 @@ async def test_unsupported_scripts_and_commands_get_explanatory_errors(tmp_path:
                     (lambda: client.eval("return 1", 0), "huton runs no Lua"),
                     (lambda: client.evalsha(client.script_load("return 1"), 0), "huton runs no Lua"),
                     (lambda: client.register_script("return 1")(), "huton runs no Lua"),
-                    (lambda: client.hset("a", "b", "c"), "huton has no hashes"),
+                    (lambda: client.setbit("a", 0, 1), "huton has no bitmaps"),
                     (lambda: client.lpush("a", "b"), "huton has no lists"),
                     (lambda: client.zadd("a", {"b": 1}), "huton has no sorted sets"),
                     (lambda: client.publish("a", "b"), "huton has no publish"),
