@@ -9,7 +9,6 @@ from huton.api.backend import linearizable_state, require_version, submit, submi
 from huton.errors import InvalidRequest, Overloaded
 from huton.kv import keyspace
 from huton.kv.arguments import SCAN_COUNT_MAX, parse_scan_options
-from huton.kv.command_table import CALLS_SINCE
 from huton.kv.commands import (
     Clear,
     Delete,
@@ -44,7 +43,7 @@ from huton.server.redis.command_spec import (
     read_key,
     read_keys,
 )
-from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX
+from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX, is_callable
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
 from huton.server.redis.watched_key import read_watched_key
@@ -217,7 +216,7 @@ async def rename_or_copy(session: RedisSession, command: Command) -> Reply:
     condition that the source is unchanged. The target gets the remaining TTL, so it may expire slightly later.
     """
     await require_version(session.backend, 1)
-    if session.backend.data_version >= CALLS_SINCE:
+    if is_callable(session, command):
         return await submit_call(session, command)
     name = command[0].upper()
     if name == b"COPY":

@@ -10,11 +10,14 @@ from typing import Final
 
 from huton.api.backend import linearizable_state, put
 from huton.errors import CompareFailed, Overloaded
-from huton.kv.commands import check_key
+from huton.kv.calls import Call
+from huton.kv.command_table import TABLE
+from huton.kv.commands import COMMAND_SINCE, check_key
 from huton.kv.keyspace import KeyValue, get_entry
 from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.redis.commands.expiry import change_expiry
 from huton.server.redis.numbers import add_float
+from huton.server.redis.resp import Command
 from huton.server.redis.session import RedisSession
 
 __all__ = [
@@ -24,6 +27,7 @@ __all__ = [
     "change_value",
     "get_and_delete",
     "get_and_expire",
+    "is_callable",
     "overwrite",
     "read_entry",
 ]
@@ -34,6 +38,12 @@ ATTEMPTS_MAX: Final = 1_000
 The limit is high for two reasons. With 100 clients on one key, only 1 attempt in 100 succeeds. And some client
 libraries fall back to an unconditional write after an error.
 """
+
+
+def is_callable(session: RedisSession, command: Command) -> bool:
+    """Return whether all members can execute *command* as a ``Call``, so that it needs no older implementation."""
+    row = TABLE.get(command[0].upper())
+    return row is not None and session.backend.data_version >= max(row.since, COMMAND_SINCE[Call])
 
 
 async def read_entry(session: RedisSession, key: bytes) -> KeyValue | None:

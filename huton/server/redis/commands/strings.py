@@ -8,7 +8,6 @@ from typing import Final
 
 from huton.api.backend import put, submit, submit_transaction, supports_transactions
 from huton.errors import CompareFailed, InvalidRequest, RemoteError
-from huton.kv.command_table import CALLS_SINCE
 from huton.kv.commands import (
     AddDecimal,
     Append,
@@ -46,7 +45,7 @@ from huton.server.redis.command_spec import (
 )
 from huton.server.redis.commands import legacy_cas
 from huton.server.redis.commands.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, SECOND_NS, parse_packed_ttl
-from huton.server.redis.commands.legacy_cas import change_value, read_entry
+from huton.server.redis.commands.legacy_cas import change_value, is_callable, read_entry
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
@@ -195,7 +194,7 @@ async def _put_if(
 async def _set_expired(session: RedisSession, command: Command, *, only_if: OnlyIf | None, get: bool) -> Reply:
     """Execute a SET whose expiry is in the past by deleting the key, so that the new value is never visible."""
     key = command[1]
-    if session.backend.data_version >= CALLS_SINCE:
+    if is_callable(session, command):
         return await submit_call(session, command)
     if only_if == "absent":
         value = await _read_value(session, key)

@@ -51,6 +51,7 @@ from huton.server.redis.command_spec import (
     alone,
     read_key,
 )
+from huton.server.redis.commands.legacy_cas import is_callable
 from huton.server.redis.commands.strings import get_reply
 from huton.server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
@@ -189,15 +190,9 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
 def _missing_feature(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> str | None:
     """Describe the first of the *queued* commands that the cluster is too old to run in a transaction, if any."""
     for _, command in queued:
-        if needs_call(command) and not _is_callable(session, command):
+        if needs_call(command) and not is_callable(session, command):
             return f"{command[0].upper().decode()} in transactions"
     return None
-
-
-def _is_callable(session: RedisSession, command: Command) -> bool:
-    """Return whether all members can execute *command* as a ``Call``."""
-    row = TABLE.get(command[0].upper())
-    return row is not None and row.since <= session.backend.data_version
 
 
 def _set_batch_replies(replies: list[Reply], parts: slice, batch: WriteBatch, _: None) -> None:
@@ -213,7 +208,7 @@ async def _execute_queued(session: RedisSession, action: CommandKind | LocalComm
     try:
         if isinstance(action, LocalCommand):
             return action.execute(session, command)
-        if isinstance(action, ReadCall) or (not isinstance(action, SetCommand) and _is_callable(session, command)):
+        if isinstance(action, ReadCall) or (not isinstance(action, SetCommand) and is_callable(session, command)):
             return await submit_call(session, command)
         return await _execute_with_operations(session, action, command)
     except RequestError as error:

@@ -8,6 +8,7 @@ from threading import Thread
 import pytest
 import redis
 
+from huton.kv.calls import Call
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers
@@ -62,7 +63,7 @@ async def test_invalid_rename_copy_and_move_are_rejected(tmp_path: Path, monkeyp
                         client.execute_command(*command.split())
                 client.set("a", 1)
                 assert client.pipeline().rename("a", "b").keys().rename("b", "a").execute() == [True, [b"b"], True]
-                monkeypatch.setattr("huton.server.redis.commands.keys.CALLS_SINCE", DATA_VERSION + 1)
+                monkeypatch.setitem(COMMAND_SINCE, Call, DATA_VERSION + 1)
                 monkeypatch.setitem(COMMAND_SINCE, TransactionCommand, DATA_VERSION + 1)
                 for act in (client.rename, client.renamenx, client.copy):
                     with pytest.raises(redis.ResponseError, match="upgrade"):

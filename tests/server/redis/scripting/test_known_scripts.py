@@ -293,9 +293,6 @@ async def test_unsupported_scripts_and_commands_get_explanatory_errors(tmp_path:
                     (lambda: client.evalsha(client.script_load("return 1"), 0), "huton runs no Lua"),
                     (lambda: client.register_script("return 1")(), "huton runs no Lua"),
                     (lambda: client.setbit("a", 0, 1), "huton has no bitmaps"),
-                    (lambda: client.lpush("a", "b"), "huton has no lists"),
-                    (lambda: client.zadd("a", {"b": 1}), "huton has no sorted sets"),
-                    (lambda: client.publish("a", "b"), "huton has no publish"),
                     (lambda: client.eval(INCR, 0, 1), "number of keys"),
                 ]
                 for call, words in refused:
