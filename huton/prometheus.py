@@ -71,12 +71,12 @@ class Collector:
         families = {up.name: up}
         for label, path in self._paths.items():
             fetched = self._fetch(label, path)
-            up.add_sample(up.name, {"data_dir": label}, bool(fetched))
+            up.add_sample(up.name, {"data_dir": label}, 1.0 if fetched else 0.0)
             for family in fetched:
                 samples, family.samples = family.samples, []
                 merged = families.setdefault(family.name, family)
                 for sample in samples:
-                    merged.add_sample(sample.name, {**sample.labels, "data_dir": label}, sample.value)
+                    merged.add_sample(sample.name, {**sample.labels, "data_dir": label}, float(sample.value))
         yield from families.values()
 
     def _fetch(self, label: str, path: Path) -> list[Metric]:
