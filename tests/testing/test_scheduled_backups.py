@@ -186,6 +186,7 @@ def test_member_with_a_wrong_clock_causes_no_gap_and_no_flood(monkeypatch: pytes
         await cluster.sleep(1.9 * INTERVAL_S)
 
         assert per_interval(directories["n1"]) == per_interval(directories["n2"]) == [1, 1]
+        assert {record.completed for record in await records(cluster)} == {4}
 
     run()
 
