@@ -101,6 +101,7 @@ if TYPE_CHECKING:
     from huton.errors import WrongIdentity as WrongIdentity
     from huton.errors import WrongProcess as WrongProcess
     from huton.errors import WrongThread as WrongThread
+    from huton.errors import WrongType as WrongType
     from huton.eventloop.thread_guard import Closed as Closed
     from huton.kv.buckets import BucketUsage as BucketUsage
     from huton.kv.machine import KeyValue as KeyValue
@@ -194,6 +195,7 @@ _HOMES = {
     "WrongIdentity": "huton.errors",
     "WrongProcess": "huton.errors",
     "WrongThread": "huton.errors",
+    "WrongType": "huton.errors",
     "connect": "huton.api.open",
     "open": "huton.api.open",
     "open_node": "huton.api.open",

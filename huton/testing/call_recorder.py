@@ -21,7 +21,6 @@ import attrs
 import trio
 import trio.testing
 
-import huton
 from huton import aio, sync
 from huton.api import iteration, memoize
 from huton.api.interrupt_cleanup import _GuardedExit
@@ -88,7 +87,8 @@ def record_calls() -> Iterator[None]:
 @cache
 def _api_classes() -> tuple[type, ...]:
     """Return the public classes that access the cluster, and their base classes."""
-    exported = [getattr(module, name) for module in (huton, aio, sync, iteration) for name in module.__all__]
+    package = sys.modules["huton"]  # An import would form a cycle, because the package exports huton.testing.
+    exported = [getattr(module, name) for module in (package, aio, sync, iteration) for name in module.__all__]
     return tuple(
         dict.fromkeys(
             base

@@ -555,7 +555,7 @@ HEAVY_IMPORTS: Final = ("trio", "lmdb", "h11", "click", "msgspec", "hypothesis")
         ("from huton.raft import Raft", ()),
         ("import huton.statemachine", ()),
         ("from huton.replica import Replica", ("msgspec",)),
-        ("import huton.sim.world", ("msgspec",)),
+        ("import huton.sim.world", ("trio", "msgspec")),
         ("import huton.storage.lmdb", ("lmdb", "msgspec")),
     ],
 )
@@ -586,8 +586,10 @@ def package_init_violations(tree: ast.Module) -> Iterator[str]:
                 yield f"{position(node)}: {ast.unparse(node)[:60]}"
 
 
-PACKAGES: Final = [path for path in MODULES if path.name == "__init__.py" and path.parent != PACKAGE]
-"""Every ``__init__.py`` except the top-level one, which needs two functions to load names lazily."""
+LAZY_PACKAGES: Final = (PACKAGE, PACKAGE / "contrib/django")
+"""The packages with their own function for loading names lazily. ``contrib`` may not use huton's private helper."""
+
+PACKAGES: Final = [path for path in MODULES if path.name == "__init__.py" and path.parent not in LAZY_PACKAGES]
 
 
 def test_a_package_holds_only_its_docstring_imports_and_all() -> None:
