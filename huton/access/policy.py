@@ -17,12 +17,15 @@ import attrs
 from huton.base.text import quote_bytes
 from huton.errors import PermissionDenied
 from huton.kv.backup_schedule import BackupCommand
+from huton.kv.calls import Call
 from huton.kv.commands import LockCommand, Operation, Sweep, TransactionCommand
 from huton.kv.conditions import LockHeld
 from huton.kv.declarations import LogCommand
+from huton.kv.patterns import compile_pattern
 from huton.kv.queries import BucketsQuery, ChangesQuery, Query, ReadContext, TransactionQuery, TurnsQuery
 from huton.kv.rate_limits import Hit
 from huton.kv.turns import TURN_PREFIX
+from huton.kv.values.messages import PUBLISH
 
 __all__ = [
     "DATA_ACCESS",
@@ -107,6 +110,9 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
 REDIS_RULES: Final[Mapping[bytes, Rule]] = {
     **dict.fromkeys(b"AUTH CLIENT COMMAND CONFIG ECHO HELLO HOST: INFO PING POST QUIT RESET TIME".split(), MONITOR),
     **dict.fromkeys(b"DISCARD EXEC MULTI SCRIPT UNWATCH WAIT".split(), READ),
+    **dict.fromkeys(b"PSUBSCRIBE PUNSUBSCRIBE SUBSCRIBE UNSUBSCRIBE".split(), READ),  # See ``check_subscription``.
+    b"PUBSUB": READ,  # The reply is filtered.
+    PUBLISH: WRITE_NAME,
     b"FLUSHALL": WRITE_ALL,
     b"SELECT": Rule(Role.MONITOR, Scope.BUCKET),
     b"WATCH": READ_BUCKET,
@@ -217,7 +223,7 @@ class Permissions:
         return self.role >= role and (self.buckets is None or bucket in self.buckets)
 
     def allows_name(self, role: Role, name: bytes) -> bool:
-        """Return whether the client has *role* for the lock, semaphore or rate limiter *name*."""
+        """Return whether the client has *role* for the lock, semaphore, rate limiter or channel *name*."""
         if self.role < role:
             return False
         # The locks on which transactions queue are named by a digest, and no write depends on them.
@@ -252,6 +258,15 @@ class Permissions:
                 f"and a slash, such as {example}"
             )
 
+    def check_subscription(self, name: bytes, *, is_pattern: bool) -> None:
+        """Check that the client may read the channel *name*, or every channel that the pattern *name* can match.
+
+        Raises:
+            PermissionDenied: the subscription is not allowed.
+        """
+        is_limited = is_pattern and self.buckets is not None
+        self.check(READ_NAME, "a subscription", compile_pattern(name).prefix if is_limited else name)
+
     def check_declared(self, request: object) -> None:
         """Check a decoded log command, condition or query, including each of its parts.
 
@@ -259,6 +274,9 @@ class Permissions:
             PermissionDenied: the request is not allowed.
         """
         rule, what = declaration_rule(type(request)), type(request).__name__
+        if isinstance(request, Call) and request.words[0].upper() == PUBLISH:
+            self.check(REDIS_RULES[PUBLISH], "PUBLISH", b"".join(request.words[1:2]))
+            return
         if isinstance(request, Operation):
             for bucket in request.buckets:
                 self.check(rule, what, bucket)

@@ -91,6 +91,11 @@ class ChangeHistory:
         self.compacted_revision = revision
         self.restore_count += 1
 
+    def get(self, number: int) -> ChangeRecord:
+        """Return the change with this *number*, which must still be in the history."""
+        segment = bisect_right(self._segment_starts, number) - 1
+        return self._segments[segment].get(number - self._segment_starts[segment])
+
     def batch(self, number: int) -> ChangeBatch:
         """Return the change with this *number*, and the later changes made by the same command.
 

@@ -29,7 +29,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from huton.kv.values.messages import MESSAGES_NAMESPACE
 from huton.replica.change_history import ChangeBatch, ChangeHistory
+from huton.replica.channels import ChannelIndex
 
 if TYPE_CHECKING:
     from huton.replica.contact import ContactTracker
@@ -239,6 +241,7 @@ class Watchers:
         cluster_id: the cluster that the revisions belong to, in hexadecimal; set by the driver.
         closed: whether the replica has stopped, so that there will be no more changes.
         batch_cache: a cache in which consumers share their decoded form of recent batches. They limit its size.
+        channels: the subscribers to published messages; see ``huton.replica.subscribers``.
     """
 
     def __init__(
@@ -253,6 +256,7 @@ class Watchers:
         self.cluster_id: str | None = None
         self.closed = False
         self.batch_cache: Final[dict[int, Any]] = {}
+        self.channels: Final = ChannelIndex()
         self._history = history
         self._get_revision = revision
         self._progress_interval_ns = progress_notify_interval_ns
@@ -409,7 +413,9 @@ class Watchers:
                 if revision != last:
                     first, last = number, revision
                 lengths = self._namespaces.get(namespace)
-                if lengths is not None:
+                if lengths is not None and namespace == MESSAGES_NAMESPACE:
+                    self.channels.deliver(history.get(number))
+                elif lengths is not None:
                     _enqueue_matching(first, end, key, lengths)
         self._next, self._restore_count = end, history.restore_count
         self.revision = self._get_revision()

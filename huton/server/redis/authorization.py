@@ -20,8 +20,8 @@ def authorize_command(session: RedisSession, command: Command) -> None:
     spec = COMMANDS.get(name)
     if spec is None or (name == b"SELECT" and len(command) != 2):
         return
-    # Inside MULTI, a command will run in the bucket of the last queued SELECT.
-    bucket = command[1] if name == b"SELECT" else session.queued_bucket or session.bucket
+    # Inside MULTI, a command will run in the bucket of the last queued SELECT. PUBLISH has a channel instead.
+    bucket = command[1] if name in (b"SELECT", b"PUBLISH") else session.queued_bucket or session.bucket
     session.permissions.check(redis_rule(name, spec.flags), name.decode(), bucket)
     if name == b"SELECT" and session.queue is not None:
         session.queued_bucket = bucket

@@ -20,7 +20,15 @@ from huton.server.redis.command_spec import (
     Dispatch,
     LocalCommand,
 )
-from huton.server.redis.commands import connection, expiry, info, keys, strings, transactions  # noqa: F401  # registers
+from huton.server.redis.commands import (  # noqa: F401  # registers
+    connection,
+    expiry,
+    info,
+    keys,
+    pubsub,
+    strings,
+    transactions,
+)
 from huton.server.redis.commands.unsupported import unsupported_hint
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.scripting import known_scripts  # noqa: F401  # registers

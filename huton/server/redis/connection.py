@@ -26,6 +26,7 @@ from huton.errors import RequestError
 from huton.server.redis.authorization import authorize_command
 from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCall, ReadCommand, SetCommand, WriteCommand
 from huton.server.redis.command_table import resolve_command
+from huton.server.redis.commands.pubsub import refuse_while_subscribed
 from huton.server.redis.commands.transactions import queue_command
 from huton.server.redis.resp import Command, CommandParser, ErrorReply, Reply, encode
 from huton.server.redis.session import RedisSession
@@ -103,11 +104,13 @@ class RedisConnection:
     def allows_fast_path(self) -> bool:
         """Whether the next command may take the fast path for single GET and SET commands.
 
-        The connection must be authenticated and outside MULTI, and must have no pending or partly received command.
-        The client must be allowed to write to the selected bucket.
+        The connection must be authenticated, outside MULTI and not subscribed, and must have no pending or partly
+        received command. The client must be allowed to write to the selected bucket.
         """
         session, parser = self.session, self._parser
         if self._commands or session.queue is not None or not session.authenticated or session.closing:
+            return False
+        if session.subscriptions is not None:
             return False
         if session.permissions.name and not session.permissions.allows(Role.WRITE, session.bucket):
             return False
@@ -205,9 +208,16 @@ class RedisConnection:
         """Return a reply for *command* if it must not be executed now, otherwise None.
 
         An unauthenticated client gets a NOAUTH error. Inside MULTI, the command is queued for EXEC and the reply says
-        so.
+        so. A subscribed RESP2 client gets an error for most commands.
         """
         session = self.session
+        if session.subscriptions is not None:
+            # Send earlier messages first: after UNSUBSCRIBE or RESET, the client would mistake them for replies.
+            session.subscriptions.forward()
+            for piece in session.pop_messages():
+                self.queue_encoded_reply(piece)
+            if session.protocol == 2 and not isinstance(_resolve_or_error(session, command), RequestError):
+                return refuse_while_subscribed(command)
         if session.authenticated and session.queue is None:
             return None
         name = command[0].upper()

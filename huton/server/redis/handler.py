@@ -24,6 +24,7 @@ async def handle_connection(
     finally:
         fast_path.close()
         session.unwatch()
+        session.unsubscribe_all()
         session.transport = None
 
 

@@ -12,6 +12,7 @@ from huton.base.log_limiter import WRONG_PASSWORD
 from huton.kv.commands import check_bucket_name
 from huton.server.redis.resp import Reply, encode
 from huton.server.redis.server_state import ServerState
+from huton.server.redis.subscriptions import Subscriptions
 from huton.server.redis.transport import RedisTransport
 from huton.server.redis.watch_tracking import KeyWatch
 
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 __all__ = ["RedisSession"]
 
-MESSAGES_BYTES_MAX: Final = 8 << 20
+MESSAGES_BYTES_MAX: Final = 32 << 20
 """Maximum size of a client's pending push messages. A client that exceeds this size is disconnected, as in Redis."""
 
 DEFAULT_BUCKET: Final = b"0"
@@ -52,6 +53,7 @@ class RedisSession:
         transaction_aborted: whether a command was rejected while queueing.
         queued_bucket: the bucket of the last queued SELECT, if any; tracked only for named credentials.
         watched: the keys that the client watches with WATCH, indexed by bucket and key.
+        subscriptions: the channels and patterns that the client subscribes to, or None if there are none.
     """
 
     def __init__(self, server: ServerState, client_id: int, warn: Callable[[str, str], None] | None = None) -> None:
@@ -68,6 +70,7 @@ class RedisSession:
         self.wake: Callable[[], None] = _noop
         self.transport: RedisTransport | None = None
         self.watched: dict[tuple[bytes, bytes], KeyWatch] = {}
+        self.subscriptions: Subscriptions | None = None
         self._messages_bytes = 0
         self.reset()
 
@@ -75,6 +78,7 @@ class RedisSession:
         """Restore the state of a new connection."""
         self.protocol = 2
         self.discard_transaction()
+        self.unsubscribe_all()
         self.authenticated = not self.server.requires_auth
         self.permissions = DATA_ACCESS
         self.name = b""
@@ -98,6 +102,12 @@ class RedisSession:
         self.server.watches.remove(self.watched.values())
         self.watched = {}
 
+    def unsubscribe_all(self) -> None:
+        """End all subscriptions to channels and patterns."""
+        if self.subscriptions is not None:
+            self.subscriptions.close()
+            self.subscriptions = None
+
     def record_auth_failure(self) -> None:
         """Count and log a failed authentication attempt."""
         self.server.stats.wrong_passwords += 1
@@ -113,13 +123,17 @@ class RedisSession:
 
     def push_message(self, message: Reply) -> None:
         """Queue *message* to be sent between two replies. Disconnect the client if too many are pending."""
+        self.push_encoded(encode(message, self.protocol))
+
+    def push_encoded(self, pieces: list[bytes]) -> None:
+        """Like ``push_message``, for a message that is already encoded."""
         if self.closing:
             return
-        pieces = encode(message, self.protocol)
         self._messages_bytes += sum(map(len, pieces))
         if self.messages and self._messages_bytes > MESSAGES_BYTES_MAX:
             self.pop_messages()
             self.closing = True
+            self.warn("disconnected a Redis subscriber", "it reads its messages too slowly")
         else:
             self.messages += pieces
         self.wake()

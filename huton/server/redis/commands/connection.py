@@ -29,9 +29,7 @@ NAME_BYTES_MAX: Final = 256
 
 _NAME: Final = re.compile(rb"[!-~]*")
 
-_PLACEHOLDER_FIELDS: Final = (
-    "age=0 idle=0 sub=0 psub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0"
-)
+_PLACEHOLDER_FIELDS: Final = "age=0 idle=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0"
 """CLIENT INFO fields that huton does not track. redis-py before 6.4 fails if any is missing."""
 
 
@@ -40,6 +38,8 @@ def ping(session: RedisSession, command: Command) -> Reply:
     """Handle ``PING [message]``: reply with the message, or with PONG if there is none."""
     if len(command) > 2:
         raise InvalidRequest("wrong number of arguments for 'ping' command")
+    if session.subscriptions is not None and session.protocol == 2:
+        return [b"pong", command[1] if len(command) == 2 else b""]
     return command[1] if len(command) == 2 else "PONG"
 
 
@@ -124,6 +124,7 @@ def _authenticate(session: RedisSession, user: bytes, password: bytes) -> ErrorR
     password_matches = not server.requires_auth or (
         server.password is not None and hmac.compare_digest(password, server.password)
     )
+    before = session.permissions
     if named is not None and user == named.name.encode():
         session.permissions = named
     elif named is None and password_matches and user == DEFAULT_USER:
@@ -131,6 +132,8 @@ def _authenticate(session: RedisSession, user: bytes, password: bytes) -> ErrorR
     else:
         session.record_auth_failure()
         return ErrorReply("WRONGPASS invalid username-password pair or user is disabled.")
+    if session.permissions != before:
+        session.closing |= session.subscriptions is not None  # The subscriptions belong to the previous credential.
     session.authenticated = True
     return None
 
@@ -206,9 +209,11 @@ def client(session: RedisSession, command: Command) -> Reply:
             # Clients parse db as an integer and split the line at spaces.
             number = int(session.bucket) if session.bucket.isdigit() else -1
             bucket = quote_from_bytes(session.bucket, safe="")
+            subscriber = None if session.subscriptions is None else session.subscriptions.subscriber
+            channels, patterns = (0, 0) if subscriber is None else (len(subscriber.channels), len(subscriber.patterns))
             return (
                 f"id={session.client_id} name={session.name.decode()} db={number} bucket={bucket} "
-                f"resp={session.protocol} {library} {_PLACEHOLDER_FIELDS}\n"
+                f"resp={session.protocol} {library} sub={channels} psub={patterns} {_PLACEHOLDER_FIELDS}\n"
             ).encode()
     return unknown_subcommand(command, "ID, GETNAME, SETNAME, SETINFO and INFO")
 

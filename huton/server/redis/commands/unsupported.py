@@ -30,9 +30,7 @@ UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
     "huton has no streams: use sortable keys, such as log:000017, and read them with SCAN": (
         "XACK XADD XAUTOCLAIM XCLAIM XDEL XGROUP XINFO XLEN XPENDING XRANGE XREAD XREADGROUP XREVRANGE XSETID XTRIM"
     ),
-    "huton has no publish and subscribe: watch keys with bucket.watch in Python, over HTTP, or with huton watch": (
-        "PSUBSCRIBE PUBLISH PUBSUB PUNSUBSCRIBE SPUBLISH SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE"
-    ),
+    "huton has no shards: use PUBLISH and SUBSCRIBE": "SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     "huton runs no Lua: use WATCH, MULTI and EXEC, or node.transact in Python": (
         "EVALSHA_RO EVAL_RO FCALL FCALL_RO FUNCTION"
     ),

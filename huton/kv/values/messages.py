@@ -1,0 +1,34 @@
+"""PUBLISH. A message changes no record: it is a change event, which each member delivers as it applies the log."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from huton.kv.call_context import CallContext
+from huton.kv.command_table import NO_KEYS, Words, command
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
+from huton.kv.replies import Reply, command_error
+from huton.kv.work import BYTES_PER_UNIT
+
+__all__ = ["CHANNEL_BYTES_MAX", "MESSAGES_NAMESPACE", "PUBLISH"]
+
+PUBLISH: Final = b"PUBLISH"
+
+CHANNEL_BYTES_MAX: Final = KEY_BYTES_MAX
+"""The maximum length of a channel's name, and of a pattern."""
+
+MESSAGES_NAMESPACE: Final = b"messages".ljust(BUCKET_NAME_BYTES_MAX + 1)
+"""The namespace of the change events that carry messages. It is too long to be a bucket's name."""
+
+
+@command("pubsub", PUBLISH, 3, "Send a message to a channel", ("pubsub", "fast"), NO_KEYS)
+def publish(call: CallContext, words: Words) -> Reply:
+    """``PUBLISH channel message``: reply with 0. The Redis server replaces that with its node's subscriber count."""
+    _, channel, message = words
+    if len(channel) > CHANNEL_BYTES_MAX:
+        raise command_error(f"expected a channel of at most {CHANNEL_BYTES_MAX} bytes, got {len(channel)}")
+    call.environment.meter.spend(1 + len(message) // BYTES_PER_UNIT)
+    context = call.environment.context
+    # An empty message is recorded as None, because empty bytes mean that the buffer has omitted the message.
+    context.changes.record(context.revision, "message", MESSAGES_NAMESPACE, channel, new=message or None, old=None)
+    return 0

@@ -1,0 +1,87 @@
+"""Find the subscribers of each published message; see ``huton.replica.subscribers``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple, Protocol
+
+from huton.kv.patterns import GlobPattern, compile_pattern
+from huton.statemachine import OMITTED, ChangeRecord
+
+__all__ = ["ChannelIndex", "Publication", "Receiver"]
+
+
+class Publication(NamedTuple):
+    """A message as a subscriber receives it.
+
+    Attributes:
+        revision: the revision of the command that published the message.
+        ordinal: the number of messages that the same command published earlier.
+        pattern: the pattern that matched the channel; None if the subscriber named the channel itself.
+    """
+
+    revision: int
+    ordinal: int
+    channel: bytes
+    data: bytes
+    pattern: bytes | None
+
+
+class Receiver(Protocol):
+    """The part of a ``Subscriber`` that the index uses."""
+
+    def receive(self, message: Publication, is_omitted: bool) -> None:
+        """Accept *message*. *is_omitted* says that the node did not keep the message's data."""
+        ...
+
+
+class ChannelIndex:
+    """The subscribers of one node.
+
+    Attributes:
+        by_channel, by_pattern: the subscribers of each channel and of each pattern that has any.
+    """
+
+    def __init__(self) -> None:
+        self.by_channel: Final[dict[bytes, dict[Receiver, None]]] = {}
+        self.by_pattern: Final[dict[bytes, dict[Receiver, None]]] = {}
+        self._globs: dict[bytes, GlobPattern] = {}
+        # The position of the last message.
+        self._revision = 0
+        self._ordinal = 0
+
+    def add(self, subscriber: Receiver, name: bytes, *, is_pattern: bool) -> None:
+        """Register *subscriber* for the channel or pattern *name*."""
+        (self.by_pattern if is_pattern else self.by_channel).setdefault(name, {})[subscriber] = None
+        if is_pattern and name not in self._globs:
+            self._globs[name] = compile_pattern(name)
+
+    def remove(self, subscriber: Receiver, name: bytes, *, is_pattern: bool) -> None:
+        """Undo ``add``."""
+        table = self.by_pattern if is_pattern else self.by_channel
+        del table[name][subscriber]
+        if not table[name]:
+            del table[name]
+            if is_pattern:
+                del self._globs[name]
+
+    def count(self, channel: bytes) -> int:
+        """Return the number of subscriptions that match *channel*."""
+        return sum([len(subscribers) for _, subscribers in self._matches(channel)])
+
+    def deliver(self, change: ChangeRecord) -> None:
+        """Pass the message in *change* to its subscribers. The caller passes all messages of a command, in order."""
+        self._ordinal = self._ordinal + 1 if change.revision == self._revision else 0
+        self._revision = change.revision
+        for pattern, subscribers in self._matches(change.key):
+            message = Publication(change.revision, self._ordinal, change.key, change.new or b"", pattern)
+            for subscriber in subscribers:
+                subscriber.receive(message, change.new == OMITTED)
+
+    def _matches(self, channel: bytes) -> Iterator[tuple[bytes | None, dict[Receiver, None]]]:
+        """Yield None with the subscribers of *channel* itself, then each matching pattern with its subscribers."""
+        if channel in self.by_channel:
+            yield None, self.by_channel[channel]
+        for pattern, glob in self._globs.items():
+            if glob.matches(channel):
+                yield pattern, self.by_pattern[pattern]

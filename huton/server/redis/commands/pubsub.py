@@ -1,0 +1,123 @@
+"""The Redis commands that subscribe to channels, and PUBSUB. PUBLISH is in ``huton.kv.values.messages``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from huton.access.policy import Role
+from huton.api.backend import linearizable_state, require_version
+from huton.errors import InvalidRequest, NoLeader, Overloaded
+from huton.kv.command_table import CALLS_SINCE
+from huton.kv.patterns import compile_pattern
+from huton.kv.values.messages import CHANNEL_BYTES_MAX
+from huton.server.redis.command_spec import CommandGroup, LocalCommand, alone
+from huton.server.redis.commands.connection import unknown_subcommand
+from huton.server.redis.resp import Command, EncodedReply, ErrorReply, Reply
+from huton.server.redis.session import RedisSession
+from huton.server.redis.subscriptions import Subscriptions, push_frame
+
+__all__ = ["refuse_while_subscribed"]
+
+PUBSUB: Final = CommandGroup("pubsub")
+FLAGS: Final = ("pubsub", "noscript", "loading", "stale")
+
+CHANNELS_MAX: Final = 100_000
+"""The maximum number of channels that one connection subscribes to."""
+
+PATTERNS_MAX: Final = 1_000
+"""The maximum number of patterns that one connection subscribes to. The node tests each message against each one."""
+
+SUBSCRIBED_MODE_COMMANDS: Final = frozenset(b"SUBSCRIBE PSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE PING QUIT RESET".split())
+"""The commands that a subscribed RESP2 client may send. It could not tell other replies from messages."""
+
+
+def refuse_while_subscribed(command: Command) -> ErrorReply | None:
+    """Return the error for a valid *command* that a subscribed RESP2 client may not send, or None if it may."""
+    if command[0].upper() in SUBSCRIBED_MODE_COMMANDS:
+        return None
+    return ErrorReply(
+        f"ERR Can't execute '{command[0].lower().decode()}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
+        "RESET are allowed in this context"
+    )
+
+
+@PUBSUB.register(b"SUBSCRIBE", alone, -2, "Receive the messages of channels", FLAGS, in_transaction=False)
+@PUBSUB.register(b"PSUBSCRIBE", alone, -2, "Receive the messages of matching channels", FLAGS, in_transaction=False)
+async def subscribe(session: RedisSession, command: Command) -> Reply:
+    """Handle ``SUBSCRIBE channel ...`` and ``PSUBSCRIBE pattern ...``, with one confirmation for each name."""
+    kind, names = command[0].lower(), command[1:]
+    is_pattern = kind == b"psubscribe"
+    _check_limits(session, names, is_pattern=is_pattern)
+    for name in names if session.permissions.name else ():
+        session.permissions.check_subscription(name, is_pattern=is_pattern)
+    try:
+        # Otherwise a member that lags would deliver messages from before the subscription.
+        await linearizable_state(session.backend)
+    except (NoLeader, Overloaded):
+        # Clients assume that SUBSCRIBE has succeeded, and subscribe again only after they reconnect.
+        session.closing = True
+        raise
+    await require_version(session.backend, CALLS_SINCE)
+    if session.closing:
+        raise NoLeader("the connection is closing")
+    subscriptions = session.subscriptions = session.subscriptions or Subscriptions(session, session.server.backend)
+    pieces: list[bytes] = []
+    for name in names:
+        subscriptions.subscriber.subscribe(name, is_pattern=is_pattern)
+        pieces += push_frame((kind, name, subscriptions.count), session.protocol)
+    return EncodedReply(b"".join(pieces))
+
+
+def _check_limits(session: RedisSession, names: Command, *, is_pattern: bool) -> None:
+    noun, limit = ("pattern", PATTERNS_MAX) if is_pattern else ("channel", CHANNELS_MAX)
+    longest = max(map(len, names))
+    if longest > CHANNEL_BYTES_MAX:
+        raise InvalidRequest(f"expected a {noun} of at most {CHANNEL_BYTES_MAX} bytes, got {longest}")
+    current = _subscribed_names(session, is_pattern=is_pattern)
+    if len(current) + len({name for name in names if name not in current}) > limit:
+        raise InvalidRequest(f"a connection can subscribe to at most {limit} {noun}s")
+
+
+def _subscribed_names(session: RedisSession, *, is_pattern: bool) -> dict[bytes, None]:
+    if session.subscriptions is None:
+        return {}
+    subscriber = session.subscriptions.subscriber
+    return subscriber.patterns if is_pattern else subscriber.channels
+
+
+@PUBSUB.register(b"UNSUBSCRIBE", LocalCommand, -1, "Stop receiving the messages of channels", FLAGS)
+@PUBSUB.register(b"PUNSUBSCRIBE", LocalCommand, -1, "Stop receiving the messages of patterns", FLAGS)
+def unsubscribe(session: RedisSession, command: Command) -> Reply:
+    """Handle ``UNSUBSCRIBE [channel ...]`` and ``PUNSUBSCRIBE [pattern ...]``. No name means all of that kind."""
+    kind, subscriptions = command[0].lower(), session.subscriptions
+    is_pattern = kind == b"punsubscribe"
+    names: list[bytes | None] = [*(command[1:] or _subscribed_names(session, is_pattern=is_pattern))]
+    pieces: list[bytes] = []
+    for name in names or [None]:
+        if subscriptions is not None and name is not None:
+            subscriptions.subscriber.unsubscribe(name, is_pattern=is_pattern)
+        pieces += push_frame((kind, name, 0 if subscriptions is None else subscriptions.count), session.protocol)
+    if subscriptions is not None and not subscriptions.count:
+        session.unsubscribe_all()
+    return EncodedReply(b"".join(pieces))
+
+
+@PUBSUB.register(b"PUBSUB", LocalCommand, -2, "Describe the subscriptions on this node", FLAGS)
+def pubsub(session: RedisSession, command: Command) -> Reply:
+    """Handle ``PUBSUB CHANNELS [pattern]``, ``PUBSUB NUMSUB [channel ...]`` and ``PUBSUB NUMPAT``."""
+    index, subcommand, arguments = session.server.backend.watchers.channels, command[1].upper(), command[2:]
+    if subcommand == b"CHANNELS" and len(arguments) <= 1:
+        glob = compile_pattern(arguments[0] if arguments else b"*")
+        return [channel for channel in _readable(session, index.by_channel) if glob.matches(channel)]
+    if subcommand == b"NUMSUB":
+        counts = {channel: len(index.by_channel.get(channel, ())) for channel in _readable(session, arguments)}
+        return [item for channel in arguments for item in (channel, counts.get(channel, 0))]
+    if subcommand == b"NUMPAT" and not arguments:
+        return len(_readable(session, index.by_pattern))
+    return unknown_subcommand(command, "CHANNELS, NUMSUB and NUMPAT")
+
+
+def _readable(session: RedisSession, names: Iterable[bytes]) -> list[bytes]:
+    """Return those *names* that the client's credential allows it to read."""
+    return [name for name in names if session.permissions.allows_name(Role.READ, name)]

@@ -1,0 +1,104 @@
+"""PUBLISH, SUBSCRIBE and their relatives, on real sockets."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from huton.replica import subscribers
+from huton.server.redis import session
+from huton.server.redis.commands import pubsub
+from tests.access.harness import log_in, open_secured, resp
+from tests.server.harness import open_servers, read_until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+
+def frame(*items: str | int | None, kind: str = "*") -> bytes:
+    """Encode an array, or with the *kind* ``>`` a push frame."""
+    parts = [
+        f"${len(item)}\r\n{item}\r\n" if isinstance(item, str) else "$-1\r\n" if item is None else f":{item}\r\n"
+        for item in items
+    ]
+    return f"{kind}{len(items)}\r\n{''.join(parts)}".encode()
+
+
+async def expect(stream: trio.abc.Stream, commands: str, *replies: bytes) -> None:
+    """Send the inline *commands*, which are separated by semicolons, and check the bytes that arrive."""
+    await stream.send_all("".join(f"{command}\r\n" for command in commands.split(";") if command).encode())
+    assert await read_until(stream, b"".join(replies)) == b"".join(replies)
+
+
+async def test_subscribed_mode_in_resp2(tmp_path: Path) -> None:
+    async with open_servers(tmp_path) as servers, await servers.connect_resp() as a, await servers.connect_resp() as b:
+        await expect(a, "UNSUBSCRIBE", frame("unsubscribe", None, 0))
+        await expect(a, "SUBSCRIBE x y x", *[frame("subscribe", *item) for item in (("x", 1), ("y", 2), ("x", 2))])
+        await expect(a, "PSUBSCRIBE [xz]*;PING", frame("psubscribe", "[xz]*", 3), frame("pong", ""))
+        await a.send_all(b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n")
+        assert (await read_until(a, b"\r\n")).startswith(b"-ERR Can't execute 'get'")
+        await expect(
+            b, "PUBSUB CHANNELS;PUBSUB NUMSUB y z;PUBSUB NUMPAT", frame("x", "y"), frame("y", 1, "z", 0), b":1\r\n"
+        )
+        await expect(b, 'PUBLISH x "";PUBLISH w 1;MULTI;PUBLISH y 2;EXEC', b":2\r\n:0\r\n+OK\r\n+QUEUED\r\n", frame(1))
+        await expect(
+            a,
+            "UNSUBSCRIBE;RESET;PING",
+            frame("message", "x", ""),
+            frame("pmessage", "[xz]*", "x", ""),
+            frame("message", "y", "2"),
+            frame("unsubscribe", "x", 2),
+            frame("unsubscribe", "y", 1),
+            b"+RESET\r\n+PONG\r\n",
+        )
+        await expect(b, "PUBLISH x 1", b":0\r\n")
+        assert await servers.node.buckets() == []
+
+
+async def test_resp3_client_runs_commands_while_subscribed(tmp_path: Path) -> None:
+    """The client's own message follows the reply to PUBLISH, and precedes the confirmation of UNSUBSCRIBE."""
+    async with open_servers(tmp_path) as servers, await servers.connect_resp() as client:
+        await client.send_all(b"HELLO 3\r\n")
+        await read_until(client, b"*0\r\n")
+        await expect(
+            client,
+            "SUBSCRIBE x;PING;PUBLISH x 1;UNSUBSCRIBE",
+            frame("subscribe", "x", 1, kind=">"),
+            b"+PONG\r\n:1\r\n",
+            frame("message", "x", "1", kind=">"),
+            frame("unsubscribe", "x", 0, kind=">"),
+        )
+
+
+async def test_limits_are_refused_without_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pubsub, "PATTERNS_MAX", 1)
+    async with open_servers(tmp_path, max_value_bytes=1_000) as servers, await servers.connect_resp() as client:
+        for command, error in {
+            f"SUBSCRIBE a {'x' * 401}": "expected a channel of at most 400 bytes, got 401",
+            f"PUBLISH {'x' * 401} 1": "expected a channel of at most 400 bytes, got 401",
+            f"PUBLISH a {'x' * 1001}": "expected a value of at most 1000 bytes, got 1001",
+            "PSUBSCRIBE a b": "a connection can subscribe to at most 1 patterns",
+        }.items():
+            await expect(client, f"{command};PING", f"-ERR {error}\r\n+PONG\r\n".encode())
+
+
+@pytest.mark.parametrize("limit", [(subscribers, "QUEUED_BYTES_MAX"), (session, "MESSAGES_BYTES_MAX")])
+async def test_subscriber_that_would_miss_a_message_is_disconnected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str]
+) -> None:
+    monkeypatch.setattr(*limit, 10)
+    async with open_servers(tmp_path) as servers, await servers.connect_resp() as a, await servers.connect_resp() as b:
+        await expect(a, "SUBSCRIBE x", frame("subscribe", "x", 1))
+        await b.send_all(b"MULTI\r\nPUBLISH x 1\r\nPUBLISH x 2\r\nEXEC\r\nPUBLISH x 3\r\n")
+        assert await read_until(a) == b""
+
+
+async def test_limited_credential_uses_only_the_channels_of_its_buckets(tmp_path: Path) -> None:
+    async with open_secured(tmp_path) as servers, await log_in(servers, "read") as other:
+        await expect(other, "SUBSCRIBE own/a x", frame("subscribe", "own/a", 1), frame("subscribe", "x", 2))
+        denied = ["PUBLISH x 1", "SUBSCRIBE own/a x", "PSUBSCRIBE *", "PSUBSCRIBE own*", "PSUBSCRIBE [o]wn*/"]
+        assert [line[:7] for line in await resp(servers, "write-own", *denied)] == [b"-NOPERM"] * len(denied)
+        assert (await resp(servers, "read-own", "PUBLISH own/a 1"))[0].startswith(b"-NOPERM")
+        allowed = await resp(servers, "write-own", "PUBLISH own/a 1", "PUBSUB CHANNELS", "PSUBSCRIBE own/*")
+        assert allowed == (b":1\r\n" + frame("own/a") + frame("psubscribe", "own/*", 1)).splitlines()
