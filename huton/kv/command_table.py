@@ -10,14 +10,11 @@ the error messages of a released row. A new option must check ``CallContext.data
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import attrs
 
 from huton.kv.replies import Reply, command_error
-
-if TYPE_CHECKING:
-    from huton.kv.call_context import CallContext
 
 __all__ = [
     "ALL_KEYS",
@@ -44,7 +41,8 @@ CALLS_SINCE: Final = 9
 Words = Sequence[bytes]
 """A command's name and its arguments."""
 
-CommandFunction = Callable[["CallContext", Words], Reply]
+CommandFunction = Callable[[Any, Words], Reply]
+"""A command's implementation. Its first argument is a ``CallContext``, whose module imports this one."""
 
 F = TypeVar("F", bound=CommandFunction)
 

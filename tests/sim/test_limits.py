@@ -24,6 +24,11 @@ NOT_LOWERED: Final = {
     *("BUCKET_NAME_BYTES_MAX", "KEY_BYTES_MAX", "LOCK_NAME_BYTES_MAX", "LABEL_CHARACTERS_MAX", "VALUE_BYTES_MAX"),
     *("KEYS_MAX", "COMMAND_BYTES_MAX", "INTEGER_MAX", "FLOAT_BYTES_MAX", "EXPONENT_MAX", "PERMITS_MAX"),
     *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX"),
+    *("WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
+    # Limits that change replies, which the models do not predict. tests/kv/test_calls.py checks the refusals.
+    *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX", "SCAN_WHOLE_MAX"),
+    # A few long elements exceed these limits.
+    *("INLINE_BYTES_MAX", "RELEASE_RECORDS_MAX"),
     # Limits on plausible numbers in messages, which the fault "corrupt" exceeds.
     *("COUNTER_STEP_MAX", "ENTRIES_MISSED_MAX", "CLUSTER_TIME_MAX", "CLUSTER_TIME_STEP_MAX"),
     # Runs reach this limit without lowering it.
