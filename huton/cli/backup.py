@@ -119,7 +119,7 @@ def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[byt
 
 def _counted(chunks: Iterator[bytes], progress: Progress) -> Iterator[bytes]:
     """Yield *chunks* unchanged, and count the keys that they contain."""
-    from huton.kv.backup import BackupReader  # slow to import
+    from huton.kv.backup import BackupReader, count_keys_in  # slow to import
 
     pending: deque[bytes] = deque()
 
@@ -130,7 +130,7 @@ def _counted(chunks: Iterator[bytes], progress: Progress) -> Iterator[bytes]:
 
     with suppress(StorageError):  # The caller verifies the backup, and reports any damage.
         for record in BackupReader(open_chunks(remember())).records():
-            progress.advance(len(record[1]) if isinstance(record, tuple) else 0)
+            progress.advance(count_keys_in(record))
             while pending:
                 yield pending.popleft()
     yield from pending

@@ -3,28 +3,32 @@
 The format is independent of the on-disk state layout, so that all later versions can read it. docs/formats.md,
 "Backups", specifies it; tests/repository/test_formats_page.py checks the code against it.
 
-Version 1 of the format holds only keys. Version 2 adds *records*, each with a tag that says what kind of record it is.
-To back up something new, declare a ``TaggedRecord``, yield it from ``_iter_tagged_records``, and convert it in
-``restored_records``. A state without such records is written as version 1, so that older releases can read its backup.
+Version 1 of the format holds only strings. Version 2 adds *records*, each with a tag that says what kind of record it
+is. To back up something new, declare a ``TaggedRecord``, yield it from ``_iter_tagged_records``, and convert it in
+``restored_records``. A new ``CollectionType`` needs none of this. A state that has no such records, and has never held
+a collection, is written as version 1, so that older releases can read its backup.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import groupby, islice
 from struct import Struct
-from typing import BinaryIO, Final, TypeVar
+from typing import Annotated, BinaryIO, Final, TypeVar
 from zlib import crc32
 
 import msgspec
 
+import huton.kv.values  # noqa: F401  # registers the types of collections
 from huton.errors import CorruptRecord, FormatTooNew
-from huton.kv.field_types import BucketName, SizeLimit
+from huton.kv.field_types import BucketName, Key, Revision, SizeLimit
 from huton.kv.keyspace import (
     BUCKET_COUNT,
     LAST_BUCKET_NUMBER_KEY,
     NEXT_EXPIRY_KEY,
+    STRING_KIND,
+    TYPE_NAMES,
     bucket_key,
     bucket_prefix,
     expiry_key,
@@ -33,11 +37,16 @@ from huton.kv.keyspace import (
     pack_header,
     prefix_end,
     record_expiry,
+    record_kind,
     record_revisions,
     record_value,
     remaining_ns,
 )
+from huton.kv.scratch import ScratchState
 from huton.kv.size_limit import HAS_BACKLOG_KEY, limited_buckets, restored_account
+from huton.kv.trees.bulk import CollectionBuilder, Element, iter_elements, open_collection
+from huton.kv.trees.collection import COLLECTION_TYPES
+from huton.kv.trees.pages import LAST_NUMBER_KEY
 from huton.kv.ttl import pack_time
 from huton.statemachine import StateReader
 
@@ -46,8 +55,11 @@ __all__ = [
     "BackupReader",
     "BackupRecord",
     "BucketChunk",
+    "CollectionRecord",
+    "ElementsRecord",
     "SizeLimitRecord",
     "backup_blocks",
+    "count_keys_in",
     "iter_backup_records",
     "restored_records",
 ]
@@ -83,7 +95,7 @@ RECORD_OVERHEAD_BYTES: Final = 32
 """The bytes added to each record's key and value size when a block's size is compared with ``BLOCK_BYTES``."""
 
 BackupKey = tuple[bytes, bytes, int, int, int, int]
-"""One key in a backup: the key, its value, create_revision, mod_revision, version and remaining TTL.
+"""One string in a backup: the key, its value, create_revision, mod_revision, version and remaining TTL.
 
 The TTL is packed as in ``huton.kv.ttl``; 0 means no expiry.
 """
@@ -99,8 +111,34 @@ class SizeLimitRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     limit: SizeLimit
 
 
-TaggedRecord = SizeLimitRecord
-"""The kinds of records that a backup holds besides keys. Never reuse a tag, or change a released record's fields."""
+class CollectionRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=2):
+    """A key that holds a collection. The ``ElementsRecord`` objects that follow contain all its elements.
+
+    Attributes:
+        type_name: a name in ``huton.kv.keyspace.TYPE_NAMES``.
+        ttl: as in a ``BackupKey``.
+        lengths: the number of elements in each of the collection's trees.
+    """
+
+    bucket: BucketName
+    key: Key
+    type_name: str
+    create_revision: Revision
+    mod_revision: Revision
+    version: Revision
+    ttl: Annotated[int, msgspec.Meta(ge=0)]
+    metadata: bytes
+    lengths: list[Revision]
+
+
+class ElementsRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=3):
+    """The next elements of the collection that the last ``CollectionRecord`` describes."""
+
+    elements: list[Element]
+
+
+TaggedRecord = SizeLimitRecord | CollectionRecord | ElementsRecord
+"""The kinds of records that a backup holds besides strings. Never reuse a tag, or change a released record's fields."""
 
 BackupRecord = BucketChunk | TaggedRecord
 
@@ -125,7 +163,7 @@ def backup_blocks(
     """
     tagged = _iter_tagged_records(state)
     records = list(islice(tagged, BLOCK_RECORDS))
-    first_line = FIRST_LINE % (FORMAT_VERSION if records else 1)
+    first_line = FIRST_LINE % (FORMAT_VERSION if records or state.get(LAST_NUMBER_KEY) is not None else 1)
     checksum, count = crc32(first_line), 0
     block, checksum = _encode_block(checksum, HEADER_BLOCK, (revision, cluster_id, written_ns))
     yield first_line + block
@@ -133,29 +171,34 @@ def backup_blocks(
         block, checksum = _encode_block(checksum, RECORDS_BLOCK, records)
         yield block
         records = list(islice(tagged, BLOCK_RECORDS))
-    chunks: list[BucketChunk] = []
+    pending: list[BackupRecord] = []
     size = 0
-    for chunk, bytes_read in _iter_live_keys(state, cluster_time):
-        if chunk[1]:
-            chunks.append(chunk)
-            count += len(chunk[1])
+    for record, bytes_read in _iter_live_keys(state, cluster_time):
+        if not isinstance(record, tuple) or record[1]:
+            pending.append(record)
+            count += count_keys_in(record)
         # The size includes the expired keys that were skipped: reading a million of them in a row also takes time.
         size += bytes_read
         if size >= BLOCK_BYTES:
-            block, checksum = _encode_block(checksum, KEYS_BLOCK, chunks)
+            block, checksum = _encode_blocks(checksum, pending)
             yield block
-            chunks, size = [], 0
-    if chunks:
-        block, checksum = _encode_block(checksum, KEYS_BLOCK, chunks)
+            pending, size = [], 0
+    if pending:
+        block, checksum = _encode_blocks(checksum, pending)
         yield block
     yield _encode_block(checksum, END_BLOCK, (count,))[0]
+
+
+def count_keys_in(record: BackupRecord) -> int:
+    """Return the number of keys in *record*. A collection counts as one key."""
+    return len(record[1]) if isinstance(record, tuple) else int(isinstance(record, CollectionRecord))
 
 
 def iter_backup_records(state: StateReader) -> Iterator[BackupRecord]:
     """Yield what ``BackupReader.records`` would read from a backup of *state*."""
     yield from _iter_tagged_records(state)
-    for chunk, _ in _iter_live_keys(state, state.cluster_time):
-        yield chunk
+    for record, _ in _iter_live_keys(state, state.cluster_time):
+        yield record
 
 
 def _iter_tagged_records(state: StateReader) -> Iterator[TaggedRecord]:
@@ -163,10 +206,10 @@ def _iter_tagged_records(state: StateReader) -> Iterator[TaggedRecord]:
         yield SizeLimitRecord(bucket, limit)
 
 
-def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[BucketChunk, int]]:
-    """Yield the unexpired keys of *state* in batches. All keys in a batch belong to the same bucket.
+def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[BackupRecord, int]]:
+    """Yield the unexpired keys of *state* in order: strings in batches from one bucket, and collections as records.
 
-    Each batch comes with the number of bytes that were read to produce it.
+    Each item comes with the number of bytes that were read to produce it.
 
     Args:
         state: the state to read. It must not change during the iteration.
@@ -180,6 +223,12 @@ def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[Buc
         size = 0
         for key, record in state.scan(prefix, prefix_end(prefix)):
             if not is_expired(record, state.cluster_time):
+                if record_kind(record):
+                    if keys:
+                        yield (bucket, keys), size
+                        keys, size = [], 0
+                    yield from _iter_collection(state, bucket, key[skip:], record, cluster_time)
+                    continue
                 ttl = pack_time(remaining_ns(record_expiry(record), cluster_time))
                 keys.append((key[skip:], record_value(record), *record_revisions(record), ttl))
             size += len(key) + len(record) + RECORD_OVERHEAD_BYTES
@@ -188,6 +237,42 @@ def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[Buc
                 keys, size = [], 0
         if size:
             yield (bucket, keys), size
+
+
+def _iter_collection(
+    state: StateReader, bucket: bytes, key: bytes, record: bytes, cluster_time: int
+) -> Iterator[tuple[BackupRecord, int]]:
+    """Yield the backup records of the collection in *record*, each with the number of bytes read to produce it."""
+    collection = open_collection(state, record)
+    name, lengths = collection.type.name, [len(tree) for tree in collection.trees]
+    metadata = collection.type.backup_metadata(collection.metadata, cluster_time)
+    ttl = pack_time(remaining_ns(record_expiry(record), cluster_time))
+    head = CollectionRecord(bucket, key, name, *record_revisions(record), ttl, metadata, lengths)
+    yield head, len(key) + len(record) + RECORD_OVERHEAD_BYTES
+    start = 0
+    while start < sum(lengths):
+        if start:
+            collection = open_collection(state, record)  # This frees the pages of the previous batch.
+        elements: list[Element] = []
+        size = 0
+        for element in iter_elements(collection, start):
+            elements.append(element)
+            size += len(element[0]) + len(element[1]) + RECORD_OVERHEAD_BYTES
+            if size >= BLOCK_BYTES:
+                break
+        start += len(elements)
+        yield ElementsRecord(elements), size
+
+
+def _encode_blocks(checksum: int, records: list[BackupRecord]) -> tuple[bytes, int]:
+    """Like ``_encode_block``, for *records* of any kinds. The result has at least one block."""
+    if not records:
+        return _encode_block(checksum, KEYS_BLOCK, records)
+    blocks = []
+    for is_chunk, group in groupby(records, lambda record: isinstance(record, tuple)):
+        block, checksum = _encode_block(checksum, KEYS_BLOCK if is_chunk else RECORDS_BLOCK, list(group))
+        blocks.append(block)
+    return b"".join(blocks), checksum
 
 
 def _encode_block(previous_checksum: int, kind: int, content: object) -> tuple[bytes, int]:
@@ -239,33 +324,44 @@ class BackupReader:
         self.revision, self.cluster_id, self.written_ns = self._decode(_HEADER_DECODER, content)
 
     def chunks(self) -> Iterator[BucketChunk]:
-        """Yield all keys in batches, as ``records`` does, and skip the other records."""
+        """Yield all strings in batches, as ``records`` does, and skip collections and the other records."""
         return (record for record in self.records() if isinstance(record, tuple))
 
     def records(self) -> Iterator[BackupRecord]:
-        """Yield the tagged records, and all keys in batches. Each item is verified before it is yielded.
+        """Yield the tagged records, and all strings in batches. Each item is verified before it is yielded.
 
-        The keys are ordered by bucket and key.
+        The strings and collections are ordered by bucket and key.
         """
         count, last, last_limited = 0, (b"", b""), b""
+        elements = _ElementCheck([])
+        for record in self._decode_records():
+            keys: list[tuple[bytes, bytes]] = []
+            if isinstance(record, ElementsRecord):
+                is_valid = elements.accepts(record.elements)
+            elif elements.missing:
+                is_valid = False
+            elif isinstance(record, SizeLimitRecord):
+                is_valid, last_limited = record.bucket > last_limited, record.bucket
+            elif isinstance(record, CollectionRecord):
+                is_valid, elements = _is_valid_collection(record), _ElementCheck(record.lengths)
+                keys = [(record.bucket, record.key)]
+            else:
+                is_valid, keys = True, [(record[0], item[0]) for item in record[1]]
+            for position in keys:
+                is_valid, last = is_valid and position > last and all(position), position
+            if not is_valid:
+                raise self._malformed_error()
+            count += len(keys)
+            yield record
+        if count != self._count or elements.missing:
+            raise self._malformed_error()
+
+    def _decode_records(self) -> Iterator[BackupRecord]:
         for kind, content in self._read_data_blocks():
             if kind == RECORDS_BLOCK:
-                for record in self._decode(_RECORDS_DECODER, content):
-                    if record.bucket <= last_limited:
-                        raise self._malformed_error()
-                    last_limited = record.bucket
-                    yield record
-                continue
-            for bucket, keys in self._decode(_KEYS_DECODER, content):
-                for item in keys:
-                    position = bucket, item[0]
-                    if position <= last or not (bucket and item[0]):
-                        raise self._malformed_error()
-                    last = position
-                count += len(keys)
-                yield bucket, keys
-        if count != self._count:
-            raise self._malformed_error()
+                yield from self._decode(_RECORDS_DECODER, content)
+            else:
+                yield from self._decode(_KEYS_DECODER, content)
 
     def check(self) -> int:
         """Verify the rest of the backup and return its number of keys."""
@@ -317,6 +413,42 @@ class BackupReader:
         )
 
 
+def _is_valid_collection(record: CollectionRecord) -> bool:
+    """Return whether *record* fits its type.
+
+    Raises:
+        FormatTooNew: the type is unknown.
+    """
+    type = COLLECTION_TYPES.get(TYPE_NAMES.index(record.type_name)) if record.type_name in TYPE_NAMES else None
+    if type is None:
+        raise FormatTooNew(f"a collection of the type {record.type_name[:40]!r} requires a newer version of huton")
+    return len(record.lengths) == len(type.tree_classes) and (type.keeps_empty or any(record.lengths))
+
+
+class _ElementCheck:
+    """Checks the number and the order of a collection's elements, given the *lengths* of its trees."""
+
+    def __init__(self, lengths: list[int]) -> None:
+        # The number of elements that each unfinished tree still needs.
+        self.missing = [length for length in lengths if length]
+        self._last_key: bytes | None = None
+
+    def accepts(self, elements: list[Element]) -> bool:
+        """Return whether *elements* can be the collection's next elements."""
+        missing = self.missing
+        for key, _ in elements:
+            last = self._last_key
+            # In a tree that is ordered by position, all keys are empty.
+            if not missing or (last is not None and key <= last and last):
+                return False
+            missing[0] -= 1
+            self._last_key = key
+            if not missing[0]:
+                del missing[0]
+                self._last_key = None
+        return True
+
+
 # Convert a backup to the initial state of a restored cluster, in the layout of ``huton.kv.keyspace``.
 
 
@@ -330,34 +462,102 @@ def restored_records(records: Iterable[BackupRecord], data_version: int) -> Iter
         records: the contents of a backup. All chunks of one bucket must be consecutive.
         data_version: the data version to write; at least 2.
     """
-    number, count = 0, 0
-    name = prefix = earliest_expiry = b""
-    has_limits = False
+    state = _RestoredState(data_version)
     for record in records:
+        state.add(record)
+        yield from state.take_records()
+    state.finish()
+    yield from state.take_records()
+
+
+class _EmptyState:
+    """A ``StateReader`` without records."""
+
+    cluster_time = 0
+
+    def get(self, key: bytes) -> bytes | None:
+        return None
+
+    def get_cached(self, key: bytes) -> bytes | None:
+        return None
+
+    def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        return iter(())
+
+
+class _RestoredState:
+    """Converts backup records to state records."""
+
+    def __init__(self, data_version: int) -> None:
+        self._data_version = data_version
+        self._records: list[tuple[bytes, bytes]] = []
+        # The records that change during the restore, and are therefore written at its end.
+        self._final: dict[bytes, bytes] = {}
+        self._pages = ScratchState(_EmptyState())
+        self._bucket = self._prefix = b""
+        self._bucket_number = self._key_count = 0
+        self._collection: tuple[CollectionRecord, CollectionBuilder] | None = None
+
+    def add(self, record: BackupRecord) -> None:
         if isinstance(record, SizeLimitRecord):
-            has_limits = True
-            yield from restored_account(record.bucket, record.limit)
-            continue
-        bucket, keys = record
-        if bucket != name:
-            if count:
-                yield bucket_key(name), BUCKET_COUNT.pack(count) + prefix
-            name, number, count = bucket, number + 1, 0
-            prefix = numbered_prefix(number)
-        for key, value, create_revision, mod_revision, version, ttl in keys:
-            state_key = prefix + key
-            yield state_key, pack_header(create_revision, mod_revision, version, data_version, ttl) + value
-            if ttl:
-                expiry = expiry_key(ttl, state_key)
-                yield expiry, name
-                if not earliest_expiry or expiry[1:] < earliest_expiry:
-                    earliest_expiry = expiry[1:]
-        count += len(keys)
-    if count:
-        yield bucket_key(name), BUCKET_COUNT.pack(count) + prefix
-    if number:
-        yield LAST_BUCKET_NUMBER_KEY, number.to_bytes(8, "big")
-    if earliest_expiry:
-        yield NEXT_EXPIRY_KEY, earliest_expiry
-    if has_limits:
-        yield HAS_BACKLOG_KEY, b""
+            self._final[HAS_BACKLOG_KEY] = b""
+            self._records += restored_account(record.bucket, record.limit)
+        elif isinstance(record, CollectionRecord):
+            self._select_bucket(record.bucket)
+            self._final.setdefault(LAST_NUMBER_KEY, bytes(8))
+            tag = TYPE_NAMES.index(record.type_name)
+            self._collection = record, CollectionBuilder(self._pages, tag, record.lengths, record.metadata)
+            self._add_elements([])
+        elif isinstance(record, ElementsRecord):
+            self._add_elements(record.elements)
+        else:
+            self._select_bucket(record[0])
+            for item in record[1]:
+                self._add_key(item, STRING_KIND)
+
+    def take_records(self) -> list[tuple[bytes, bytes]]:
+        """Return the state records that were completed since the last call."""
+        records, self._records, pages = self._records, [], self._pages.changes
+        number = pages.pop(LAST_NUMBER_KEY, None)
+        records += [(key, value) for key, value in pages.items() if value is not None]
+        pages.clear()
+        if number is not None:
+            self._final[LAST_NUMBER_KEY] = pages[LAST_NUMBER_KEY] = number
+        return records
+
+    def finish(self) -> None:
+        self._finish_bucket()
+        self._records += self._final.items()
+
+    def _select_bucket(self, bucket: bytes) -> None:
+        if bucket != self._bucket:
+            self._finish_bucket()
+            self._bucket, self._bucket_number, self._key_count = bucket, self._bucket_number + 1, 0
+            self._prefix = numbered_prefix(self._bucket_number)
+            self._final[LAST_BUCKET_NUMBER_KEY] = self._bucket_number.to_bytes(8, "big")
+
+    def _finish_bucket(self) -> None:
+        if self._key_count:
+            self._records.append((bucket_key(self._bucket), BUCKET_COUNT.pack(self._key_count) + self._prefix))
+
+    def _add_elements(self, elements: list[Element]) -> None:
+        if self._collection is None:
+            return  # The collection is complete, so the reader has verified that there are no elements.
+        head, builder = self._collection
+        for key, value in elements:
+            builder.add(key, value)
+        if not builder.missing:
+            self._collection = None
+            item = head.key, builder.finish(), head.create_revision, head.mod_revision, head.version, head.ttl
+            self._add_key(item, TYPE_NAMES.index(head.type_name))
+
+    def _add_key(self, item: BackupKey, kind: int) -> None:
+        key, payload, create_revision, mod_revision, version, ttl = item
+        state_key = self._prefix + key
+        header = pack_header(create_revision, mod_revision, version, self._data_version, ttl, kind=kind)
+        self._records.append((state_key, header + payload))
+        self._key_count += 1
+        if ttl:
+            expiry = expiry_key(ttl, state_key)
+            self._records.append((expiry, self._bucket))
+            self._final[NEXT_EXPIRY_KEY] = min(self._final.get(NEXT_EXPIRY_KEY, expiry[1:]), expiry[1:])

@@ -37,7 +37,7 @@ from huton.kv.keyspace import (
 from huton.kv.limits import TTL_NS_MAX
 from huton.kv.results import BAD_COMMAND
 from huton.kv.size_limit import EVICTED_KEYS_MAX, SizeAccount, account_key, new_account
-from huton.kv.trees.pages import release_collection
+from huton.kv.trees.pages import LAST_NUMBER_KEY, release_collection
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
 from huton.statemachine import StateWriter
 from huton.statemachine.context import ApplyContext
@@ -154,6 +154,9 @@ class BucketWriter:
                 self.account.check_fits(key, size)
         if replaces and old is not None and record_kind(old):
             release_collection(self._state, old)
+        if self._state.get_cached(LAST_NUMBER_KEY) is None:
+            # A backup chooses its format by this record, before it has read any key.
+            self._state.put(LAST_NUMBER_KEY, bytes(8))
         self._write(key, old, kind, payload, expiry)
 
     def _write(self, key: bytes, old: bytes | None, kind: int, value: bytes, expiry: int) -> None:

@@ -36,6 +36,14 @@ class CollectionType(Generic[T]):
         self.keeps_empty = keeps_empty
         COLLECTION_TYPES[self.tag] = self  # type: ignore[assignment]  # the registry needs only the base class
 
+    def backup_metadata(self, metadata: bytes, cluster_time: int) -> bytes:
+        """Return the form in which a backup made at *cluster_time* holds a collection's *metadata*.
+
+        The clock of a restored cluster starts at 0. A type whose elements contain times must store them relative to an
+        offset in its metadata, and override this method to add *cluster_time* to that offset.
+        """
+        return metadata
+
 
 HASH: Final = CollectionType("hash", Tree)
 LIST: Final = CollectionType("list", Tree)

@@ -1,7 +1,7 @@
 """The records of a collection other than its root, and how their space is reclaimed.
 
     state key                               state value
-    "c"                                     u64: the last collection number assigned
+    "c"                                     u64: the last collection number assigned; the first collection creates it
     "c" number u64 "p" id u64               a ``Page``, as a MessagePack array
     "c" number u64 "l" id u64               a long value, or a long key without its first ``INLINE_BYTES_MAX`` bytes
     "c" number u64 "m" member               the member index (see ``huton.kv.trees.scored``): score, epoch u64
@@ -160,6 +160,12 @@ class PageStore:
         """Add a new *page*, and return its id."""
         id = self._next_id()
         self._pages[id] = self._dirty[id] = page
+        return id
+
+    def write_page(self, page: Page) -> int:
+        """Like ``add_page``, but write *page* at once, and do not keep it in memory."""
+        id = self._next_id()
+        self.state.put(self.page_key(id), _encode(page.fields()))
         return id
 
     def delete_page(self, id: int) -> None:
