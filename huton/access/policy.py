@@ -153,6 +153,7 @@ RPC_RULES: Final[Mapping[str, Rule]] = {
     "backup": READ_ALL,
     "session": WRITE,
     "turn": WRITE_NAME,
+    "element": WRITE_BUCKET,
     "settings": ADMIN,
     "add_member": ADMIN,
     "promote_member": ADMIN,

@@ -14,7 +14,7 @@ pass it to a backend. They do not know where the data is.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from random import Random  # noqa: TID251  # used only as a type
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from huton.kv.commands import Acquire
     from huton.statemachine import StateReader
 
-__all__ = ["Backend", "Cursor", "Membership", "NodeBackend", "Reader", "Snapshot", "TransactionBackend"]
+__all__ = ["Backend", "Cursor", "Membership", "NodeBackend", "PopWaiter", "Reader", "Snapshot", "TransactionBackend"]
 
 R = TypeVar("R")
 
@@ -139,6 +139,10 @@ class NodeBackend(Backend, Protocol):
         """Return an object that acquires a lock with *command*, renews it, and calls *on_lost* if the lock is lost."""
         ...
 
+    def new_waiter(self, bucket: bytes, keys: Sequence[bytes], kind: int) -> PopWaiter:
+        """Join the node's queues for *keys*, whose type has the tag *kind*. The node must belong to a cluster."""
+        ...
+
     def new_snapshot(self) -> Snapshot:
         """Return an empty ``Snapshot`` for a new ``View``, the public object for reads at one point in time.
 
@@ -159,6 +163,18 @@ class NodeBackend(Backend, Protocol):
     async def membership(self) -> Membership:
         """Return the object that changes the cluster's members and leader."""
         ...
+
+
+class PopWaiter(Protocol):
+    """A caller's place in the queue for a blocking pop. ``huton.api.waiters.Waiter`` documents the methods."""
+
+    is_expired: bool
+
+    async def wait_for_turn(self) -> bool: ...
+
+    def expire(self) -> None: ...
+
+    def close(self) -> None: ...
 
 
 class Membership(Protocol):

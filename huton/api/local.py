@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -19,6 +19,7 @@ from huton.api.replica_backend import LocalReplica, ReplicaBackend
 from huton.api.server_context import log
 from huton.api.status import MemberReport, NodeStatus
 from huton.api.status_builder import add_storage_metrics, build_member_reports, build_status, collect_metrics
+from huton.api.waiters import Waiter
 from huton.base.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
 from huton.errors import NoLeader, Overloaded
@@ -70,6 +71,9 @@ class InProcessBackend(ReplicaBackend, ABC):
 
     def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
         return local_lease(self.replica, TaskSleeper(self.replica, self.clock), command, on_lost)
+
+    def new_waiter(self, bucket: bytes, keys: Sequence[bytes], kind: int) -> Waiter:
+        return Waiter(self.replica, bucket, keys, kind)
 
     def new_snapshot(self) -> _LocalSnapshot:
         return _LocalSnapshot(self._core)

@@ -32,6 +32,7 @@ class HeldLocks:
     def __init__(self) -> None:
         self.turns: object = None
         self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
+        self._writes: dict[trio.Event, None] = {}
         self._closing = False
 
     def check_open(self) -> None:
@@ -53,6 +54,17 @@ class HeldLocks:
         if lease in self._leases:
             self._leases.pop(lease)[1].set()
 
+    def delay_close(self) -> Callable[[], None]:
+        """Make ``release_all`` wait for a background write too. Return the function to call when the write ends."""
+        done = trio.Event()
+        self._writes[done] = None
+
+        def finish() -> None:
+            del self._writes[done]
+            done.set()
+
+        return finish
+
     async def release_all(self, has_leader: Callable[[], object]) -> None:
         """Release all locks, even if the calling task is cancelled.
 
@@ -65,6 +77,8 @@ class HeldLocks:
         with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
             while self._leases and has_leader():
                 await next(iter(self._leases.values()))[1].wait()
+            while self._writes and has_leader():
+                await next(iter(self._writes)).wait()
 
 
 class TaskSleeper:

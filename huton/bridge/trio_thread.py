@@ -22,6 +22,7 @@ from typing import Final, Generic, ParamSpec, Protocol, TypeVar
 
 import trio
 
+from huton.api.blocking import on_discard
 from huton.api.simulation_hook import simulated_process
 from huton.base.fork_safety import check_fork
 from huton.bridge.call_queue import CallQueue
@@ -68,7 +69,7 @@ class LoopCall(Generic[T]):
             for.
     """
 
-    __slots__ = ("_error", "_function", "_result", "cancel_notes", "done", "scope", "wake")
+    __slots__ = ("_error", "_function", "_result", "_undo", "cancel_notes", "done", "scope", "wake")
 
     def __init__(self, function: Callable[[], Awaitable[T]], wake: Callable[[], object]) -> None:
         self.scope = trio.CancelScope()
@@ -77,11 +78,13 @@ class LoopCall(Generic[T]):
         self.wake = wake
         self._function = function
         self._result: T
+        self._undo: Callable[[], None] | None = None
         # The outcome if the loop stops before the call finishes.
         self._error: BaseException | None = Closed("this node is closed")
 
     async def run(self) -> None:
         """Run the function, store its outcome, and call ``finish``."""
+        on_discard.set(self._set_undo)
         try:
             with self.scope:
                 try:
@@ -98,6 +101,16 @@ class LoopCall(Generic[T]):
             self._error = error
         finally:
             self.finish()
+
+    def _set_undo(self, undo: Callable[[], None]) -> None:
+        self._undo = undo
+
+    def abandon(self) -> None:
+        """Cancel the call, or undo a pop that it has already completed. Call this in the trio thread."""
+        self.scope.cancel()
+        undo, self._undo = self._undo, None
+        if undo is not None:
+            undo()
 
     def finish(self) -> None:
         """Mark the call as done, and wake the caller."""
@@ -231,7 +244,7 @@ class TrioLoop:
 
     def cancel(self, call: LoopCall[T]) -> None:
         """Cancel *call*, whose caller has stopped waiting."""
-        self.call_soon(call.scope.cancel)
+        self.call_soon(call.abandon)
 
     # ------------------------------------------------------------------ internals
 

@@ -27,6 +27,7 @@ from huton.kv.keyspace import KeyValue
 from huton.kv.results import check_result_size
 from huton.kv.size_limit import has_backlog
 from huton.kv.transactions import evict_after
+from huton.kv.values.pops import PutBack
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
 __all__ = ["KeyValue", "KeyValueMachine"]
@@ -63,7 +64,7 @@ class KeyValueMachine:
         decoded = _decode(command)
         if context.version < _NEWEST_SINCE:
             check_version(decoded, context.version)
-        if isinstance(decoded, Call):
+        if isinstance(decoded, (Call, PutBack)):
             called = decoded.execute(context, state)
             evict_after(context, (decoded,), state)
             return _encode_result(called)

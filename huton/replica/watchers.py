@@ -241,6 +241,7 @@ class Watchers:
         cluster_id: the cluster that the revisions belong to, in hexadecimal; set by the driver.
         closed: whether the replica has stopped, so that there will be no more changes.
         batch_cache: a cache in which consumers share their decoded form of recent batches. They limit its size.
+        wait_queues: the queues in which callers wait for elements; see ``huton.api.waiters``.
         channels: the subscribers to published messages; see ``huton.replica.subscribers``.
     """
 
@@ -257,6 +258,7 @@ class Watchers:
         self.closed = False
         self.batch_cache: Final[dict[int, Any]] = {}
         self.channels: Final = ChannelIndex()
+        self.wait_queues: Final[dict[tuple[bytes, bytes, int], Any]] = {}
         self._history = history
         self._get_revision = revision
         self._progress_interval_ns = progress_notify_interval_ns
@@ -301,6 +303,10 @@ class Watchers:
         self._all[watcher] = None
         self._namespaces.setdefault(namespace, {}).setdefault(len(prefix), {}).setdefault(prefix, {})[watcher] = None
         return watcher
+
+    def new_signal(self) -> Watcher:
+        """Return a watcher that matches no change, so that only its ``wake`` method wakes it. It needs no removal."""
+        return Watcher(self._history, b"", b"")
 
     def remove(self, watcher: Watcher) -> None:
         """Unregister *watcher*. Idempotent."""

@@ -111,7 +111,7 @@ class SimulatedLoop(TrioLoop):
 
     def cancel(self, call: LoopCall[T]) -> None:
         with suppress(Closed):
-            self._schedule(call.scope.cancel)
+            self._schedule(call.abandon)
 
     def _check_process(self) -> None:
         if self._owner is not None and simulated_process.get() is not self._owner:

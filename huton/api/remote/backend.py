@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
@@ -15,6 +15,7 @@ from huton.api.lock_tasks import HeldLocks, TaskSleeper
 from huton.api.metrics import Metrics
 from huton.api.remote.connection import HANDLES_MIN_VERSION, RpcConnection
 from huton.api.remote.views import RpcSnapshot
+from huton.api.remote.waiters import RpcWaiter
 from huton.api.remote.watch import RpcCursor
 from huton.api.status import MemberReport, NodeStatus
 from huton.base.declined import DECLINED, Declined
@@ -128,6 +129,9 @@ class RpcBackend:
         self, bucket: bytes, prefix: bytes, since: int, *, previous: bool, cluster_id: str | None
     ) -> RpcCursor:
         return RpcCursor(self.connection, (bucket, prefix, previous), since, cluster_id)
+
+    def new_waiter(self, bucket: bytes, keys: Sequence[bytes], kind: int) -> RpcWaiter:
+        return RpcWaiter(self.connection, bucket, keys, kind)
 
     def new_snapshot(self) -> RpcSnapshot:
         return RpcSnapshot(self.connection)

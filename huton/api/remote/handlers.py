@@ -25,8 +25,10 @@ from huton.api.lock_lease import wait_until_available
 from huton.api.lock_tasks import TaskSleeper
 from huton.api.remote.local_clients import serve_http_client, wants_http
 from huton.api.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
+from huton.api.remote.waiters import ServedWaiter
 from huton.api.restricted import restrict_metrics
 from huton.api.server_context import NodeAdmin
+from huton.api.waiters import Waiter
 from huton.api.watch_cursor import KEEP_ALIVE_NS, WatchCursor
 from huton.base.fork_safety import close_in_children
 from huton.base.log_limiter import RateLimitedLog
@@ -40,7 +42,7 @@ from huton.errors import (
     RemoteError,
     ViewExpired,
 )
-from huton.kv.field_types import BucketName, LockName, LockToken, RangeBound, Revision
+from huton.kv.field_types import BucketName, Keys, LockName, LockToken, RangeBound, Revision
 from huton.kv.queries import ReadContext, decode_query
 from huton.node.backend import TaskBackend
 from huton.node.core import NodeCore
@@ -83,6 +85,7 @@ _WaitNs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_NS_MAX)]
 
 _lock_wait_decoder: Final = msgspec.msgpack.Decoder(tuple[LockName, LockToken, _WaitNs])
 _watch_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, BucketName, RangeBound, bool, WatchPosition, _WaitNs])
+_waiter_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, BucketName, Keys, int, bool, _WaitNs])
 _view_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Revision | None])
 _view_query_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, bytes])
 _backup_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Annotated[int, msgspec.Meta(ge=0)], bool])
@@ -167,7 +170,9 @@ class RpcConnectionState:
         self._watches: dict[bytes, _WatchState] = {}
         self._snapshots: dict[bytes, ReadSnapshot] = {}
         self._backups: dict[bytes, _BackupState] = {}
+        self._waiters: dict[bytes, ServedWaiter] = {}
         self.handlers: Final = {
+            "element": self._handle_element_wait,
             "turn": self._handle_lock_wait,
             "changes": self._handle_watch_poll,
             "view": self._handle_open_view,
@@ -178,7 +183,7 @@ class RpcConnectionState:
 
     async def close(self) -> None:
         """Close all watches, views and backups that the client left open when it disconnected."""
-        for handle in (*self._watches, *self._snapshots, *self._backups):
+        for handle in (*self._watches, *self._snapshots, *self._backups, *self._waiters):
             await self._close_handle(handle)
 
     async def _handle_close(self, arguments: bytes) -> bytes:
@@ -190,6 +195,8 @@ class RpcConnectionState:
 
     async def _close_handle(self, handle: bytes) -> None:
         watch, snapshot, backup = (table.pop(handle, None) for table in (self._watches, self._snapshots, self._backups))
+        if (waiter := self._waiters.pop(handle, None)) is not None:
+            waiter.close()
         if isinstance(watch, _WatchState):
             watch.poll_scope.cancel()
             watch.close()
@@ -214,6 +221,18 @@ class RpcConnectionState:
         with trio.move_on_after(wait_ns / 1e9):
             await wait_until_available(self._backend, TaskSleeper(self._backend, self._core.env.clock), name, token)
         return b""
+
+    # ------------------------------------------------------------------ blocking pops
+
+    async def _handle_element_wait(self, arguments: bytes) -> bytes:
+        """Reply with one byte once the client should attempt its pop, or with no byte if its wait time has passed."""
+        handle, bucket, keys, kind, is_expired, wait_ns = _waiter_decoder.decode(arguments)
+        self._permissions.check(rpc_rule("element"), "a blocking pop", bucket)
+        if handle not in self._waiters:
+            if len(self._waiters) >= HANDLES_MAX:
+                raise Overloaded(f"this client already has {HANDLES_MAX} blocking pops, which is the limit")
+            self._waiters[handle] = ServedWaiter(self._core, Waiter(self._backend, bucket, keys, kind))
+        return b"1" if await self._waiters[handle].poll(is_expired, wait_ns) else b""
 
     # ------------------------------------------------------------------ watches
 
@@ -303,7 +322,7 @@ INSPECTION_CONNECTIONS_MAX: Final = 64
 READ_ONLY_METHODS: Final = ("report",)
 """The async node methods that change nothing, and whose results any client may see."""
 
-SELF_CHECKED_METHODS: Final = ("changes", "turn")
+SELF_CHECKED_METHODS: Final = ("changes", "element", "turn")
 """The methods whose handlers check the client's permissions themselves, with a bucket or name from the arguments."""
 
 ADMIN_METHODS: Final = ("add_member", "promote_member", "remove_member", "replace_member", "transfer_leadership")

@@ -246,10 +246,21 @@ class StreamTransport:
             if not connected:
                 disconnected()
             await trio.sleep_forever()
+        if self._buffered_bytes < READ_AHEAD_BYTES_MAX and self._has_hung_up():
+            disconnected()
         result = results[0]
         if isinstance(result, Exception):
             raise result
         return result
+
+    def _has_hung_up(self) -> bool:
+        """Return whether the end of the client's input has arrived, even if trio has not noticed it yet."""
+        socket = self._polled_stream.socket
+        piece = None if socket is None else socket.receive(RECEIVE_BYTES)
+        if piece:
+            self._buffered.append(piece)
+            self._adjust_buffered_bytes(len(piece) + CHUNK_OVERHEAD_BYTES)
+        return piece == b""
 
     def _adjust_buffered_bytes(self, size: int) -> None:
         self._buffered_bytes += size

@@ -30,6 +30,7 @@ __all__ = [
     "STRING",
     "TRANSACTIONS",
     "WRITE",
+    "BlockingCommand",
     "CommandGroup",
     "CommandHandler",
     "CommandKind",
@@ -64,6 +65,16 @@ CommandHandler = Callable[[RedisSession, Command], Awaitable[Reply]]
 def alone(handler: CommandHandler) -> CommandHandler:
     """Declare a command that is never batched: it starts only after the earlier commands of its pipeline have ended."""
     return handler
+
+
+@attrs.frozen
+class BlockingCommand:
+    """A ``CommandHandler`` that may wait for a long time. The replies to earlier commands are sent before it starts."""
+
+    handler: CommandHandler
+
+    def __call__(self, session: RedisSession, command: Command) -> Awaitable[Reply]:
+        return self.handler(session, command)
 
 
 MakeReply = Callable[[Sequence[KeyValue | None]], Reply]
@@ -186,8 +197,8 @@ class CommandGroup:
         """Return a decorator that registers a function as the command *name*, and leaves the function unchanged.
 
         *kind* says how the command is executed, and determines the signature that the decorated function must have. It
-        is one of ``LocalCommand``, ``read_key``, ``read_keys``, ``WriteCommand``, ``alone`` and ``Dispatch``.
-        ``CommandSpec`` describes the other arguments.
+        is one of ``LocalCommand``, ``read_key``, ``read_keys``, ``WriteCommand``, ``alone``, ``BlockingCommand`` and
+        ``Dispatch``. ``CommandSpec`` describes the other arguments.
         """
 
         def decorate(function: F) -> F:

@@ -25,6 +25,7 @@ from huton.server.redis.commands import (  # noqa: F401  # registers
     expiry,
     info,
     keys,
+    pops,
     pubsub,
     strings,
     transactions,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from huton.eventloop.env import Clock
+from huton.server.redis.command_spec import BlockingCommand
 from huton.server.redis.connection import RedisConnection
 from huton.server.redis.fast_path import FastPath
 from huton.server.redis.pipeline import OrderedRunner, execute_run
@@ -23,6 +24,7 @@ async def handle_connection(
         return await _command_loop(connection, fast_path, clock, transport, in_order)
     finally:
         fast_path.close()
+        session.put_back_unsent()
         session.unwatch()
         session.unsubscribe_all()
         session.transport = None
@@ -40,6 +42,10 @@ async def _command_loop(
             if data and (fast_path_done := fast_path.receive(bytes(data))) is not None:
                 await fast_path_done
         while (run := connection.next_run(clock.now())) is not None:
+            if isinstance(run[0][0], BlockingCommand) and (earlier := connection.pop_output()):
+                await transport.send(earlier)
+                session.confirm_sent()
+                del earlier
             connection.queue_replies(await execute_run(session, run, in_order))
         if connection.protocol_error is not None:
             session.warn("Redis protocol error", connection.protocol_error)
@@ -48,6 +54,7 @@ async def _command_loop(
             replies = [*replies, *session.pop_messages()]
         if replies:
             await transport.send(replies)
+            session.confirm_sent()
         # Free the replies, which may be large, before waiting for the next command.
         del replies
     return True

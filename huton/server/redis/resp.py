@@ -25,6 +25,7 @@ __all__ = [
     "ARGUMENTS_MAX",
     "COMMAND_BYTES_MAX",
     "INLINE_BYTES_MAX",
+    "NO_REPLY",
     "OK",
     "Command",
     "CommandParser",
@@ -395,6 +396,9 @@ Reply = (
 """
 
 OK: Final = EncodedReply(b"+OK\r\n")
+
+NO_REPLY: Final = EncodedReply(b"")
+"""The reply to a command whose connection is closed instead of answered."""
 
 
 def encode(reply: Reply, protocol: int) -> list[bytes]:

@@ -8,6 +8,7 @@ connection also has a trio task, which performs only the operations that block; 
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
 from contextlib import closing
 from importlib.metadata import PackageNotFoundError, version
 from itertools import count
@@ -19,7 +20,8 @@ import trio
 from huton.api.server_context import ServerContext
 from huton.config import Address
 from huton.eventloop.coroutines import InTask, gather_in_order
-from huton.eventloop.env import Env
+from huton.eventloop.env import Clock, Env
+from huton.eventloop.reactor import Reactor
 from huton.server.common.lingering_close import close_gracefully
 from huton.server.common.listener import AUTH_TIMEOUT_S, ClientSlot, ConnectionStats, listen
 from huton.server.common.reply_budget import ReplyBudget, get_reply_budget
@@ -55,6 +57,7 @@ async def serve_resp(
     """
     stats = context.connection_stats.setdefault("redis", ConnectionStats())
     reply_budget = _ReactorReplyBudget(get_reply_budget())
+    timers = _Timers(env.clock, context.reactor)
     server = ServerState(
         context.reactor_backend,
         context.admin.status,
@@ -64,6 +67,7 @@ async def serve_resp(
         version=_version(),
         password=password,
         credentials=context.credentials,
+        call_later=timers.call_later,
     )
     client_ids = count(1)
     pipeline_budget = PipelineBudget()
@@ -81,19 +85,20 @@ async def serve_resp(
         if still_connected:
             await close_gracefully(stream)
 
-    await listen(
-        env,
-        address,
-        handle,
-        tls=tls,
-        stats=stats,
-        warning_log=context.warning_log,
-        connections_max=CONNECTIONS_MAX,
-        refusal=b"-ERR max number of clients reached\r\n",
-        # Without a password, a pooled connection may legitimately stay idle before its first command.
-        auth_timeout_s=AUTH_TIMEOUT_S if server.requires_auth else inf,
-        task_status=task_status,
-    )
+    with closing(timers):
+        await listen(
+            env,
+            address,
+            handle,
+            tls=tls,
+            stats=stats,
+            warning_log=context.warning_log,
+            connections_max=CONNECTIONS_MAX,
+            refusal=b"-ERR max number of clients reached\r\n",
+            # Without a password, a pooled connection may legitimately stay idle before its first command.
+            auth_timeout_s=AUTH_TIMEOUT_S if server.requires_auth else inf,
+            task_status=task_status,
+        )
 
 
 def _version() -> str:
@@ -101,6 +106,34 @@ def _version() -> str:
         return version("huton")
     except PackageNotFoundError:  # A checkout that is not installed.
         return "0.0.0"
+
+
+class _Timers:
+    """Calls functions in *reactor* (the node's I/O loop) after a delay on *clock*."""
+
+    def __init__(self, clock: Clock, reactor: Reactor) -> None:
+        self._clock = clock
+        self._reactor = reactor
+        self._pending: dict[trio.CancelScope, None] = {}
+
+    def call_later(self, delay_ns: int, callback: Callable[[], object]) -> Callable[[], object]:
+        """Call *callback* after *delay_ns*, and return a function that cancels the call."""
+        scope = trio.CancelScope()
+        self._pending[scope] = None
+        # A nursery would wrap the listener's errors, such as an address that is in use, in an exception group.
+        trio.lowlevel.spawn_system_task(self._wait, scope, self._clock.now() + delay_ns, callback)
+        return scope.cancel
+
+    async def _wait(self, scope: trio.CancelScope, deadline_ns: int, callback: Callable[[], object]) -> None:
+        with scope:
+            await self._clock.sleep_until(deadline_ns)
+            self._reactor.call_soon(callback)
+        del self._pending[scope]
+
+    def close(self) -> None:
+        """Cancel all pending calls."""
+        for scope in self._pending:
+            scope.cancel()
 
 
 class _ReactorReplyBudget:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
@@ -23,6 +23,7 @@ from huton.eventloop.env import Env
 from huton.kv.replies import error_text
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.tracebacks import clear_tracebacks
+from huton.server.redis.deliveries import CallLater, Deliveries
 from huton.server.redis.resp import ErrorReply
 from huton.server.redis.watch_tracking import KeyWatches
 
@@ -117,6 +118,18 @@ class ScanCursors:
         return position
 
 
+class Blocked(Protocol):
+    """A client in a blocking command; see ``huton.server.redis.blocked``."""
+
+    bucket: bytes
+
+    def unblock(self, *, error: bool) -> None: ...
+
+
+def _no_timers(_delay_ns: int, _callback: Callable[[], object]) -> Callable[[], object]:
+    raise NotImplementedError("this server was created without call_later")
+
+
 class ServerState:
     """State shared by all connections of one Redis server.
 
@@ -126,6 +139,9 @@ class ServerState:
         credentials: the named credentials, if the node has any.
         requires_auth: whether clients must authenticate.
         watches: the keys that connections are watching.
+        call_later: starts a timer.
+        blocked: the clients that are in a blocking command, by client id.
+        deliveries: puts back popped elements that do not reach their client.
     """
 
     def __init__(
@@ -139,6 +155,7 @@ class ServerState:
         version: str,
         password: str | None = None,
         credentials: Credentials | None = None,
+        call_later: CallLater = _no_timers,
     ) -> None:
         self.backend = backend
         self.status = status
@@ -150,6 +167,9 @@ class ServerState:
         self.random_bits = env.random.getrandbits
         self.cursors = ScanCursors(self.random_bits)
         self.watches = KeyWatches(backend)
+        self.call_later = call_later
+        self.blocked: dict[int, Blocked] = {}
+        self.deliveries = Deliveries(backend, call_later)
         self.started_ns = env.clock.now()
         self.stats = stats
         self.reply_budget = reply_budget

@@ -10,6 +10,7 @@ from huton.api.backend import ReadWriteBackend
 from huton.api.restricted import restrict_backend
 from huton.base.log_limiter import WRONG_PASSWORD
 from huton.kv.commands import check_bucket_name
+from huton.server.redis.deliveries import Delivery
 from huton.server.redis.resp import Reply, encode
 from huton.server.redis.server_state import ServerState
 from huton.server.redis.subscriptions import Subscriptions
@@ -46,6 +47,7 @@ class RedisSession:
         partial_command_bytes: the memory that a partly received command will need, if there is such a command.
         messages: encoded push messages that have not been sent yet.
         wake: wakes the connection handler so that it sends the push messages.
+        unsent_pops: the popped elements whose replies have not been sent yet.
         transport: the connection's transport, while its handler is running.
         queue: the (implementation, command) pairs queued since MULTI, or None outside a transaction. This and the next
             three attributes are managed by ``huton.server.redis.commands.transactions``.
@@ -68,6 +70,7 @@ class RedisSession:
         self.partial_command_bytes = 0
         self.messages: list[bytes] = []
         self.wake: Callable[[], None] = _noop
+        self.unsent_pops: list[Delivery] = []
         self.transport: RedisTransport | None = None
         self.watched: dict[tuple[bytes, bytes], KeyWatch] = {}
         self.subscriptions: Subscriptions | None = None
@@ -107,6 +110,16 @@ class RedisSession:
         if self.subscriptions is not None:
             self.subscriptions.close()
             self.subscriptions = None
+
+    def confirm_sent(self) -> None:
+        """Record that the replies to all pops so far have been sent."""
+        while self.unsent_pops:
+            self.server.deliveries.confirm(self.unsent_pops.pop())
+
+    def put_back_unsent(self) -> None:
+        """Undo the pops whose replies have not been sent, the latest first."""
+        while self.unsent_pops:
+            self.server.deliveries.put_back(self.unsent_pops.pop())
 
     def record_auth_failure(self) -> None:
         """Count and log a failed authentication attempt."""

@@ -62,7 +62,15 @@ def serve_redis(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
     """Serve Redis clients from the current process of *member*, as ``huton.server.redis.server`` does."""
     backend = _SimBackend(world, member)
     env = cast("Env", _Env(backend.clock, _Random(world, member)))
-    server = ServerState(backend, backend.status, env, ConnectionStats(), ReplyBudget(), version="simulated")
+    server = ServerState(
+        backend,
+        backend.status,
+        env,
+        ConnectionStats(),
+        ReplyBudget(),
+        version="simulated",
+        call_later=backend.call_later,
+    )
 
     def accept(sock: SimSocket) -> None:
         server.stats.accepted += 1
@@ -232,6 +240,12 @@ class _SimBackend:
         self.world.call_later(
             0, lambda: self.member.when_awake(act, source) if self.member.replica is not None else None
         )
+
+    def call_later(self, delay_ns: int, action: Callable[[], object]) -> Callable[[], object]:
+        """Call *action* after *delay_ns*, and return a function that cancels the call."""
+        pending = [action]
+        self.world.call_later(delay_ns, lambda: self.defer(lambda: pending and pending[0](), "timers"))
+        return pending.clear
 
     @property
     def data_version(self) -> int:

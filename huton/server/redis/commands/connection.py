@@ -185,10 +185,11 @@ def _checked_name(name: bytes) -> bytes:
 
 
 @CONNECTION.register(b"CLIENT", LocalCommand, -2, "Name or describe this connection", ADMIN)
-def client(session: RedisSession, command: Command) -> Reply:
+def client(session: RedisSession, command: Command) -> Reply:  # noqa: PLR0911  # one for each subcommand
     """Handle ``CLIENT``, which names or describes this connection.
 
-    The supported subcommands are ``ID``, ``GETNAME``, ``SETNAME name``, ``SETINFO attribute value`` and ``INFO``.
+    The supported subcommands are ``ID``, ``GETNAME``, ``SETNAME name``, ``SETINFO attribute value``, ``INFO`` and
+    ``UNBLOCK id [TIMEOUT | ERROR]``.
     """
     match [command[1].upper(), *command[2:]]:
         case [b"ID"]:
@@ -215,7 +216,21 @@ def client(session: RedisSession, command: Command) -> Reply:
                 f"id={session.client_id} name={session.name.decode()} db={number} bucket={bucket} "
                 f"resp={session.protocol} {library} sub={channels} psub={patterns} {_PLACEHOLDER_FIELDS}\n"
             ).encode()
-    return unknown_subcommand(command, "ID, GETNAME, SETNAME, SETINFO and INFO")
+        case [b"UNBLOCK", client_id, *reason] if len(reason) <= 1:
+            return _unblock(session, client_id, reason[0].upper() if reason else b"TIMEOUT")
+    return unknown_subcommand(command, "ID, GETNAME, SETNAME, SETINFO, INFO and UNBLOCK")
+
+
+def _unblock(session: RedisSession, client_id: bytes, reason: bytes) -> int:
+    """End the blocking command of another client of this node, and return 1 if there was such a command."""
+    if reason not in (b"TIMEOUT", b"ERROR"):
+        raise InvalidRequest("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    blocked = session.server.blocked.get(parse_integer(client_id))
+    # A client may interrupt only clients in buckets to which it may write.
+    if blocked is None or not session.permissions.allows(Role.WRITE, blocked.bucket):
+        return 0
+    blocked.unblock(error=reason == b"ERROR")
+    return 1
 
 
 def unknown_subcommand(command: Command, known: str) -> ErrorReply:

@@ -64,6 +64,7 @@ def _server_section(server: ServerState) -> Mapping[str, object]:
 def _clients_section(server: ServerState) -> Mapping[str, object]:
     return {
         "connected_clients": server.stats.connections,
+        "blocked_clients": len(server.blocked),
         "maxclients": server.stats.connections_max,
         "unread_reply_bytes": server.reply_budget.size,
     }

@@ -22,12 +22,10 @@ from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.replica import CommandSource
 from huton.replica.requests.writes import RetriedCommand
-from huton.server.redis.resp import EncodedReply, ErrorReply, Reply
+from huton.server.redis.resp import NO_REPLY, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 
 __all__ = ["run_held"]
-
-NO_REPLY: Final = EncodedReply(b"")
 
 HeldScript = Callable[[RedisSession, WriteBackend, Sequence[bytes], Sequence[bytes]], Awaitable[Reply]]
 """A script implementation that takes an extra argument: the backend that it must use for its write."""

@@ -1,0 +1,110 @@
+"""The blocking pops: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP, BZPOPMIN, BZPOPMAX and BZMPOP.
+
+A pop joins the node's queue for its keys (``huton.api.waiters``). Whenever it has a turn, it submits the command's
+function in ``huton.kv.values.pops``, which does not wait. Meanwhile the connection reads from its socket, so that it
+notices a client that hangs up.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from huton.api.backend import require_version
+from huton.api.waiters import Waiter
+from huton.errors import NoLeader
+from huton.eventloop.coroutines import call_when_done
+from huton.kv.command_table import TABLE
+from huton.kv.commands import decode_result, encode_command
+from huton.kv.replies import NULL_ARRAY, decode_reply
+from huton.kv.results import CallResult
+from huton.kv.values.pops import BLOCKING_POPS, find_popped, parse_blocking_pop
+from huton.replica import Overtaken
+from huton.replica.requests.writes import RetriedCommand
+from huton.server.redis.blocked import BlockedClient
+from huton.server.redis.calls import make_call
+from huton.server.redis.command_spec import BlockingCommand, CommandGroup
+from huton.server.redis.deliveries import Delivery
+from huton.server.redis.resp import Command, Reply
+from huton.server.redis.session import RedisSession
+
+__all__: list[str] = []
+
+
+async def blocking_pop(session: RedisSession, command: Command) -> Reply:
+    """Handle a blocking pop outside MULTI: reply with the first element that arrives, or with a null on timeout."""
+    pop = parse_blocking_pop(command)
+    await require_version(session.backend, TABLE[command[0].upper()].since)
+    waiter = Waiter(session.server.backend, session.bucket, pop.keys, pop.kind)
+    return await BlockedClient(session, waiter).run(_pop_in_turn(session, waiter, command), pop.timeout_ns)
+
+
+async def _pop_in_turn(session: RedisSession, waiter: Waiter, command: Command) -> Reply:
+    while await waiter.wait_for_turn():
+        is_last = waiter.is_expired
+        try:
+            reply = await _Attempt(session, waiter, command).run()
+        except Overtaken:
+            continue
+        if reply is not None:
+            return reply
+        if is_last:
+            break
+    return NULL_ARRAY
+
+
+class _Attempt:
+    """One write that tries to pop. If the client stops waiting first, the write's elements are put back."""
+
+    def __init__(self, session: RedisSession, waiter: Waiter, command: Command) -> None:
+        self._session = session
+        self._waiter = waiter
+        self._call = make_call(session, command)
+        self._outcome: Reply | Exception = None
+        self._is_done = self._is_abandoned = False
+
+    async def run(self) -> Reply:
+        """Return the reply to the command, or None if it popped nothing or the waiter was closed.
+
+        Raises:
+            RequestError: the command failed, or the node lost contact with its cluster. No element stays popped.
+        """
+        waiter = self._waiter
+        call_when_done(self._submit(), self._on_done)
+        try:
+            while not self._is_done and not waiter.is_closed:
+                await waiter.sleep()
+                if not (waiter.in_contact or self._is_done):
+                    raise NoLeader("this node lost contact with its cluster during a pop; the pop will be undone")
+        finally:
+            self._is_abandoned = True
+        if isinstance(self._outcome, Exception):
+            raise self._outcome
+        return self._outcome
+
+    async def _submit(self) -> Reply:
+        session, call = self._session, self._call
+        # An unknown outcome could hide a popped element, so the write is retried until its outcome is known.
+        result = decode_result(await session.backend.submit(RetriedCommand(partial(encode_command, call))))
+        assert isinstance(result, CallResult)
+        reply: Reply = decode_reply(result.reply)
+        popped = find_popped(call.words, reply)
+        if popped is None:
+            return None
+        delivery = Delivery(call.bucket, popped)
+        if self._is_abandoned or self._waiter.is_closed:
+            session.server.deliveries.put_back(delivery)
+            return None
+        session.unsent_pops.append(delivery)
+        return reply
+
+    def _on_done(self, outcome: Any) -> None:
+        self._outcome, self._is_done = outcome, True
+        self._waiter.wake()
+
+
+for _name in BLOCKING_POPS:
+    _row = TABLE[_name]
+    CommandGroup(_row.group).register(_name, BlockingCommand, _row.arity, _row.summary, _row.flags, _row.keys)(
+        blocking_pop
+    )
