@@ -10,6 +10,7 @@ A reply is a plain value that does not depend on the client's protocol:
     dict                flat array              map
     SetReply            array                   set
     PairsReply          flat array              array of pairs
+    KeyedReply          array of pairs          map
     FailureReply        error
 
 Replies are encoded as MessagePack, with an extension type for each class in this module.
@@ -30,6 +31,7 @@ __all__ = [
     "INVALID_ARGUMENT",
     "NULL_ARRAY",
     "FailureReply",
+    "KeyedReply",
     "NullArray",
     "PairsReply",
     "Reply",
@@ -79,6 +81,12 @@ class PairsReply(TaggedReply):
     value: Sequence[Sequence[Reply]]
 
 
+class KeyedReply(TaggedReply):
+    """The reply of XREAD. ``value`` is a list of lists that each hold a key and its data."""
+
+    value: Sequence[Sequence[Any]]
+
+
 class FailureReply(TaggedReply):
     """An error that does not undo the command's writes, as scripts need. ``value`` is a text from ``error_text``."""
 
@@ -90,7 +98,7 @@ NULL_ARRAY: Final = NullArray()
 
 Reply = bytes | int | float | str | None | TaggedReply | Sequence["Reply"] | Mapping[bytes, "Reply"]
 
-_EXTENSIONS: Final = (NullArray, SetReply, PairsReply, FailureReply)
+_EXTENSIONS: Final = (NullArray, SetReply, PairsReply, FailureReply, KeyedReply)
 """The classes, in the order of their extension codes. The codes are stored in results, so only append."""
 
 

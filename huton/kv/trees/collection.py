@@ -11,7 +11,7 @@ from huton.kv.trees.tree import Tree
 from huton.kv.work import WorkMeter
 from huton.statemachine import StateWriter
 
-__all__ = ["COLLECTION_TYPES", "HASH", "LIST", "SET", "SORTED_SET", "Collection", "CollectionType"]
+__all__ = ["COLLECTION_TYPES", "HASH", "LIST", "SET", "SORTED_SET", "STREAM", "Collection", "CollectionType"]
 
 T = TypeVar("T", bound=Tree)
 
@@ -49,6 +49,7 @@ HASH: Final = CollectionType("hash", Tree)
 LIST: Final = CollectionType("list", Tree)
 SET: Final = CollectionType("set", Tree)
 SORTED_SET: Final = CollectionType("zset", ScoredTree)
+STREAM: Final = CollectionType("stream", Tree, keeps_empty=True)
 
 
 class Collection:

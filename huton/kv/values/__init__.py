@@ -15,6 +15,7 @@ from huton.kv.values import (
     sets,
     sorted_set_algebra,
     sorted_sets,
+    streams,
     string_commands,
     strings,
 )
@@ -30,6 +31,7 @@ __all__ = [
     "sets",
     "sorted_set_algebra",
     "sorted_sets",
+    "streams",
     "string_commands",
     "strings",
 ]

@@ -27,6 +27,7 @@ from huton.server.redis.commands import (  # noqa: F401  # registers
     keys,
     pops,
     pubsub,
+    streams,
     strings,
     transactions,
 )

@@ -18,7 +18,7 @@ from typing import Final
 
 import attrs
 
-from huton.kv.replies import FailureReply, NullArray, PairsReply, SetReply, TaggedReply, format_double
+from huton.kv.replies import FailureReply, KeyedReply, NullArray, PairsReply, SetReply, TaggedReply, format_double
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 
 __all__ = [
@@ -450,6 +450,8 @@ def _encode_tagged(pieces: list[bytes], reply: TaggedReply, protocol: int) -> No
         _encode_into(pieces, ErrorReply(reply.value), protocol)
     elif isinstance(reply, PairsReply) and protocol == 2:
         _encode_into(pieces, [item for pair in reply.value for item in pair], protocol)
+    elif isinstance(reply, KeyedReply) and protocol == 3:
+        _encode_into(pieces, {pair[0]: pair[1] for pair in reply.value}, protocol)
     elif isinstance(reply, SetReply) and protocol == 3:
         pieces.append(b"~%d\r\n" % len(reply.value))
         for member in reply.value:

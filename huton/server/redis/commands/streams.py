@@ -1,0 +1,84 @@
+"""XREAD, which may wait for new entries. The other commands on streams need no handler of their own."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from huton.api.backend import WatchBackend, linearizable_state, require_version
+from huton.api.waiters import WAITED_KEYS_MAX
+from huton.errors import InvalidRequest
+from huton.kv.calls import evaluate_call
+from huton.kv.command_table import TABLE
+from huton.kv.keyspace import get_record
+from huton.kv.limits import check_key
+from huton.kv.replies import NULL_ARRAY
+from huton.kv.values.streams import ReadRequest, last_id, parse_read
+from huton.replica.watchers import Watcher
+from huton.server.redis.blocked import BlockedClient
+from huton.server.redis.calls import make_call
+from huton.server.redis.command_spec import BlockingCommand, CommandGroup
+from huton.server.redis.resp import Command, Reply
+from huton.server.redis.session import RedisSession
+
+__all__: list[str] = []
+
+_ROW = TABLE[b"XREAD"]
+
+
+@CommandGroup(_ROW.group).register(b"XREAD", BlockingCommand, _ROW.arity, _ROW.summary, _ROW.flags, _ROW.keys)
+async def read_streams(session: RedisSession, command: Command) -> Reply:
+    """Handle ``XREAD`` outside MULTI: with BLOCK, wait until one of the streams has an entry after its id."""
+    request, backend = parse_read(command), session.server.backend
+    await require_version(backend, _ROW.since)
+    state = await linearizable_state(backend)
+    reply: Reply = evaluate_call(make_call(session, command), state, backend.cluster_time)
+    if reply != NULL_ARRAY or request.timeout_ms is None:
+        await session.server.reply_budget.wait_turn()
+        return reply
+    if len(request.keys) > WAITED_KEYS_MAX:
+        raise InvalidRequest(f"expected at most {WAITED_KEYS_MAX:,} keys to wait for, got {len(request.keys):,}")
+    # From here on, "$" means the last id at the start of the wait.
+    ids = [
+        last_id(get_record(state, session.bucket, key)) if id == b"$" else id
+        for key, id in zip(request.keys, request.ids, strict=True)
+    ]
+    wait = _StreamWait(backend, session.bucket, request)
+    work = _read_when_changed(session, wait, [*command[: -len(ids)], *ids])
+    return await BlockedClient(session, wait).run(work, request.timeout_ms * 1_000_000)
+
+
+class _StreamWait:
+    """Wakes one reader when one of its keys changes. Unlike a pop, a read takes nothing away from other waiters."""
+
+    def __init__(self, backend: WatchBackend, bucket: bytes, request: ReadRequest) -> None:
+        self.is_expired = False
+        self.watchers = backend.watchers
+        self.signal = self.watchers.new_signal()
+        self._keys = [self.watchers.add(bucket, key) for key in [check_key(key) for key in request.keys]]
+        for watcher in self._keys:
+            watcher.wait(partial(self._on_change, watcher))
+
+    def _on_change(self, watcher: Watcher) -> None:
+        watcher.reset()
+        watcher.wait(partial(self._on_change, watcher))
+        self.signal.wake()
+
+    def expire(self) -> None:
+        self.is_expired = True
+        self.signal.wake()
+
+    def close(self) -> None:
+        while self._keys:
+            self.watchers.remove(self._keys.pop())
+
+
+async def _read_when_changed(session: RedisSession, wait: _StreamWait, command: Command) -> Reply:
+    backend = session.server.backend
+    while True:
+        await backend.wait_for_wakeup(wait.signal)
+        is_last = wait.is_expired
+        # Only a current copy proves that no entry has arrived. Without a quorum, the client gets an error.
+        state = await linearizable_state(backend) if is_last or not wait.watchers.in_contact else backend.state()
+        reply: Reply = evaluate_call(make_call(session, command), state, backend.cluster_time)
+        if reply != NULL_ARRAY or is_last:
+            return reply

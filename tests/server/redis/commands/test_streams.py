@@ -1,0 +1,134 @@
+"""The commands on streams."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+import redis
+import trio
+
+from huton.cli.agent_process import wait_for
+from tests.server.harness import in_thread, open_servers, read_until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+async def test_entries_are_appended_trimmed_and_read(tmp_path: Path, protocol: int) -> None:
+    def use(client: redis.Redis) -> None:
+        with client.pipeline() as transaction:
+            for number in range(200):
+                transaction.xadd("log", {"n": number}, maxlen=150)
+            ids = transaction.execute()
+        assert len(set(ids)) == 200
+        assert (client.xlen("log"), client.type("log")) == (150, b"stream")
+        assert client.xrevrange("log", count=1) == [(ids[-1], {b"n": b"199"})]
+        assert client.xrange("log", b"(" + ids[50], count=1) == [(ids[51], {b"n": b"51"})]
+        last = [(ids[-1], {b"n": b"199"})]
+        assert client.xread({"log": ids[-2], "absent": 0}) in ([[b"log", last]], {b"log": [last]})
+        assert (client.xdel("log", ids[0], ids[60]), client.xtrim("log", maxlen=0)) == (1, 149)
+        # The empty stream remembers its last id.
+        with pytest.raises(redis.ResponseError, match="equal or smaller"):
+            client.xadd("log", {"n": 0}, id=ids[-1])
+
+    async with open_servers(tmp_path) as servers:
+        with servers.redis(protocol=protocol) as client:
+            await in_thread(lambda: use(client))
+
+
+async def test_one_entry_wakes_all_blocked_readers_on_another_node(tmp_path: Path) -> None:
+    async with open_servers(tmp_path, size=3) as servers:
+        with servers.redis("n1") as writer, servers.redis("n2") as observer:
+
+            async def wait_until_blocked(count: int) -> None:
+                assert await in_thread(lambda: wait_for(lambda: observer.info()["blocked_clients"] == count, 30))
+
+            await in_thread(lambda: writer.xadd("log", {"old": ""}, id="1-0"))
+            readers = [await servers.connect_resp("n2") for _ in range(3)]
+            for reader in readers:
+                await reader.send_all(b"XREAD BLOCK 0 STREAMS absent log $ $\r\n")
+            await wait_until_blocked(3)
+            await readers.pop().aclose()
+            await wait_until_blocked(2)
+            await in_thread(lambda: writer.xadd("log:other", {"n": "1"}))
+            await in_thread(lambda: writer.xadd("log", {"new": "!"}, id="2-0"))
+            with trio.fail_after(30):
+                for reader in readers:
+                    expected = b"*1\r\n*2\r\n$3\r\nlog\r\n*1\r\n*2\r\n$3\r\n2-0\r\n*2\r\n$3\r\nnew\r\n$1\r\n!\r\n"
+                    assert await read_until(reader, b"!\r\n") == expected
+                    await reader.send_all(b"XREAD BLOCK 10 STREAMS log 2\r\n")
+                    assert await read_until(reader, b"\r\n") == b"*-1\r\n"
+                    await reader.aclose()
+            assert (await servers.cluster.node("n2").metrics()).watches == 0
+
+
+@pytest.fixture
+def real_redis(tmp_path: Path) -> Iterator[redis.Redis]:
+    if shutil.which("redis-server") is None:
+        pytest.skip("needs redis-server")
+    path = tmp_path / "redis.sock"
+    command = ["redis-server", "--port", "0", "--unixsocket", path.name, "--save", "", "--loglevel", "warning"]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.DEVNULL) as server:
+        try:
+            assert wait_for(path.exists, 30)
+            with redis.Redis(unix_socket_path=str(path), protocol=2) as client:
+                yield client
+        finally:
+            server.kill()
+
+
+def random_command(random: Random, step: int) -> list[str]:
+    """Return a command whose reply depends neither on the clock nor on approximate trimming."""
+    pick, most = random.choice, str(2**64 - 1)
+
+    def id() -> str:
+        near = max(0, step // 4 - pick([0, 0, 1, random.randrange(60)]))
+        return pick([f"{near}-{random.randrange(3)}"] * 9 + [f"{near}"] * 3 + ["0", "x", "1-", "-", f"{2**64}"])
+
+    def bound() -> str:
+        return pick([id(), id(), f"({id()}", "-", "+", "(-", "(0-0", f"({most}-{most}"])
+
+    def trim() -> list[str]:
+        strategy = pick([["MAXLEN", pick(["0", "40", "90", "-1", "x"])], ["minid", "=", id()], ["MAXLEN"]])
+        return strategy + pick([[]] * 6 + [["LIMIT", "1"], ["LIMIT", "-1"], ["MAXLEN", "9"]])
+
+    key = pick(["a", "a", "a", "b", "text"])
+    count = pick([[], [], ["COUNT", pick(["0", "2", "-1", "x"])], ["COUNT"]])
+    options = pick([[]] * 8 + [["NOMKSTREAM"], trim()])
+    new_id = pick([id(), f"{step // 4}-*", f"{step // 4}-*", "1-1-*"])
+    add = ["XADD", key, *options, new_id, *pick([["f", "v"], ["f", "v" * 200, "f", ""]] * 4 + [["f"]])]
+    others = [
+        ["XLEN", key],
+        ["XRANGE", key, bound(), bound(), *count],
+        ["XREVRANGE", key, bound(), bound(), *count],
+        ["XREAD", *count, "STREAMS", key, "b", id(), pick([id(), "$"])],
+        ["XDEL", key, id(), id()],
+        pick([["XTRIM", key, *trim()], ["DEL", "b"], ["TYPE", key]]),
+    ]
+    return pick([add] * 6 + others)
+
+
+@pytest.mark.slow
+async def test_random_commands_get_the_replies_of_redis(tmp_path: Path, real_redis: redis.Redis) -> None:
+    random = Random(1)
+    commands = [["SET", "text", ""], *[random_command(random, step) for step in range(3000)]]
+
+    def replies(client: redis.Redis) -> list[Any]:
+        client.response_callbacks.clear()
+        with client.pipeline(transaction=False) as pipeline:
+            for command in commands:
+                pipeline.execute_command(*command)
+            found = pipeline.execute(raise_on_error=False)
+        return [str(reply) if isinstance(reply, Exception) else reply for reply in found]
+
+    async with open_servers(tmp_path) as servers:
+        with servers.redis(protocol=2) as client:
+            actual = await in_thread(lambda: replies(client))
+    differences = [each for each in zip(commands, actual, replies(real_redis), strict=True) if each[1] != each[2]]
+    assert not differences, repr(differences[0])
