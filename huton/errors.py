@@ -11,6 +11,7 @@ HutonError
         PermissionDenied    the client's credential does not allow the request; nothing was written
         AdminRequestRefused  a membership or leadership change was refused (older name: OrderRefused)
         ViewExpired         a view was open for too long: open a new one
+        MessagesLost        a subscription has missed messages: read the current state, and subscribe again
         LockTaken           another caller holds the lock: wait longer, or continue without it
         LockLost            you no longer hold the lock: stop the work that it protects
         NotShared           the call needs a node in this process; the message names an alternative
@@ -59,6 +60,7 @@ __all__ = [
     "LockLost",
     "LockTaken",
     "MemberRemoved",
+    "MessagesLost",
     "NameTaken",
     "NoLeader",
     "NoRoom",
@@ -145,6 +147,10 @@ class OrderRefused(RequestError):
 
 class ViewExpired(RequestError):
     """A view was open for longer than ``Config.view_age_max``, and can no longer be read."""
+
+
+class MessagesLost(RequestError):
+    """A subscription has missed messages, and delivers no later ones. Read the current state, and subscribe again."""
 
 
 class LockTaken(RequestError, TimeoutError):

@@ -25,6 +25,7 @@ from huton.api import bucket_view as inner_bucket_view
 from huton.api import locks as inner_locks
 from huton.api import mirror as inner_mirror
 from huton.api import node as inner_node
+from huton.api import subscriptions as inner_subscriptions
 from huton.api import transaction_bucket as inner_transaction_bucket
 from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
@@ -39,8 +40,10 @@ from huton.api.locks import as_leadership_term
 from huton.api.metrics import Metrics
 from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.open import make_client_config
+from huton.api.publishing import Patterns, encode_message
 from huton.api.rate_limits import RateLimitResult
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
+from huton.api.subscriptions import Message
 from huton.api.transact import call_blocking
 from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop, pin_to_process
@@ -68,6 +71,7 @@ __all__ = [
     "Lock",
     "Mirror",
     "Node",
+    "Subscription",
     "Transaction",
     "TransactionBucket",
     "View",
@@ -377,6 +381,84 @@ class Node(Closable):
         """
         try:
             return call(self._loop, timeout, self._inner.rate_limit, name, limit, per=per, burst=burst, cost=cost)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def publish(
+        self,
+        channel: str | bytes,
+        value: object,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Send *value* to the current subscribers of *channel* on all nodes, and return the revision of the message.
+
+        The message is one write, so it is ordered with all other writes. It is not kept for later subscribers. Redis
+        clients use the same channels.
+
+        Args:
+            channel: 1 to 400 bytes; a str is encoded as UTF-8. Channels are independent of buckets and keys.
+            value: bytes, or a value that the codec converts. The size limit is that of a stored value.
+            codec, type: see ``bucket``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+            NoLeader, Overloaded, StorageFull: the message was not published.
+            OutcomeUnknown: the message may have been published.
+            NotUpgraded: a member runs an older version.
+        """
+        try:
+            return call(self._loop, timeout, self._inner.publish, channel, encode_message(value, codec, type))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    @overload
+    def subscribe(self, *channels: str | bytes, patterns: Patterns = ()) -> Subscription[bytes]: ...
+
+    @overload
+    def subscribe(
+        self, *channels: str | bytes, patterns: Patterns = (), codec: Literal["text"]
+    ) -> Subscription[str]: ...
+
+    @overload
+    def subscribe(
+        self, *channels: str | bytes, patterns: Patterns = (), codec: Literal["json", "msgpack", "pickle"]
+    ) -> Subscription[Any]: ...
+
+    @overload
+    def subscribe(self, *channels: str | bytes, patterns: Patterns = (), codec: Codec[V]) -> Subscription[V]: ...
+
+    @overload
+    def subscribe(
+        self, *channels: str | bytes, patterns: Patterns = (), codec: Literal["json", "msgpack"] = "json", type: type[V]
+    ) -> Subscription[V]: ...
+
+    def subscribe(
+        self,
+        *channels: str | bytes,
+        patterns: Patterns = (),
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+    ) -> Subscription[Any]:
+        """Return a subscription to the messages of *channels* and *patterns*. Use it as a context manager.
+
+        Args:
+            channels: up to 1,000 names; see ``publish``.
+            patterns: one glob pattern such as ``"room:*"``, or up to 1,000. A message arrives once, even if several
+                channels and patterns match it.
+            codec, type: how to decode ``Message.value``; see ``bucket``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        try:
+            loop = pin_to_process(self._loop)
+            subscribe: Callable[..., inner_subscriptions.Subscription[Any]] = self._inner.subscribe
+            return Subscription(subscribe(*channels, patterns=patterns, codec=codec, type=type), loop)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -1479,6 +1561,21 @@ class Transaction:
             invalid.__traceback__ = None
             raise
 
+    def publish(
+        self,
+        channel: str | bytes,
+        value: object,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+    ) -> None:
+        """Publish a message if and when the transaction commits. The arguments are those of ``Node.publish``."""
+        try:
+            self._loop.run_sync(self._inner.publish, channel, encode_message(value, codec, type))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
         with suppress(Closed, WrongProcess):
@@ -1908,6 +2005,67 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     ) -> Literal[False]:
         self.close()
         return False
+
+
+@closes_on_interrupt
+class Subscription(Generic[V]):
+    """The messages that ``Node.subscribe`` asks for. Enter it in a ``with`` block, and iterate over it.
+
+    Every message that is published after the block has started arrives exactly once, in the order of the cluster's
+    writes. The subscription outlasts elections, and a ``connect`` client resumes it on another member. If a message
+    would be missing, the subscription raises ``MessagesLost`` instead of skipping it.
+
+    Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
+    version. During an outage, a subscription keeps waiting.
+    """
+
+    def __init__(self, inner: inner_subscriptions.Subscription[V], loop: Loop) -> None:
+        self._inner: inner_subscriptions.Subscription[V] = inner
+        self._loop = loop
+
+    @property
+    def in_contact(self) -> bool:
+        """Whether the member that serves this subscription is in contact with its cluster; see ``Watch.in_contact``."""
+        return self._inner.in_contact
+
+    def next(self, *, timeout: float | None = None) -> Message[V]:
+        """Wait for the next message, and return it. If the call times out, no message is lost.
+
+        Raises:
+            MessagesLost: more than 32 MiB of messages were unread, or the member fell too far behind its cluster. The
+                subscription delivers nothing more until you enter its block again.
+            Closed: the subscription or its node is closed.
+        """
+        timeouts = self._inner._remaining(arguments.check_timeout(timeout))
+        while (message := self._inner._take()) is None:
+            call(self._loop, next(timeouts), self._inner._wait_until_ready)
+        return message
+
+    def close(self) -> None:
+        """Close the subscription, and stop any iteration over it. Idempotent."""
+        with suppress(Closed, WrongProcess):
+            self._loop.run_sync(self._inner.close)
+
+    def __enter__(self) -> Subscription[V]:
+        call(self._loop, None, enter_block, self._inner)
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
+
+    def __iter__(self) -> Subscription[V]:
+        return self
+
+    def __next__(self) -> Message[V]:
+        try:
+            return self.next()
+        except Closed:
+            if not self._inner.is_finished:
+                raise
+            raise StopIteration from None
 
 
 class CodedBucket(Generic[V, K]):

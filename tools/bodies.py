@@ -26,6 +26,18 @@ return {iterator}(lambda page: {run}self._inner._read_page, page), query, {selec
     }
 
 
+def _next_or_stop(wait: str, stop: str) -> str:
+    """Return the body of an iterator's step, which raises *stop* once the block has ended. *wait* precedes the call."""
+    return f"""
+try:
+    return {wait}self.next()
+except Closed:
+    if not self._inner.is_finished:
+        raise
+    raise {stop} from None
+"""
+
+
 _GET_ITEM: Final = """
 value = self.get(key)
 if value is None:
@@ -79,6 +91,18 @@ with suppress(Closed, WrongProcess):
     self._loop.run_sync(self._inner.close)
 """,
     "Watch.__aiter__": "return self",
+    "Node.subscribe": """
+loop = pin_to_process(self._loop)
+subscribe: Callable[..., inner_subscriptions.Subscription[Any]] = self._inner.subscribe
+return Subscription(subscribe(ARGUMENTS), loop)
+""",
+    "Transaction.publish": "self._loop.run_sync(self._inner.publish, channel, encode_message(value, codec, type))",
+    "Subscription.close": """
+with suppress(Closed, WrongProcess):
+    self._loop.run_sync(self._inner.close)
+""",
+    "Subscription.__aiter__": "return self",
+    "Subscription.__aexit__": "self.close()\nreturn False",
     "Mirror.__repr__": "return repr(self._inner)",
     "Mirror.__getitem__": "return self._inner[key]",
     "Mirror.__iter__": "return iter(self._inner)",
@@ -159,16 +183,20 @@ try:
 finally:
     consumer.finish(self._loop.call_soon)
 """,
+        "Node.publish": """
+return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
+""",
+        "Subscription.next": """
+await checkpoint()
+while (message := self._inner._take()) is None:
+    await call(self._loop, self._inner._wait_until_ready)
+return message
+""",
+        "Subscription.__aenter__": "await call(self._loop, enter_block, self._inner)\nreturn self",
+        "Subscription.__anext__": _next_or_stop("await ", "StopAsyncIteration"),
         "Watch.__aenter__": "await call(self._loop, enter_block, self._inner)\nreturn self",
         "Watch.__aexit__": "self.close()\nreturn False",
-        "Watch.__anext__": """
-try:
-    return await self.next()
-except Closed:
-    if not self._inner.is_finished:
-        raise
-    raise StopAsyncIteration from None
-""",
+        "Watch.__anext__": _next_or_stop("await ", "StopAsyncIteration"),
     },
     "sync": {
         "Bucket.set": """
@@ -247,16 +275,20 @@ try:
 finally:
     consumer.finish(self._loop.call_soon)
 """,
+        "Node.publish": """
+return call(self._loop, timeout, self._inner.publish, channel, encode_message(value, codec, type))
+""",
+        "Subscription.next": """
+timeouts = self._inner._remaining(arguments.check_timeout(timeout))
+while (message := self._inner._take()) is None:
+    call(self._loop, next(timeouts), self._inner._wait_until_ready)
+return message
+""",
+        "Subscription.__aenter__": "call(self._loop, None, enter_block, self._inner)\nreturn self",
+        "Subscription.__anext__": _next_or_stop("", "StopIteration"),
         "Watch.__aenter__": "call(self._loop, None, enter_block, self._inner)\nreturn self",
         "Watch.__aexit__": "self.close()\nreturn False",
-        "Watch.__anext__": """
-try:
-    return self.next()
-except Closed:
-    if not self._inner.is_finished:
-        raise
-    raise StopIteration from None
-""",
+        "Watch.__anext__": _next_or_stop("", "StopIteration"),
     },
 }
 """The bodies that differ between ``huton.aio`` and ``huton.sync``."""

@@ -34,6 +34,7 @@ CLASSES: Final = {
     "Lock": "locks",
     "Watch": "watch",
     "Mirror": "mirror",
+    "Subscription": "subscriptions",
 }
 """The trio classes that get a counterpart, and their modules in ``huton/api``."""
 
@@ -117,6 +118,9 @@ from huton.api import bucket_view as inner_bucket_view
 from huton.api import locks as inner_locks
 from huton.api import mirror as inner_mirror
 from huton.api import node as inner_node
+from huton.api import subscriptions as inner_subscriptions
+from huton.api.publishing import Patterns, encode_message
+from huton.api.subscriptions import Message
 from huton.api import transaction_bucket as inner_transaction_bucket
 from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
@@ -169,6 +173,7 @@ __all__ = [
     "Lock",
     "Mirror",
     "Node",
+    "Subscription",
     "Transaction",
     "TransactionBucket",
     "View",
@@ -311,7 +316,8 @@ class Facade:
         bodies = BODIES | BODIES_BY_FLAVOUR[self.flavour]
         yield self.docstring(class_def)
         loop_type = "NodeLoop" if class_def.name == "Node" else "Loop"
-        inner_type = f"inner_{module}.{class_def.name}{'[KeyT, V]' * (class_def.name == 'Mirror')}"
+        parameters = {"Mirror": "[KeyT, V]", "Subscription": "[V]"}.get(class_def.name, "")
+        inner_type = f"inner_{module}.{class_def.name}{parameters}"
         yield from parse(
             f"def __init__(self, inner: {inner_type}, loop: {loop_type}) -> None:\n"
             f"    self._inner: {inner_type} = inner\n    self._loop = loop"

@@ -40,6 +40,7 @@ REPLACEMENTS: Final = (
         "``len`` and iteration, like a dict. Unlike a dict, it is always true, and it compares by identity.",
     ),
     _sync_only("If the call is cancelled, no batch is lost.", "If the call times out, no batch is lost."),
+    _sync_only("If the call is cancelled, no message is lost.", "If the call times out, no message is lost."),
     _sync_only("go through ``bucket``, without await.", "go through ``bucket``."),
     _sync_only(
         "function: may be async.", "function: called in this thread; it must not return an awaitable or a generator."

@@ -148,6 +148,7 @@ RPC_RULES: Final[Mapping[str, Rule]] = {
     "metrics": MONITOR,  # The result is filtered.
     "leave": MONITOR,
     "changes": READ_BUCKET,
+    "messages": READ,  # See ``check_subscription``.
     "view": READ,
     "look": READ,  # The query has its own rule.
     "backup": READ_ALL,

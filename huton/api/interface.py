@@ -32,9 +32,20 @@ if TYPE_CHECKING:
     from huton.eventloop.env import Clock
     from huton.eventloop.thread_guard import ThreadGuard
     from huton.kv.commands import Acquire
+    from huton.replica.channels import Publication
     from huton.statemachine import StateReader
 
-__all__ = ["Backend", "Cursor", "Membership", "NodeBackend", "PopWaiter", "Reader", "Snapshot", "TransactionBackend"]
+__all__ = [
+    "Backend",
+    "Cursor",
+    "Membership",
+    "MessageSource",
+    "NodeBackend",
+    "PopWaiter",
+    "Reader",
+    "Snapshot",
+    "TransactionBackend",
+]
 
 R = TypeVar("R")
 
@@ -143,6 +154,10 @@ class NodeBackend(Backend, Protocol):
         """Join the node's queues for *keys*, whose type has the tag *kind*. The node must belong to a cluster."""
         ...
 
+    def new_message_source(self, channels: tuple[bytes, ...], patterns: tuple[bytes, ...]) -> MessageSource:
+        """Return the object from which a new ``Subscription`` gets its messages. The arguments are validated."""
+        ...
+
     def new_snapshot(self) -> Snapshot:
         """Return an empty ``Snapshot`` for a new ``View``, the public object for reads at one point in time.
 
@@ -214,6 +229,31 @@ class Snapshot(Reader, Protocol):
 
     def close_soon(self) -> None:
         """Release the snapshot in the background. The garbage collector may call this method in any thread."""
+        ...
+
+
+class MessageSource(Protocol):
+    """The position of a ``Subscription`` in the stream of published messages."""
+
+    @property
+    def in_contact(self) -> bool:
+        """Whether messages can arrive. Safe to read from any thread."""
+        ...
+
+    async def open(self) -> None:
+        """Start with the messages that are published from now on. Raises the errors of a linearizable read."""
+        ...
+
+    async def fetch(self) -> Sequence[Publication]:
+        """Return the next messages, or wait for a while and return none. A cancelled call loses no message.
+
+        Raises:
+            MessagesLost: the next message may be missing.
+        """
+        ...
+
+    def close(self) -> None:
+        """End the subscription, and make a waiting ``fetch`` return. Idempotent."""
         ...
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
 import trio
 
 from huton.api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout, ttl_ns
+from huton.api.backend import submit
 from huton.api.bucket import Bucket
 from huton.api.changes import K
 from huton.api.codecs import Codec, CodecName, make_coder
@@ -17,15 +18,18 @@ from huton.api.fencing import FencingToken
 from huton.api.interface import NodeBackend
 from huton.api.locks import ClientLockService, Lock, as_leadership_term, leadership_terms
 from huton.api.metrics import Metrics
+from huton.api.publishing import Patterns, check_subscription, encode_message, publish_command
 from huton.api.rate_limits import RateLimitResult, hit_command, submit_hit
 from huton.api.retries import RetryPolicy, run_with_retries
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
+from huton.api.subscriptions import Subscription
 from huton.api.transactions import Transaction
 from huton.api.views import View
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
 from huton.kv.limits import check_integer, check_label, check_lock_name
 from huton.kv.queries import BucketsQuery
+from huton.kv.results import CallResult
 from huton.kv.semaphores import PERMITS_MAX
 
 if TYPE_CHECKING:
@@ -247,6 +251,74 @@ class Node:
             NotUpgraded: a member runs an older version.
         """
         return await submit_hit(self._backend, hit_command(name, limit, per, burst, cost))
+
+    async def publish(
+        self,
+        channel: str | bytes,
+        value: object,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+    ) -> int:
+        """Send *value* to the current subscribers of *channel* on all nodes, and return the revision of the message.
+
+        The message is one write, so it is ordered with all other writes. It is not kept for later subscribers. Redis
+        clients use the same channels.
+
+        Args:
+            channel: 1 to 400 bytes; a str is encoded as UTF-8. Channels are independent of buckets and keys.
+            value: bytes, or a value that the codec converts. The size limit is that of a stored value.
+            codec, type: see ``bucket``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+            NoLeader, Overloaded, StorageFull: the message was not published.
+            OutcomeUnknown: the message may have been published.
+            NotUpgraded: a member runs an older version.
+        """
+        command = publish_command(channel, encode_message(value, codec, type), self._backend.value_bytes_max)
+        return (await submit(self._backend, command, CallResult)).revision
+
+    @overload
+    def subscribe(self, *channels: str | bytes, patterns: Patterns = ()) -> Subscription[bytes]: ...
+
+    @overload
+    def subscribe(
+        self, *channels: str | bytes, patterns: Patterns = (), codec: Literal["text"]
+    ) -> Subscription[str]: ...
+
+    @overload
+    def subscribe(
+        self, *channels: str | bytes, patterns: Patterns = (), codec: Literal["json", "msgpack", "pickle"]
+    ) -> Subscription[Any]: ...
+
+    @overload
+    def subscribe(self, *channels: str | bytes, patterns: Patterns = (), codec: Codec[V]) -> Subscription[V]: ...
+
+    @overload
+    def subscribe(
+        self, *channels: str | bytes, patterns: Patterns = (), codec: Literal["json", "msgpack"] = "json", type: type[V]
+    ) -> Subscription[V]: ...
+
+    def subscribe(
+        self,
+        *channels: str | bytes,
+        patterns: Patterns = (),
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+    ) -> Subscription[Any]:
+        """Return a subscription to the messages of *channels* and *patterns*. Use it as a context manager.
+
+        Args:
+            channels: up to 1,000 names; see ``publish``.
+            patterns: one glob pattern such as ``"room:*"``, or up to 1,000. A message arrives once, even if several
+                channels and patterns match it.
+            codec, type: how to decode ``Message.value``; see ``bucket``.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        return Subscription(self._backend, *check_subscription(channels, patterns), make_coder(codec, type))
 
     def transaction(self, *, holding: FencingToken | None = None) -> Transaction:
         """Return a transaction that can span all buckets. Use it as a context manager.

@@ -21,6 +21,7 @@ from huton.api.bucket_view import BucketView
 from huton.api.interface import NodeBackend
 from huton.api.locks import Lock
 from huton.api.mirror import Mirror
+from huton.api.subscriptions import Subscription
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.transactions import Transaction
 from huton.api.views import View
@@ -50,6 +51,7 @@ LIMITS: Final = (
 REFUSALS: Final[dict[type, tuple[str, str]]] = {
     Lock: ("a lock", "send the node and the lock's name, and call node.lock(name) in the other process"),
     Mirror: ("a mirror", "send mirror.copy(), or send the bucket and call bucket.mirror() in the other process"),
+    Subscription: ("a subscription", "send the node, and call node.subscribe() in the other process"),
     Transaction: ("a transaction", "send the node, and call node.transact() in the other process"),
     TransactionBucket: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
     View: ("a view", "send the values that you read, or send the node and call node.view() in the other process"),

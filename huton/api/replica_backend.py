@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from huton.api.backend import VALUES_BYTES_MAX, WatchBackend, linearizable_state
+from huton.api.message_cursor import MessageCursor
 from huton.api.watch_cursor import WatchCursor
 from huton.base.declined import DECLINED, Declined
 from huton.kv.keyspace import get_value
@@ -86,6 +87,9 @@ class ReplicaBackend:
 
     def get_local(self, bucket: bytes, key: bytes) -> bytes | None:
         return get_value(self._single_key_reader(), bucket, key)
+
+    def new_message_source(self, channels: tuple[bytes, ...], patterns: tuple[bytes, ...]) -> MessageCursor:
+        return MessageCursor(self.replica, channels, patterns)
 
     def new_cursor(
         self, bucket: bytes, prefix: bytes, since: int, *, previous: bool, cluster_id: str | None

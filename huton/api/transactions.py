@@ -12,6 +12,7 @@ from huton.api.coded_bucket import CodedTransactionBucket
 from huton.api.fencing import FencingToken, fencing_condition
 from huton.api.interface import TransactionBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
+from huton.api.publishing import encode_message, publish_command
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.transaction_buffer import TransactionBuffer
 from huton.kv.commands import (
@@ -94,6 +95,18 @@ class Transaction:
         if codec is None and type is None and key_type is None:
             return bucket
         return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
+
+    def publish(
+        self,
+        channel: str | bytes,
+        value: object,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+    ) -> None:
+        """Publish a message if and when the transaction commits. The arguments are those of ``Node.publish``."""
+        command = publish_command(channel, encode_message(value, codec, type), self._buffer.value_bytes_max)
+        self._buffer.add_operations((command,))
 
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""

@@ -193,6 +193,8 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Node.view": ("read bucket", lambda node, b: read_in_view(node, b.name)),
     "Node.lead": ("write bucket", lambda node, b: first(node.lead(b.name + b"/lead"))),
     "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock"))),
+    "Node.publish": ("write bucket", lambda node, b: node.publish(b.name + b"/news", b"1")),
+    "Node.subscribe": ("read bucket", lambda node, b: enter(node.subscribe(patterns=b.name + b"/*"))),
     "Node.rate_limit": ("write bucket", lambda node, b: node.rate_limit(b.name + b"/rate", 1)),
     "Node.semaphore": ("write bucket", lambda node, b: enter(node.semaphore(b.name + b"/permit", 9))),
     "Node.transact": ("write bucket", lambda node, b: node.transact(write_in, b.name)),

@@ -14,6 +14,7 @@ from huton.api.lock_lease import LockLease
 from huton.api.lock_tasks import HeldLocks, TaskSleeper
 from huton.api.metrics import Metrics
 from huton.api.remote.connection import HANDLES_MIN_VERSION, RpcConnection
+from huton.api.remote.subscriptions import RpcMessageSource
 from huton.api.remote.views import RpcSnapshot
 from huton.api.remote.waiters import RpcWaiter
 from huton.api.remote.watch import RpcCursor
@@ -132,6 +133,9 @@ class RpcBackend:
 
     def new_waiter(self, bucket: bytes, keys: Sequence[bytes], kind: int) -> RpcWaiter:
         return RpcWaiter(self.connection, bucket, keys, kind)
+
+    def new_message_source(self, channels: tuple[bytes, ...], patterns: tuple[bytes, ...]) -> RpcMessageSource:
+        return RpcMessageSource(self.connection, channels, patterns)
 
     def new_snapshot(self) -> RpcSnapshot:
         return RpcSnapshot(self.connection)

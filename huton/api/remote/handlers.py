@@ -25,6 +25,7 @@ from huton.api.lock_lease import wait_until_available
 from huton.api.lock_tasks import TaskSleeper
 from huton.api.remote.local_clients import serve_http_client, wants_http
 from huton.api.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
+from huton.api.remote.subscriptions import MessagePoll, ServedSubscription
 from huton.api.remote.waiters import ServedWaiter
 from huton.api.restricted import restrict_metrics
 from huton.api.server_context import NodeAdmin
@@ -67,7 +68,7 @@ __all__ = [
 ]
 
 HANDLES_MAX: Final = 1_024
-"""The maximum number of watches, views and backups that one client may have open."""
+"""The maximum number of watches, subscriptions, views and backups that one client may have open."""
 
 REPLY_BYTES_TARGET: Final = 1 << 20
 """Once a reply to a watch poll reaches this size, the node adds no more batches of changes to it."""
@@ -86,6 +87,7 @@ _WaitNs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_NS_MAX)]
 _lock_wait_decoder: Final = msgspec.msgpack.Decoder(tuple[LockName, LockToken, _WaitNs])
 _watch_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, BucketName, RangeBound, bool, WatchPosition, _WaitNs])
 _waiter_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, BucketName, Keys, int, bool, _WaitNs])
+_message_poll_decoder: Final = msgspec.msgpack.Decoder(MessagePoll)
 _view_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Revision | None])
 _view_query_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, bytes])
 _backup_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Annotated[int, msgspec.Meta(ge=0)], bool])
@@ -168,6 +170,7 @@ class RpcConnectionState:
         self._backend = TaskBackend(core)
         self._backup = backup
         self._watches: dict[bytes, _WatchState] = {}
+        self._subscriptions: dict[bytes, ServedSubscription] = {}
         self._snapshots: dict[bytes, ReadSnapshot] = {}
         self._backups: dict[bytes, _BackupState] = {}
         self._waiters: dict[bytes, ServedWaiter] = {}
@@ -175,6 +178,7 @@ class RpcConnectionState:
             "element": self._handle_element_wait,
             "turn": self._handle_lock_wait,
             "changes": self._handle_watch_poll,
+            "messages": self._handle_message_poll,
             "view": self._handle_open_view,
             "look": self._handle_view_query,
             "backup": self._handle_backup_block,
@@ -183,7 +187,7 @@ class RpcConnectionState:
 
     async def close(self) -> None:
         """Close all watches, views and backups that the client left open when it disconnected."""
-        for handle in (*self._watches, *self._snapshots, *self._backups, *self._waiters):
+        for handle in (*self._watches, *self._subscriptions, *self._snapshots, *self._backups, *self._waiters):
             await self._close_handle(handle)
 
     async def _handle_close(self, arguments: bytes) -> bytes:
@@ -200,6 +204,8 @@ class RpcConnectionState:
         if isinstance(watch, _WatchState):
             watch.poll_scope.cancel()
             watch.close()
+        if handle in self._subscriptions:
+            self._subscriptions.pop(handle).close()
         if isinstance(snapshot, ReadSnapshot):
             snapshot.close()
         if isinstance(backup, _BackupState):
@@ -209,8 +215,10 @@ class RpcConnectionState:
                 backup.producer_scope.cancel()  # A running generator can't be closed; its request will close it.
 
     def _check_handle_limit(self) -> None:
-        if len(self._watches) + len(self._snapshots) + len(self._backups) >= HANDLES_MAX:
-            raise Overloaded(f"this client already has {HANDLES_MAX} watches, views and backups open: close one first")
+        if len(self._watches) + len(self._subscriptions) + len(self._snapshots) + len(self._backups) >= HANDLES_MAX:
+            raise Overloaded(
+                f"this client already has {HANDLES_MAX} watches, subscriptions, views and backups open: close one first"
+            )
 
     # ------------------------------------------------------------------ locks
 
@@ -265,6 +273,14 @@ class RpcConnectionState:
                 while not poll_scope.cancel_called and watch.cursor is not None and not watch.collect_batches(batches):
                     await self._backend.wait_for_wakeup(watch.cursor.watcher)
         return msgspec.msgpack.encode(batches)
+
+    async def _handle_message_poll(self, arguments: bytes) -> bytes:
+        """Return a subscription's next messages; see ``huton.api.remote.subscriptions``."""
+        poll = _message_poll_decoder.decode(arguments)
+        if poll.handle not in self._subscriptions:
+            self._check_handle_limit()
+            self._subscriptions[poll.handle] = ServedSubscription(self._backend, poll, self._permissions)
+        return await self._subscriptions[poll.handle].answer(poll)
 
     # ------------------------------------------------------------------ views and backups
 

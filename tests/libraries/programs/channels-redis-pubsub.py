@@ -1,0 +1,45 @@
+"""channels_redis: the pub/sub channel layer, with two layers in place of two worker processes."""
+
+import asyncio
+
+from channels_redis.pubsub import RedisPubSubChannelLayer
+from steps import URL, begin, step
+
+MESSAGES = [{"type": "chat.message", "number": number} for number in range(40)]
+
+begin("channels-redis")
+
+
+async def main() -> None:
+    layers = [RedisPubSubChannelLayer(hosts=[URL]) for _ in range(2)]
+    channels = [await layer.new_channel() for layer in layers]
+
+    async def receive(index: int) -> list[dict]:
+        return [await asyncio.wait_for(layers[index].receive(channels[index]), 20) for _ in MESSAGES]
+
+    async def wait_for_subscribers(name: str, count: int) -> None:
+        """The layer does not wait for the reply to SUBSCRIBE, so an immediate message can precede the subscription."""
+        client = layers[0]._get_layer()._shards[0]._redis
+        async with asyncio.timeout(20):
+            while (await client.pubsub_numsub(name))[0][1] != count:
+                await asyncio.sleep(0.02)
+
+    with step("send"):
+        await wait_for_subscribers(channels[1], 1)
+        for message in MESSAGES:
+            await layers[0].send(channels[1], message)
+        assert await receive(1) == MESSAGES
+
+    with step("group_send"):
+        for layer, channel in zip(layers, channels, strict=True):
+            await layer.group_add("chat", channel)
+        await wait_for_subscribers("asgi__group__chat", 2)
+        for message in MESSAGES:
+            await layers[0].group_send("chat", message)
+        assert await receive(0) == await receive(1) == MESSAGES
+
+    for layer in layers:
+        await layer.flush()
+
+
+asyncio.run(main())
