@@ -18,6 +18,7 @@ DOCS: Final = Path(__file__).parents[1] / "docs"
 
 SCALARS: Final = {
     inspect.BytesType: "bytes",
+    inspect.FloatType: "float",
     inspect.IntType: "integer",
     inspect.StrType: "text",
     inspect.BoolType: "boolean",
@@ -84,6 +85,8 @@ def describe(kind: inspect.Type) -> str:
             return f"[{', '.join(map(describe, item_types))}]"
         case inspect.UnionType([inspect.StructType(cls), *_]):
             return "commands" if issubclass(cls, LogCommand) else "conditions"
+        case inspect.StructType(fields=fields):
+            return f"[{', '.join(f'{field.name}: {describe(field.type)}' for field in fields)}]"
         case inspect.UnionType(types):
             return " or ".join(map(describe, types))
     return SCALARS[type(kind)]
