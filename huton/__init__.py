@@ -54,6 +54,8 @@ if TYPE_CHECKING:
     from huton.api.status import MemberReport as MemberReport
     from huton.api.status import MemberStatus as MemberStatus
     from huton.api.status import NodeStatus as NodeStatus
+    from huton.api.subscriptions import Message as Message
+    from huton.api.subscriptions import Subscription as Subscription
     from huton.api.transaction_bucket import TransactionBucket as TransactionBucket
     from huton.api.transactions import Transaction as Transaction
     from huton.api.views import View as View
@@ -75,6 +77,7 @@ if TYPE_CHECKING:
     from huton.errors import LockLost as LockLost
     from huton.errors import LockTaken as LockTaken
     from huton.errors import MemberRemoved as MemberRemoved
+    from huton.errors import MessagesLost as MessagesLost
     from huton.errors import NameTaken as NameTaken
     from huton.errors import NoLeader as NoLeader
     from huton.errors import NoRoom as NoRoom
@@ -153,6 +156,8 @@ _HOMES = {
     "MemberStatus": "huton.api.status",
     "Memoized": "huton.api.memoize",
     "Memoizer": "huton.api.memoize",
+    "Message": "huton.api.subscriptions",
+    "MessagesLost": "huton.errors",
     "Metrics": "huton.api.metrics",
     "Mirror": "huton.api.mirror",
     "NameTaken": "huton.errors",
@@ -179,6 +184,7 @@ _HOMES = {
     "SessionExpired": "huton.errors",
     "StorageError": "huton.errors",
     "StorageFull": "huton.errors",
+    "Subscription": "huton.api.subscriptions",
     "Transaction": "huton.api.transactions",
     "TransactionBucket": "huton.api.transaction_bucket",
     "TransactionBucketProtocol": "huton.api.protocols",
