@@ -30,6 +30,7 @@ from huton.kv.commands import (
     decode_result,
     encode_command,
 )
+from huton.kv.entry import string_size
 from huton.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns
 from huton.kv.results import FailureResult, TransactionResult
 from huton.kv.transactions import is_too_large
@@ -305,7 +306,7 @@ def read_entries(state: StateReader, bucket: bytes, keys: Sequence[bytes], now: 
     size = 0
     for key in keys:
         entry = get_entry(state, bucket, key, now)
-        size += 0 if entry is None else len(entry.value)
+        size += 0 if entry is None else string_size(entry)
         if size > VALUES_BYTES_MAX:
             raise InvalidRequest(
                 f"the values of these {len(keys)} keys exceed {VALUES_BYTES_MAX} bytes in total: read fewer keys"

@@ -8,6 +8,7 @@ from typing import TypeVar, overload
 from huton.api.arguments import Key, check_batch, key_bytes, scan_query
 from huton.api.interface import Reader
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, value_of
+from huton.errors import WrongType
 from huton.kv.commands import check_key
 from huton.kv.machine import KeyValue
 from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, ValueQuery
@@ -106,7 +107,10 @@ class BucketView:
         return value
 
     def __contains__(self, key: Key) -> bool:
-        return self.get(key) is not None
+        try:
+            return self.get(key) is not None
+        except WrongType:
+            return True
 
     def __len__(self) -> int:
         return self.count()

@@ -17,7 +17,7 @@ V = TypeVar("V")
 K = TypeVar("K", bound=str | bytes, default=bytes)
 """The type in which a bucket returns its keys."""
 
-ChangeKind = Literal["set", "ttl", "deleted", "expired", "cleared"]
+ChangeKind = Literal["set", "ttl", "deleted", "expired", "cleared", "changed"]
 
 
 @attrs.frozen
@@ -25,14 +25,15 @@ class Change(Generic[V, K]):
     """One change to one key.
 
     Attributes:
-        kind: "set", "ttl" (only the time to live changed), "deleted", "expired", or "cleared" (all keys in the bucket
-            were deleted, regardless of prefix).
+        kind: "set", "ttl" (only the time to live changed), "deleted", "expired", "cleared" (all keys in the bucket
+            were deleted, regardless of prefix), or "changed" (any change after which the key holds a collection).
         key: the key; empty for "cleared".
-        value: the new value; None if the key was removed. If the bucket's codec cannot decode ``value`` or
-            ``previous``, accessing that attribute raises ``InvalidRequest``.
+        value: the new value; None if the key was removed or holds a collection. If the bucket's codec cannot decode
+            ``value`` or ``previous``, accessing that attribute raises ``InvalidRequest``.
         mod_revision: the key's revision, which can be passed to ``compare_and_set``; 0 if the key was removed.
         ttl: seconds until the key expires; ``math.inf`` if it has no TTL. Ignored when changes are compared.
-        previous: the previous value, if the watch requested it; None if there was none.
+        previous: the previous value, if the watch requested it; None if there was none, or if it was a collection.
+        type, length: for "changed", the collection's type, such as "hash", and its number of elements; otherwise None.
     """
 
     kind: ChangeKind
@@ -41,6 +42,8 @@ class Change(Generic[V, K]):
     mod_revision: int = 0
     ttl: float = attrs.field(default=inf, eq=False)
     previous: V | None = None
+    type: str | None = None
+    length: int | None = None
 
 
 @attrs.frozen
@@ -65,7 +68,7 @@ class Batch(Generic[V, K]):
     complete: bool = True
 
     def update(self, known: MutableMapping[K, V]) -> None:
-        """Apply this batch to *known*, a mapping of keys to values that mirrors the bucket.
+        """Apply this batch to *known*, a mapping of keys to values that mirrors the bucket's strings.
 
         Raises:
             InvalidRequest: the bucket's codec cannot decode some values. Their keys are removed from *known*, and all

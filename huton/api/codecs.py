@@ -16,6 +16,7 @@ import msgspec
 from huton.api.arguments import Items, Key, item_bytes, key_bytes
 from huton.api.changes import Batch, Change, K
 from huton.errors import InvalidRequest
+from huton.kv.entry import CollectionEntry
 from huton.kv.limits import describe_value, to_builtin
 from huton.kv.machine import KeyValue
 
@@ -42,6 +43,16 @@ class Entry(Generic[V, K]):
     mod_revision: int
     version: int
     ttl: float = attrs.field(default=inf, eq=False)
+
+    @property
+    def type(self) -> str:
+        """See ``KeyValue.type``."""
+        return "string"
+
+    @property
+    def length(self) -> int | None:
+        """See ``KeyValue.length``."""
+        return None
 
 
 @attrs.frozen
@@ -122,6 +133,8 @@ class Coder(Generic[V, K]):
         Raises:
             InvalidRequest: the codec cannot decode the value.
         """
+        if isinstance(raw, CollectionEntry):
+            return _CollectionEntry(raw, self)
         value = self.decode(raw.key, raw.value)
         return Entry(self.decode_key(raw.key), value, raw.create_revision, raw.mod_revision, raw.version, raw.ttl)
 
@@ -154,6 +167,8 @@ class Coder(Generic[V, K]):
                 raw.mod_revision,
                 raw.ttl,
                 None if previous is None else self.decode(key, previous),
+                raw.type,
+                raw.length,
             )
         except InvalidRequest:
             return _UnreadableChange(raw, self)
@@ -198,6 +213,24 @@ class _UnreadableChange(_Unreadable[V, K], Change[V, K]):
 
 class _UnreadableEntry(_Unreadable[V, K], Entry[V, K]):
     __slots__ = ("_coder", "_raw")
+
+
+class _CollectionEntry(_UnreadableEntry[V, K]):
+    """The entry of a key that holds a collection. Accessing its value raises ``WrongType``."""
+
+    __slots__ = ()
+    _raw: CollectionEntry
+
+    @property
+    def type(self) -> str:
+        return self._raw.type
+
+    @property
+    def length(self) -> int:
+        return self._raw.length
+
+    def __repr__(self) -> str:
+        return repr(self._raw)
 
 
 # ---------------------------------------------------------------------- built-in codecs

@@ -67,8 +67,8 @@ async def read_page(backend: Backend, query: PageQuery) -> Page:
         return await backend.query(query)
     for limit in SCAN_LIMITS:
         with suppress(InvalidRequest):
-            return _as_page(await backend.query(_as_scan(query, limit)), limit)
-    return _as_page(await backend.query(_as_scan(query, 1)), 1)
+            return _as_page(query, await backend.query(_as_scan(query, limit)), limit)
+    return _as_page(query, await backend.query(_as_scan(query, 1)), 1)
 
 
 def read_page_local(reader: Reader, query: PageQuery) -> Page:
@@ -77,16 +77,18 @@ def read_page_local(reader: Reader, query: PageQuery) -> Page:
         return reader.query_local(query)
     for limit in SCAN_LIMITS:
         with suppress(InvalidRequest):
-            return _as_page(reader.query_local(_as_scan(query, limit)), limit)
-    return _as_page(reader.query_local(_as_scan(query, 1)), 1)
+            return _as_page(query, reader.query_local(_as_scan(query, limit)), limit)
+    return _as_page(query, reader.query_local(_as_scan(query, 1)), 1)
 
 
 def _as_scan(query: PageQuery, limit: int) -> ScanQuery:
     return ScanQuery(query.bucket, query.prefix, query.start, query.stop, limit, query.reverse)
 
 
-def _as_page(entries: list[KeyValue], limit: int) -> Page:
-    return [(entry.key, entry.value) for entry in entries], len(entries) == limit
+def _as_page(query: PageQuery, entries: list[KeyValue], limit: int) -> Page:
+    placeholder = b"" if query.keys_only else None
+    items = [(entry.key, entry.value if entry.length is None else placeholder) for entry in entries]
+    return items, len(entries) == limit
 
 
 def key_of(item: Item) -> bytes:
@@ -120,7 +122,8 @@ class _Position(Generic[T]):
         if more:
             last = items[-1][0]
             following = replace(query, stop=last) if query.reverse else replace(query, start=last + b"\0")
-        self._query, self._items = following, deque(items)
+        # Only an iterator over keys yields collections, because they have no value.
+        self._query, self._items = following, deque([(key, value) for key, value in items if value is not None])
 
 
 class PageIterator(_Position[T], Iterator[T]):

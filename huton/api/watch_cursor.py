@@ -18,6 +18,7 @@ from huton.errors import NoLeader
 from huton.kv.keyspace import (
     get_with_expired,
     record_expiry,
+    record_kind,
     record_revisions,
     record_value,
     scan_with_expired,
@@ -203,7 +204,8 @@ class WatchCursor:
         return bool([1 for change in changes if change.new == OMITTED or (self._previous and change.old == OMITTED)])
 
     def _convert_change(self, change: RecordedChange) -> Change[bytes]:
-        previous = record_value(change.old) if self._previous and change.old is not None else None
+        old = change.old if self._previous else None
+        previous = None if old is None or record_kind(old) else record_value(old)
         return self._change_from_record(change.kind, change.key, change.new, previous)  # type: ignore[arg-type]  # a bucket's kinds
 
     def _change_from_record(
@@ -211,9 +213,11 @@ class WatchCursor:
     ) -> Change[bytes]:
         if record is None:
             return Change(kind, key, previous=previous)
-        if not record_expiry(record):
+        if not record_expiry(record) and not record_kind(record):
             return Change(kind, key, record_value(record), record_revisions(record)[1], inf, previous)
         entry = to_key_value(key, record, self._backend.cluster_time)
+        if entry.length is not None:
+            return Change("changed", key, None, entry.mod_revision, entry.ttl, previous, entry.type, entry.length)
         return Change(kind, key, entry.value, entry.mod_revision, entry.ttl, previous)
 
     # ------------------------------------------------------------------ resets

@@ -17,7 +17,7 @@ from huton.cli.output import json_option, print_json, print_result
 from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import read_stdin, write_stdout
 
-__all__ = ["delete", "get", "scan", "set_", "stat"]
+__all__ = ["delete", "describe_collection", "get", "scan", "set_", "stat"]
 
 
 @click.command(
@@ -178,6 +178,11 @@ def scan(client: NodeClient, *, prefix: str, limit: int | None, keys: bool, buck
             print_json(dict(bytes_to_json_field("key", pair.key)) if keys else pair.to_json())
         else:
             click.echo(escape_bytes(pair.key) if keys else f"{escape_bytes(pair.key)}\t{escape_bytes(pair.value)}")
+
+
+def describe_collection(type: str, length: int) -> str:
+    """Return the text that stands in for the value of a collection, such as ``<hash, 3 elements>``."""
+    return f"<{escape_controls(type)}, {length:,} {'element' if length == 1 else 'elements'}>"
 
 
 def escape_bytes(data: bytes) -> str:

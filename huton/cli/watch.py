@@ -18,7 +18,7 @@ from huton.base.cli_output import EXIT_INTERRUPTED
 from huton.cli.dash_arguments import DashArgumentsCommand
 from huton.cli.failover import FailoverClient
 from huton.cli.http_client import HttpClient, NodeClient, Unreachable, decode_bytes_field
-from huton.cli.keys import escape_bytes
+from huton.cli.keys import describe_collection, escape_bytes
 from huton.cli.options import AddressType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import bucket_option, client_options
@@ -133,6 +133,8 @@ def _watch_with_failover(
 
 def _format_change(change: Mapping[str, Any]) -> str:
     fields = [escape_bytes(decode_bytes_field(change, name)) for name in ("key", "value") if _has_field(change, name)]
+    if "type" in change:
+        fields.append(describe_collection(change["type"], change["length"]))
     return "\t".join([change["kind"], *fields])
 
 

@@ -193,6 +193,7 @@ def scan(
     limit: int | None = None,
     reverse: bool = False,
     now: int = 0,
+    strings_only: bool = False,
 ) -> list[KeyValue]:
     """Return the keys that begin with *prefix* and satisfy ``start <= key < stop``, in byte order.
 
@@ -200,6 +201,7 @@ def scan(
         limit: return at most this many keys: the first ones, or the last ones if *reverse*.
         reverse: use descending order.
         now: see ``get_entry``.
+        strings_only: skip the keys that hold collections.
 
     Raises:
         InvalidRequest: a bound is too long, or the limit is negative.
@@ -207,7 +209,13 @@ def scan(
     check_range(prefix, start, stop, limit)
     now = max(now, reader.cluster_time)
     found = scan_range(reader, bucket, prefix, start, stop, reverse=reverse)
+    if strings_only:
+        found = filter(_holds_string, found)
     return [to_key_value(key, record, now) for key, record in islice(found, limit)]
+
+
+def _holds_string(item: tuple[bytes, bytes]) -> bool:
+    return not record_kind(item[1])
 
 
 def scan_range(
@@ -426,7 +434,7 @@ def to_key_value(key: bytes, record: bytes, now: int) -> KeyValue:
     if record_kind(record):
         ttl = remaining_ns(expiry, now) / 1e9 or inf
         name, length = TYPE_NAMES[record[1]], record_length(record)
-        return CollectionEntry(key, b"", *record_revisions(record), ttl, type=name, length=length)
+        return CollectionEntry(key, *record_revisions(record), ttl, type=name, length=length)
     if not expiry:
         return KeyValue(key, record_value(record), *record_revisions(record))
     return KeyValue(key, record_value(record), *record_revisions(record), remaining_ns(expiry, now) / 1e9)

@@ -20,6 +20,7 @@ from huton.kv.buckets import BucketUsage, bucket_usage
 from huton.kv.calls import Call, CallWords, evaluate_call
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, TransactionCommand
 from huton.kv.conditions import Condition
+from huton.kv.entry import CollectionEntry, string_size
 from huton.kv.field_types import AtMostKeysMax, BucketName, Key, Keys, RangeBound, Revision
 from huton.kv.keyspace import (
     KeyValue,
@@ -35,6 +36,7 @@ from huton.kv.keyspace import (
     remaining_ns,
     scan,
     scan_range,
+    string_value,
 )
 from huton.kv.preview import Preview, try_operations
 from huton.kv.replies import decode_reply, encode_reply
@@ -44,6 +46,7 @@ from huton.kv.turns import contended_locks
 from huton.statemachine import StateReader
 
 __all__ = [
+    "COLLECTIONS_RPC_VERSION",
     "QUERY_BYTES_MAX",
     "BucketsQuery",
     "CallQuery",
@@ -71,6 +74,9 @@ __all__ = [
 
 R = TypeVar("R")
 
+COLLECTIONS_RPC_VERSION: Final = 3
+"""The first RPC version whose clients understand entries and changes that describe collections."""
+
 QUERY_BYTES_MAX: int = 16 << 20
 """The maximum total size of the keys and values in a remote client's result. A single key may exceed it."""
 
@@ -84,8 +90,8 @@ KEYS_ONLY_PAGE_BYTES: int = 16 << 20
 A page without values has a limit too, because the node still reads the whole records, and blocks while it does.
 """
 
-Page = tuple[list[tuple[bytes, bytes]], bool]
-"""Consecutive keys with their values, and whether the range has more keys."""
+Page = tuple[list[tuple[bytes, bytes | None]], bool]
+"""Consecutive keys with their values (None for a collection), and whether the range has more keys."""
 
 ChangedKeys = list[tuple[bytes, bytes]] | None
 """The changed keys as (bucket, key) pairs, or None if they are unknown."""
@@ -93,8 +99,8 @@ ChangedKeys = list[tuple[bytes, bytes]] | None
 ReadPoint = tuple[int, int]
 """Identifies the state that a read saw, as the pair (revision, time on the cluster's replicated clock)."""
 
-KeyValueFields = tuple[bytes, bytes, int, int, int, float]
-"""The fields of a ``KeyValue``, as a reply contains them."""
+KeyValueFields = tuple[bytes, bytes | tuple[str, int], int, int, int, float]
+"""The fields of a ``KeyValue``, as a reply contains them. A collection has its type and length in place of a value."""
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _entries_decoder: Final = msgspec.msgpack.Decoder(list[KeyValueFields | None])
@@ -112,6 +118,8 @@ class ReadContext(msgspec.Struct, frozen=True):
         changed_keys: evaluates a ``ChangesQuery``, given the query's fields; None if the changes are unknown.
         values_bytes_max: the maximum total size of the values that an ``EntriesQuery`` returns.
         is_remote: whether the result goes to a remote client, so that ``QUERY_BYTES_MAX`` applies.
+        strings_only: whether the client is too old to know collections. Its scans then skip them. A read of such a key
+            by name, or by a transaction's scan, raises ``WrongType``.
     """
 
     state: StateReader
@@ -120,6 +128,7 @@ class ReadContext(msgspec.Struct, frozen=True):
     changed_keys: Callable[[int, int, int], ChangedKeys] | None = None
     values_bytes_max: float = inf
     is_remote: bool = False
+    strings_only: bool = False
 
 
 class Query(msgspec.Struct, Generic[R], frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -177,7 +186,9 @@ class EntriesQuery(Query[list[KeyValue | None]], frozen=True, tag=2):
             entries.append(entry)
             if entry is None:
                 continue
-            size = _add_reply_size(size, [entry]) if context.is_remote else size + len(entry.value)
+            if context.strings_only:
+                string_value(entry)
+            size = _add_reply_size(size, [entry]) if context.is_remote else size + string_size(entry)
             if size > context.values_bytes_max:
                 raise InvalidRequest(
                     f"the values of these {len(self.keys)} keys exceed {context.values_bytes_max} bytes in total: "
@@ -230,14 +241,23 @@ class ScanQuery(Query[list[KeyValue]], frozen=True, tag=3):
         return entries
 
     def _read(self, context: ReadContext, start: bytes | None, stop: bytes | None, limit: int | None) -> list[KeyValue]:
-        state, now = context.state, context.now
-        return scan(state, self.bucket, self.prefix, start=start, stop=stop, limit=limit, reverse=self.reverse, now=now)
+        return scan(
+            context.state,
+            self.bucket,
+            self.prefix,
+            start=start,
+            stop=stop,
+            limit=limit,
+            reverse=self.reverse,
+            now=context.now,
+            strings_only=context.strings_only,
+        )
 
     def encode_result(self, result: list[KeyValue]) -> bytes:
         return _encoder.encode(_to_fields(result))
 
     def decode_result(self, data: bytes) -> list[KeyValue]:
-        return [KeyValue(*fields) for fields in _scan_decoder.decode(data)]
+        return [_to_entry(fields) for fields in _scan_decoder.decode(data)]
 
 
 class CountQuery(Query[int], frozen=True, tag=4):
@@ -299,7 +319,11 @@ class TransactionQuery(Query[_TransactionRead], frozen=True, tag=7):
     def evaluate(self, context: ReadContext) -> _TransactionRead:
         if self.conditions and is_too_large(TransactionCommand(self.conditions, ())):
             raise InvalidRequest(f"the conditions cover more than the limit of {KEYS_MAX:,} keys")
-        entries: Sequence[KeyValue | None] = () if self.query is None else self.query.evaluate(context)
+        # A transaction's condition on a range covers all its keys, so its scan must not skip any.
+        unfiltered = msgspec.structs.replace(context, strings_only=False) if context.strings_only else context
+        entries: Sequence[KeyValue | None] = () if self.query is None else self.query.evaluate(unfiltered)
+        for entry in entries if context.strings_only else ():
+            string_value(entry)
         return (context.revision, context.state.cluster_time), first_unmet(self.conditions, context.state), entries
 
     def encode_result(self, result: _TransactionRead) -> bytes:
@@ -345,14 +369,17 @@ class PageQuery(Query[Page], frozen=True, tag=9):
     keys_only: bool
 
     def evaluate(self, context: ReadContext) -> Page:
-        items: list[tuple[bytes, bytes]] = []
+        items: list[tuple[bytes, bytes | None]] = []
         remaining = KEYS_ONLY_PAGE_BYTES if self.keys_only else PAGE_BYTES
         records = scan_range(context.state, self.bucket, self.prefix, self.start, self.stop, reverse=self.reverse)
         for key, record in records:
             remaining -= len(key) + len(record)
             if items and (remaining < 0 or len(items) >= PAGE_KEYS):
                 return items, True
-            items.append((key, b"" if self.keys_only or record_kind(record) else record_value(record)))
+            if not record_kind(record):
+                items.append((key, b"" if self.keys_only else record_value(record)))
+            elif not context.strings_only:
+                items.append((key, b"" if self.keys_only else None))
         return items, False
 
 
@@ -485,7 +512,7 @@ def _add_reply_size(size: int, entries: list[KeyValue]) -> int:
     Raises:
         InvalidRequest: the total is too large for one reply.
     """
-    total = size + sum([len(entry.key) + len(entry.value) for entry in entries])
+    total = size + sum([len(entry.key) + string_size(entry) for entry in entries])
     if total > QUERY_BYTES_MAX and (size or len(entries) > 1):
         raise InvalidRequest(
             f"the keys and values exceed {QUERY_BYTES_MAX} bytes, the most that a remote client can read "
@@ -498,10 +525,24 @@ def _to_fields(entries: Sequence[KeyValue | None]) -> list[KeyValueFields | None
     return [
         None
         if entry is None
-        else (entry.key, entry.value, entry.create_revision, entry.mod_revision, entry.version, entry.ttl)
+        else (
+            entry.key,
+            (entry.type, entry.length) if isinstance(entry, CollectionEntry) else entry.value,
+            entry.create_revision,
+            entry.mod_revision,
+            entry.version,
+            entry.ttl,
+        )
         for entry in entries
     ]
 
 
 def _from_fields(entries: Sequence[KeyValueFields | None]) -> list[KeyValue | None]:
-    return [None if fields is None else KeyValue(*fields) for fields in entries]
+    return [None if fields is None else _to_entry(fields) for fields in entries]
+
+
+def _to_entry(fields: KeyValueFields) -> KeyValue:
+    key, value, create_revision, mod_revision, version, ttl = fields
+    if isinstance(value, bytes):
+        return KeyValue(key, value, create_revision, mod_revision, version, ttl)
+    return CollectionEntry(key, create_revision, mod_revision, version, ttl, type=value[0], length=value[1])

@@ -83,6 +83,7 @@ class RpcRequestHandler:
         send: sends a frame to the client.
         value_bytes_max: the maximum size of a value that the node accepts.
         permissions: what the client may do.
+        strings_only: see ``ReadContext``.
 
     Attributes:
         pending: the number of unanswered requests.
@@ -94,7 +95,10 @@ class RpcRequestHandler:
         send: Callable[[bytes], object],
         value_bytes_max: int = VALUE_BYTES_MAX,
         permissions: Permissions = FULL_ACCESS,
+        *,
+        strings_only: bool = False,
     ) -> None:
+        self._strings_only = strings_only
         self.pending = 0
         self._node = node
         self._permissions = permissions
@@ -206,7 +210,14 @@ class RpcRequestHandler:
             return b"%d" % replica.revisions.version
         try:
             changed = partial(changed_keys, replica.history, replica.state)
-            context = ReadContext(replica.state, replica.cluster_time, replica.revision, changed, is_remote=True)
+            context = ReadContext(
+                replica.state,
+                replica.cluster_time,
+                replica.revision,
+                changed,
+                is_remote=True,
+                strings_only=self._strings_only,
+            )
             decoded = decode_query(query)
             return decoded.encode_result(self._permissions.evaluate(decoded, context))
         except RequestError as error:

@@ -399,9 +399,8 @@ class _Batches:
 
     def decode(self, entries: Iterable[huton.KeyValue | None]) -> dict[Any, Any]:
         """Return the values of the *entries* that exist, by the caller's keys."""
-        return {
-            key: decode_value(entry.value) for entry in entries if entry is not None for key in self._keys[entry.key]
-        }
+        strings = [entry for entry in entries if entry is not None and entry.type == "string"]
+        return {key: decode_value(entry.value) for entry in strings for key in self._keys[entry.key]}
 
 
 def _is_session(key: object) -> bool:

@@ -8,6 +8,7 @@ import attrs
 
 from huton.api.backend import ReadWriteBackend, linearizable_state
 from huton.kv.commands import check_range
+from huton.kv.entry import string_size
 from huton.kv.keyspace import KeyValue, scan
 from huton.statemachine import StateReader
 
@@ -99,7 +100,7 @@ def _read(backend: ReadWriteBackend, bucket: bytes, key_range: KeyRange, limit: 
             return ScanPage(entries[:limit], True)
         if len(found) < wanted:
             return ScanPage(entries, False)
-        size += sum(len(entry.key) + len(entry.value) for entry in found)
+        size += sum(len(entry.key) + string_size(entry) for entry in found)
         key_range = key_range.after(entries[-1].key)
     return ScanPage(entries, bool(_scan(state, bucket, key_range, 1, now)))
 

@@ -24,6 +24,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 import attrs
 import trio
 
+from huton.kv.entry import string_size
+
 if TYPE_CHECKING:
     from huton.kv.machine import KeyValue
 
@@ -79,7 +81,7 @@ class ReplyBudget:
         """
         return (
             self.size >= REPLY_BYTES_MAX
-            and sum(len(entry.key) + len(entry.value) for entry in entries if entry is not None) > SMALL_MESSAGE_BYTES
+            and sum(len(entry.key) + string_size(entry) for entry in entries if entry is not None) > SMALL_MESSAGE_BYTES
         )
 
     async def wait_turn(self) -> None:

@@ -147,6 +147,9 @@ def _change_json(change: Change[bytes]) -> dict[str, object]:
         found |= bytes_to_json_field("key", change.key)
     if change.value is not None:
         found |= bytes_to_json_field("value", change.value)
+    if change.type is not None:
+        found |= {"type": change.type, "length": change.length}
+    if change.value is not None or change.type is not None:
         found |= {"mod_revision": change.mod_revision, "ttl": None if change.ttl == inf else change.ttl}
     if change.previous is not None:
         found |= bytes_to_json_field("previous", change.previous)

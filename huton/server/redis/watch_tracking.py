@@ -19,7 +19,7 @@ from typing import Final
 from huton.api.backend import ReadWriteBackend, WatchBackend, linearizable_state, submit_transaction
 from huton.errors import NoLeader, OutcomeUnknown, StorageFull
 from huton.eventloop.coroutines import call_when_done
-from huton.kv.bucket_writer import SET, TTL
+from huton.kv.bucket_writer import CHANGED, SET, TTL
 from huton.kv.commands import COMMAND_SINCE, MarkAbsent, TransactionCommand
 from huton.kv.conditions import Condition, StayedAbsent
 from huton.replica.watchers import Watcher
@@ -134,7 +134,7 @@ class KeyWatches:
         while watcher.has_more and not watcher.compacted:
             number = watcher.pop()
             for change in () if number is None else watcher.batch(number)[2]:
-                if change.namespace == bucket and change.kind in (SET, TTL):
+                if change.namespace == bucket and change.kind in (SET, CHANGED, TTL):
                     for watch in keys.get(change.key, ()):
                         watch.changed = True
         if watcher.compacted:

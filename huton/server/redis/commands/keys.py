@@ -21,6 +21,7 @@ from huton.kv.commands import (
     check_keys,
 )
 from huton.kv.conditions import AtRevision
+from huton.kv.entry import string_size
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.machine import KeyValue
 from huton.kv.patterns import compile_pattern
@@ -138,7 +139,7 @@ def _sample_key(state: StateReader, bucket: bytes, random_bits: Callable[[int], 
             *keyspace.scan(state, bucket, prefix, limit=1),
             *keyspace.scan(state, bucket, prefix, limit=1, reverse=True),
         ]
-        bytes_read += sum(len(entry.value) for entry in ends)
+        bytes_read += sum(string_size(entry) for entry in ends)
         if not ends or ends[0] == ends[1] or bytes_read > PAGE_BYTES_MAX:
             return (ends[0].key if ends else None), weight
         first, last = ends[0].key, ends[1].key
@@ -150,7 +151,7 @@ def _sample_key(state: StateReader, bucket: bytes, random_bits: Callable[[int], 
                 [branches[-1][common_length] + 1] if len(branches[-1]) > common_length else [0]
             )
             found = keyspace.scan(state, bucket, start=after, limit=1)[0]
-            bytes_read += len(found.value)
+            bytes_read += string_size(found)
             branches.append(found.key)
         weight *= len(branches)
         key = branches[random_bits(32) * len(branches) >> 32]
