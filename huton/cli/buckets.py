@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from huton.cli.http_client import NodeClient, decode_bytes_field
+from huton.cli.http_client import CollectionPair, NodeClient, decode_bytes_field
 from huton.cli.keys import escape_bytes
 from huton.cli.output import format_table, json_option, print_json
 from huton.cli.progress import Progress
@@ -56,5 +56,6 @@ def _measure(client: NodeClient, unmeasured: Sequence[dict[str, Any]]) -> None:
         for bucket in unmeasured:
             bucket["size"] = 0
             for pair in client.scan(os.fsdecode(decode_bytes_field(bucket, "name"))):
-                bucket["size"] += len(pair.key) + len(pair.value) + KEY_OVERHEAD_BYTES
+                size = pair.size if isinstance(pair, CollectionPair) else len(pair.value)
+                bucket["size"] += len(pair.key) + size + KEY_OVERHEAD_BYTES
                 progress.advance(1)

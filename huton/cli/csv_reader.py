@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from huton.cli.table_records import LINE_MAX, BadRow, Columns, Dialect, ImportReport, Quoting, Record
-from huton.cli.table_writer import HEADER
+from huton.cli.table_records import ELEMENT_FIELDS, LINE_MAX, BadRow, Columns, Dialect, ImportReport, Quoting, Record
+from huton.cli.table_writer import COLLECTIONS_HEADER, HEADER
 
 if TYPE_CHECKING:
     import _csv
@@ -78,7 +78,7 @@ def _rows_to_records(
     names = _parse_header(line, first, columns) if header else [str(number + 1) for number in range(len(first))]
     _check_columns(line, names, columns, header=header)
     # Cells written by ``huton export`` are exact, so they get no warnings.
-    exported = tuple(first) == HEADER
+    exported = tuple(first) in (HEADER, COLLECTIONS_HEADER)
     required = [name if name in names else f"{name}_base64" for name in columns.required()]
     key_index, width = names.index(required[0]), max(map(names.index, required)) + 1
     rows.is_valid = lambda cells: len(cells) >= width and bool(cells[key_index]) and not any(cells[len(names) :])
@@ -86,6 +86,7 @@ def _rows_to_records(
         _check_first_row(line, first, report)
         if columns.ttl in names and not columns.ttl_required:
             report.warn(f"column {columns.ttl} is read as the TTL; pass --no-ttl to ignore it")
+    has_elements = columns.allows_elements and "type" in names and "member" in names
     record: dict[str, str] = {}
     body = rows if header else chain([(line, first)], rows)
     for line, cells in body:
@@ -97,6 +98,8 @@ def _rows_to_records(
         record = dict(zip(names, cells, strict=False))
         if columns.ttl is not None and columns.ttl_required and len(cells) >= width:
             record.setdefault(columns.ttl, "")  # The header has the column, even if this row ends before it.
+        if has_elements:
+            record.setdefault("member", "")  # As above.
         if "" in names:
             # An unnamed first column holds row numbers, as pandas and R write them, so it is dropped without a warning.
             # The exception is --whole-record, which is expected to store every column.
@@ -304,7 +307,7 @@ def _header_implies_quoting(header: str, delimiter: str) -> bool:
     command always uses CSV quoting.
     """
     names = header.rstrip("\r\n").split(delimiter)
-    return tuple(names) == HEADER or any(name.lstrip(" ").startswith('"') for name in names)
+    return tuple(names) in (HEADER, COLLECTIONS_HEADER) or any(name.lstrip(" ").startswith('"') for name in names)
 
 
 def _check_first_row(line: int, cells: list[str], report: ImportReport) -> None:
@@ -321,6 +324,8 @@ def _parse_header(line: int, cells: list[str], columns: Columns) -> list[str]:
     If a name matches one in *columns* apart from case, the spelling from *columns* is returned.
     """
     known = {name.casefold(): name for name in columns.known()}
+    if columns.allows_elements and {"type", "member"} <= {cell.strip().casefold() for cell in cells}:
+        known |= {name: name for name in ELEMENT_FIELDS}
     names = [known.get(cell.strip().casefold(), cell.strip()) for cell in cells]
     used = columns.known() if columns.value is not None else [name for name in names if name]
     duplicate = next((name for name in used if names.count(name) > 1), None)

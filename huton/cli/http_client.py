@@ -37,9 +37,19 @@ from huton.errors import (
     PermissionDenied,
     RequestError,
     StorageFull,
+    WrongType,
 )
 
-__all__ = ["HttpClient", "KeyValuePair", "NodeClient", "NotSent", "Response", "Unreachable", "decode_bytes_field"]
+__all__ = [
+    "CollectionPair",
+    "HttpClient",
+    "KeyValuePair",
+    "NodeClient",
+    "NotSent",
+    "Response",
+    "Unreachable",
+    "decode_bytes_field",
+]
 
 PAGE_KEYS: Final = 1_000
 """Number of keys that ``scan`` requests per page."""
@@ -66,6 +76,7 @@ _ERROR_TYPES: Final = {
     "overloaded": Overloaded,
     "storage-full": StorageFull,
     "outcome-unknown": OutcomeUnknown,
+    "wrong-type": WrongType,
 }
 
 
@@ -99,6 +110,24 @@ class KeyValuePair:
             **{name: self.revisions.get(name) for name in _REVISION_HEADERS},
             "ttl": self.ttl,
         }
+
+
+@attrs.frozen(kw_only=True)
+class CollectionPair(KeyValuePair):
+    """A key that holds a collection, as a scan reports it. The ``value`` is empty.
+
+    Attributes:
+        length, size: the number of elements, and the bytes that they count towards a size limit.
+    """
+
+    type: str
+    length: int
+    size: int
+
+    def to_json(self) -> dict[str, object]:
+        entry = super().to_json()
+        del entry["value"]
+        return {**entry, "type": self.type, "length": self.length, "size": self.size}
 
 
 @attrs.frozen
@@ -210,8 +239,44 @@ class NodeClient:
             }
             for pair in pairs
         ]
+        self._put_lines(_keys_path(bucket), lines)
+
+    def add_elements(self, bucket: str, lines: Iterable[Mapping[str, object]]) -> None:
+        """Add elements to collections in one atomic write. The *lines* are those of ``/v1/buckets/{bucket}/elements``.
+
+        Raises:
+            InvalidRequest: a line exceeds a limit, or the agent has no collections. Nothing was written.
+            OutcomeUnknown: the write may have been applied, or may still be.
+        """
+        self._put_lines(f"{_keys_path(bucket).removesuffix('keys')}elements", lines)
+
+    def _put_lines(self, target: str, lines: Iterable[Mapping[str, object]]) -> None:
         body = "\n".join(json.dumps(line, ensure_ascii=False) for line in lines).encode()
-        self._parse_revision(self._request("PUT", _keys_path(bucket), body))
+        self._parse_revision(self._request("PUT", target, body))
+
+    def elements(self, bucket: str, key: bytes, cursor: str = "") -> dict[str, Any] | None:
+        """Return one page of ``/v1/buckets/{bucket}/keys/{key}/elements``, or None if the key does not exist.
+
+        Raises:
+            WrongType: the key holds a string, or a collection whose elements HTTP does not offer.
+        """
+        response = self._request("GET", f"{_keys_path(bucket, key)}/elements?{urlencode({'cursor': cursor})}")
+        return (
+            None if response.status == http.HTTPStatus.NOT_FOUND else self._parse_json(response, "elements", "cursor")
+        )
+
+    def may_have_collections(self, bucket: str) -> bool:
+        """Return False if no key of the cluster has ever held a collection."""
+        return bool(self._list_keys(bucket, {"limit": 1, "collections": "true"}).get("collections_used"))
+
+    def _list_keys(self, bucket: str, query: dict[str, bytes | int | str]) -> dict[str, Any]:
+        """Return one page of keys. If the agent rejects the parameter ``collections``, remove it from *query*."""
+        try:
+            return self._get_json(f"{_keys_path(bucket)}?{urlencode(query, quote_via=quote)}", "entries", "more")
+        except InvalidRequest as error:
+            if "collections" not in str(error) or not query.pop("collections", None):
+                raise
+        return self._list_keys(bucket, query)
 
     def delete(self, bucket: str, key: bytes) -> bool:
         """Delete *key* and return whether it existed.
@@ -224,17 +289,23 @@ class NodeClient:
     def scan(self, bucket: str, prefix: bytes = b"", *, limit: int | None = None) -> Iterator[KeyValuePair]:
         """Yield up to *limit* keys that begin with *prefix*, with their values, in key order.
 
+        A key that holds a collection is a ``CollectionPair``.
+
         Each page is a linearizable read, but the scan as a whole is not a snapshot.
         """
         remaining = limit
-        query: dict[str, bytes | int] = {"prefix": prefix}
+        query: dict[str, bytes | int | str] = {"prefix": prefix, "collections": "true"}
         while True:
             query["limit"] = PAGE_KEYS if remaining is None else min(PAGE_KEYS, remaining)
-            page = self._get_json(f"{_keys_path(bucket)}?{urlencode(query, quote_via=quote)}", "entries", "more")
+            page = self._list_keys(bucket, query)
             for entry in page["entries"]:
-                yield KeyValuePair(
-                    decode_bytes_field(entry, "key"), decode_bytes_field(entry, "value"), entry.get("ttl"), entry
-                )
+                key, ttl = decode_bytes_field(entry, "key"), entry.get("ttl")
+                if "type" in entry:
+                    yield CollectionPair(
+                        key, b"", ttl, entry, type=entry["type"], length=entry["length"], size=entry["size"]
+                    )
+                else:
+                    yield KeyValuePair(key, decode_bytes_field(entry, "value"), ttl, entry)
             if remaining is not None:
                 remaining -= len(page["entries"])
             if not page["more"] or remaining == 0:

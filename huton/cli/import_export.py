@@ -15,19 +15,20 @@ import attrs
 import click
 from click.core import ParameterSource
 
-from huton.base.cli_output import exit_with_error, set_status_line
+from huton.base.cli_output import exit_with_error
 from huton.base.text import bytes_to_json_field, escape_controls, quote_bytes
 from huton.cli.dash_arguments import DashArgumentsCommand
-from huton.cli.http_client import KeyValuePair, NodeClient
-from huton.cli.options import EXIT_USAGE, PathType
-from huton.cli.output import format_table, json_option, print_result
+from huton.cli.element_rows import ElementRow, expand_collections, request_line
+from huton.cli.http_client import CollectionPair, KeyValuePair, NodeClient
+from huton.cli.options import EXIT_FAILED, EXIT_USAGE, PathType
+from huton.cli.output import format_table, json_option, print_result, print_warning
 from huton.cli.progress import Progress
 from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import open_text, write_stdout
 from huton.cli.table_reader import read_rows
 from huton.cli.table_records import BadRow, Columns, Dialect, ImportReport, InputFormat, Quoting
-from huton.cli.table_writer import OutputFormat, csv_lines, json_lines
-from huton.errors import HutonError, InvalidRequest
+from huton.cli.table_writer import COLLECTIONS_HEADER, HEADER, OutputFormat, csv_lines, json_lines
+from huton.errors import HutonError, InvalidRequest, NotUpgraded, WrongType
 
 __all__ = ["export", "import_"]
 
@@ -98,7 +99,12 @@ so is text that a spreadsheet would take for a formula, such as =1+1 or @name.
 'huton import' restores the same keys and values, byte for byte.
 
 \b
-Keys written during the export may be missing; all other keys are included.""",
+A hash, list, set or sorted set has one row for each element, with the further
+columns type, member and score. The member of a list is its index.
+
+\b
+Keys written during the export may be missing; all other keys are included. If a
+collection is incomplete, the command warns, continues and exits with code 1.""",
 )
 @click.argument("prefix", default="")
 @click.option(
@@ -128,20 +134,48 @@ def export(
         format = "jsonl"
     if format == "jsonl" and delimiter:
         raise click.UsageError("--delimiter does not apply to --format jsonl")
-    client.get(bucket, PROBE_KEY)
+    _probe(client, bucket)
+    incomplete = 0
+
+    def warn(message: str) -> None:
+        nonlocal incomplete
+        incomplete += 1
+        print_warning(message)
+
     to_terminal = sys.stdout is not None and sys.stdout.isatty()
     with Progress("export", "keys", enabled=not to_terminal) as progress:
-        pairs = attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S).scan(bucket, os.fsencode(prefix))
+        patient = attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S)
+        pairs = patient.scan(bucket, os.fsencode(prefix))
         if progress.enabled:
             pairs = _counted(pairs, progress)
             with suppress(HutonError):  # An older agent does not report the number of keys.
                 progress.total_items = 0 if prefix else client.usage(bucket)["keys"]
         if format == "jsonl":
-            lines = json_lines(pairs, encoding=encoding)
+            lines = json_lines(expand_collections(patient, bucket, pairs, warn), encoding=encoding)
         else:
             delimiter = delimiter or ("\t" if format == "tsv" else ",")
-            lines = csv_lines(pairs, delimiter=delimiter, encoding=encoding, raw=raw)
+            if _may_have_collections(patient, bucket):
+                pairs, header = expand_collections(patient, bucket, pairs, warn), COLLECTIONS_HEADER
+            else:  # A collection can only be one that was written during the export.
+                pairs, header = (pair for pair in pairs if not isinstance(pair, CollectionPair)), HEADER
+            lines = csv_lines(pairs, delimiter=delimiter, encoding=encoding, raw=raw, header=header)
         _write_lines((escape_controls(line, keep="\t\n") for line in lines) if to_terminal else lines, encoding)
+    if incomplete:
+        exit_with_error(
+            EXIT_FAILED, f"the export of {incomplete:,} {'key' if incomplete == 1 else 'keys'} is incomplete"
+        )
+
+
+def _probe(client: NodeClient, bucket: str) -> None:
+    with suppress(WrongType):
+        client.get(bucket, PROBE_KEY)
+
+
+def _may_have_collections(client: NodeClient, bucket: str) -> bool:
+    try:
+        return client.may_have_collections(bucket)
+    except NotUpgraded:
+        return False
 
 
 def _counted(pairs: Iterable[KeyValuePair], progress: Progress) -> Iterator[KeyValuePair]:
@@ -185,6 +219,10 @@ above the header are skipped.
 \b
 JSON: one object per line, an array of objects, or one object that maps keys to
 values. A string is stored as its text, any other value as JSON.
+
+\b
+A row with a member and the type hash, list, set or zset is one element of a
+collection, as in 'huton export'. A key's rows together replace its value.
 
 \b
 Existing keys are overwritten, and of two rows with the same key the last one wins.
@@ -241,7 +279,7 @@ def import_(
         report.warn(f"column {columns.key!r} is both key and value; pass --key-column and --value-column")
     dialect = Dialect(format, delimiter, quoting, not no_header, Path(file.name.lower().removesuffix(".gz")).suffix)
     if not dry_run:
-        client.get(bucket, PROBE_KEY)
+        _probe(client, bucket)
     writer = (
         _DryRunWriter(report, as_json)
         if dry_run
@@ -268,8 +306,7 @@ def import_(
 
 
 def _warn(name: str, message: str) -> None:
-    set_status_line("")
-    click.echo(f"Warning: {name}: {escape_controls(message)}", err=True)
+    print_warning(f"{name}: {message}")
 
 
 def _select_columns(
@@ -327,7 +364,7 @@ class _DryRunWriter:
         table = [("line", "key", "value", "ttl")]
         for line, pair in self._preview:
             ttl = "none" if pair.ttl is None else f"{pair.ttl:.12g} s"
-            table.append((str(line), _format_excerpt(pair.key), _format_excerpt(pair.value), ttl))
+            table.append((str(line), _format_excerpt(pair.key), _format_value(pair), ttl))
         click.echo("\n".join(format_table(table)))
         if self._count > PREVIEW_ROWS:
             click.echo(f"... and {self._count - PREVIEW_ROWS:,} more")
@@ -344,11 +381,24 @@ class _DryRunWriter:
                 "line": line,
                 **bytes_to_json_field("key", pair.key),
                 **bytes_to_json_field("value", pair.value),
+                **(
+                    {"type": pair.type, **bytes_to_json_field("member", pair.member), "score": pair.score}
+                    if isinstance(pair, ElementRow)
+                    else {}
+                ),
                 "ttl": pair.ttl,
             }
             for line, pair in self._preview
         ]
         return {"rows": self._count, "written": 0, "layout": self._report.layout, "preview": preview}
+
+
+def _format_value(row: KeyValuePair) -> str:
+    if not isinstance(row, ElementRow):
+        return _format_excerpt(row.value)
+    member = "" if row.type == "list" else f" {_format_excerpt(row.member)}"
+    value = f" {_format_excerpt(row.value)}" if row.has_value else "" if row.score is None else f" {row.score}"
+    return f"{row.type}:{member}{value}"
 
 
 def _format_excerpt(data: bytes) -> str:
@@ -373,7 +423,7 @@ class _BatchWriter:
             BadRow: the agent rejected a row. All earlier rows were written.
             HutonError: the batch was not written, or its outcome is unknown.
         """
-        size = len(pair.key) + len(pair.value)
+        size = len(pair.key) + len(pair.value) + (len(pair.member) if isinstance(pair, ElementRow) else 0)
         if len(self._rows) == BATCH_ROWS or self._bytes + size > BATCH_BYTES:
             self.flush()
         self._rows.append((line, pair))
@@ -384,7 +434,10 @@ class _BatchWriter:
         rows, self._rows, self._bytes = self._rows, [], 0
         if len(rows) > 1:
             try:
-                self._client.set_many(self._bucket, [pair for _, pair in rows])
+                if any(isinstance(pair, ElementRow) for _, pair in rows):
+                    self._client.add_elements(self._bucket, [request_line(pair) for _, pair in rows])
+                else:
+                    self._client.set_many(self._bucket, [pair for _, pair in rows])
             except InvalidRequest:
                 pass  # Retry row by row: a row is invalid, or the agent (version 0.1) has no batch writes.
             else:
@@ -392,7 +445,10 @@ class _BatchWriter:
                 return
         for line, pair in rows:
             try:
-                self._client.set(self._bucket, pair.key, pair.value, ttl=pair.ttl)
+                if isinstance(pair, ElementRow):
+                    self._client.add_elements(self._bucket, [request_line(pair)])
+                else:
+                    self._client.set(self._bucket, pair.key, pair.value, ttl=pair.ttl)
             except InvalidRequest as error:
                 raise BadRow(line, str(error)) from error
             self._written += 1

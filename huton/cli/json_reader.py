@@ -134,6 +134,8 @@ def _read_first_object(
 
 
 def _is_plain_record(record: Record, columns: Columns) -> bool:
+    if "type" in record and ("member" in record or "member_base64" in record):
+        return True
     has_value = columns.value in record or f"{columns.value}_base64" in record
     return has_value and set(record) <= {*columns.known(), "ttl", *REVISION_FIELDS}
 

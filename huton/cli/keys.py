@@ -11,11 +11,14 @@ import click
 from huton.base.cli_output import exit_with_error
 from huton.base.text import bytes_to_json_field, escape_controls
 from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
-from huton.cli.http_client import KeyValuePair, NodeClient
-from huton.cli.options import EXIT_FAILED, DurationType
-from huton.cli.output import json_option, print_json, print_result
+from huton.cli.element_rows import ELEMENT_TYPES, read_element_rows
+from huton.cli.http_client import CollectionPair, KeyValuePair, NodeClient
+from huton.cli.options import EXIT_FAILED, EXIT_USAGE, DurationType
+from huton.cli.output import json_option, print_json, print_result, print_warning
 from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import read_stdin, write_stdout
+from huton.cli.table_writer import to_record
+from huton.errors import WrongType
 
 __all__ = ["delete", "describe_collection", "get", "scan", "set_", "stat"]
 
@@ -27,6 +30,7 @@ Examples:
   huton get greeting
   huton get logo.png --bucket pictures > logo.png
   huton get greeting --json                   with its revisions and TTL
+  huton get scores --elements                 a hash, list, set or sorted set
   huton get greeting || echo "no such key"
 
 \b
@@ -35,15 +39,26 @@ characters are escaped as \\xNN.
 If the key does not exist, the command prints an error and exits with code 1.""",
 )
 @click.argument("key")
+@click.option("--elements", is_flag=True, help="Print the elements of a collection, one per line.")
 @bucket_option
 @json_option
 @client_options
-def get(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
+def get(client: NodeClient, key: str, elements: bool, bucket: str, as_json: bool) -> None:
     """Print the value of KEY."""
+    if elements:
+        _print_elements(client, bucket, key, as_json)
+        return
     if as_json:
         print_json(_get_pair(client, bucket, key).to_json())
         return
-    value = client.get(bucket, os.fsencode(key))
+    try:
+        value = client.get(bucket, os.fsencode(key))
+    except WrongType:
+        pair = _get_pair(client, bucket, key)
+        if isinstance(pair, CollectionPair):
+            advice = ": pass --elements to print it" if pair.type in ELEMENT_TYPES else ""
+            exit_with_error(EXIT_USAGE, f"the key {key!r} holds a {escape_controls(pair.type)}, not a string{advice}")
+        value = pair.value
     if value is None:
         _exit_missing(bucket, key)
     if sys.stdout is not None and sys.stdout.isatty():
@@ -51,6 +66,22 @@ def get(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
         click.echo(escape_controls(value.decode("utf-8", "surrogateescape").replace("\r\n", "\n"), keep="\t\n"))
     else:
         write_stdout(value)
+
+
+def _print_elements(client: NodeClient, bucket: str, key: str, as_json: bool) -> None:
+    row = None
+    try:
+        for row in read_element_rows(client, bucket, os.fsencode(key), print_warning):
+            if as_json:
+                print_json(to_record(row, "utf-8"))
+                continue
+            cells = [] if row.type == "list" else [escape_bytes(row.member)]
+            cells += [escape_bytes(row.value)] if row.has_value else [] if row.score is None else [str(row.score)]
+            click.echo("\t".join(cells))
+    except WrongType as error:
+        exit_with_error(EXIT_USAGE, str(error))
+    if row is None:
+        _exit_missing(bucket, key)
 
 
 @click.command(
@@ -73,10 +104,12 @@ If the key does not exist, the command prints an error and exits with code 1."""
 def stat(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
     """Show the size of the value of KEY, its revisions, and the time until it expires."""
     pair = _get_pair(client, bucket, key)
-    size, revisions = len(pair.value), pair.revisions
+    size, revisions = pair.size if isinstance(pair, CollectionPair) else len(pair.value), pair.revisions
     if as_json:
         print_json({**bytes_to_json_field("key", pair.key), "size": size, **revisions, "ttl": pair.ttl})
         return
+    if isinstance(pair, CollectionPair):
+        click.echo(f"type      {escape_controls(pair.type)}\nelements  {pair.length:,}")
     click.echo(f"size      {size:,} {'byte' if size == 1 else 'bytes'}")
     for label, field in (("created", "create_revision"), ("modified", "mod_revision"), ("version", "version")):
         click.echo(f"{label:<9} {revisions.get(field, '-')}")
@@ -84,7 +117,12 @@ def stat(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
 
 
 def _get_pair(client: NodeClient, bucket: str, key: str) -> KeyValuePair:
-    return client.get_pair(bucket, os.fsencode(key)) or _exit_missing(bucket, key)
+    name = os.fsencode(key)
+    try:
+        pair = client.get_pair(bucket, name)
+    except WrongType:
+        pair = next((found for found in client.scan(bucket, name, limit=1) if found.key == name), None)
+    return pair or _exit_missing(bucket, key)
 
 
 def _exit_missing(bucket: str, key: str) -> NoReturn:
@@ -163,7 +201,7 @@ Examples:
 \b
 Prints one line per key, in byte order: key, tab, value. Tabs, newlines,
 backslashes and bytes that are not printable UTF-8 are escaped as \\xNN.
-Use 'huton get' for the exact bytes.""",
+Use 'huton get' for the exact bytes. A collection appears as <hash, 3 elements>.""",
 )
 @click.argument("prefix", default="")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N keys.")
@@ -176,6 +214,8 @@ def scan(client: NodeClient, *, prefix: str, limit: int | None, keys: bool, buck
     for pair in client.scan(bucket, os.fsencode(prefix), limit=limit):
         if as_json:
             print_json(dict(bytes_to_json_field("key", pair.key)) if keys else pair.to_json())
+        elif isinstance(pair, CollectionPair) and not keys:
+            click.echo(f"{escape_bytes(pair.key)}\t{describe_collection(pair.type, pair.length)}")
         else:
             click.echo(escape_bytes(pair.key) if keys else f"{escape_bytes(pair.key)}\t{escape_bytes(pair.value)}")
 

@@ -8,9 +8,10 @@ from typing import Final
 
 import click
 
+from huton.base.cli_output import set_status_line
 from huton.base.text import escape_controls
 
-__all__ = ["format_table", "json_option", "print_json", "print_result"]
+__all__ = ["format_table", "json_option", "print_json", "print_result", "print_warning"]
 
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")
 
@@ -34,3 +35,9 @@ def format_table(rows: Sequence[Sequence[str]], *, right: Sequence[int] = ()) ->
     for row in rows:
         cells = (text.rjust(widths[i]) if i in right else text.ljust(widths[i]) for i, text in enumerate(row))
         yield "  ".join(cells).rstrip()
+
+
+def print_warning(message: str) -> None:
+    """Print *message* to standard error, in place of the progress line."""
+    set_status_line("")
+    click.echo(f"Warning: {escape_controls(message)}", err=True)

@@ -5,15 +5,25 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator
-from math import inf
+from math import inf, isinf
 from typing import Any, Final, TextIO
 
 from huton.cli.csv_reader import read_csv_records
 from huton.cli.duplicate_keys import DuplicateDetector
+from huton.cli.element_rows import ELEMENT_TYPES, CollectionTracker, ElementRow
 from huton.cli.http_client import KeyValuePair
 from huton.cli.json_reader import JsonNumber, read_json_records, to_json
 from huton.cli.options import parse_duration
-from huton.cli.table_records import LINE_MAX, REVISION_FIELDS, BadRow, Columns, Dialect, ImportReport, Record
+from huton.cli.table_records import (
+    ELEMENT_FIELDS,
+    LINE_MAX,
+    REVISION_FIELDS,
+    BadRow,
+    Columns,
+    Dialect,
+    ImportReport,
+    Record,
+)
 
 __all__ = ["read_rows"]
 
@@ -32,6 +42,7 @@ BUFFERED_BYTES_MAX: Final = 1 << 20
 """The maximum total size of the JSON rows that an import buffers while it looks for the ``--ttl-column`` field."""
 
 _AMBIGUOUS_THOUSANDS: Final = re.compile(r"(?<![0-9.])[1-9][0-9]{0,2}(?:[.,][0-9]{3})+(?![0-9eE])")
+_SCORE: Final = re.compile(r"(?i)[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:e[+-]?[0-9]+)?|inf|infinity)", re.ASCII)
 _BRACKETED_WORD: Final = re.compile(r'\[(?!(?:true|false|null)\b)[^\W\d][^"{}\[\]]*\]|\{\w[^"{}\[\]:]*\}')
 """Matches the start of a line that looks like JSON but is CSV.
 
@@ -59,14 +70,15 @@ def read_rows(
         value="the whole record as JSON" if columns.value is None else f"column {columns.value!r}",
         ttl="none",
     )
-    duplicates = DuplicateDetector(report.warn)
+    duplicates, collections = DuplicateDetector(report.warn), CollectionTracker(report)
     seen_columns = {*columns.known(), *REVISION_FIELDS, ""}
     # In JSON a field may be absent from some rows, so only the end of the file proves that it is missing.
     ttl_missing = columns.ttl_required
     buffered: list[tuple[int, KeyValuePair]] = []
     buffered_bytes = line = 0
-    for line, record in _read_records(table, columns, dialect, report):
-        pair = _to_pair(line, record, columns)
+    for line, cells in _read_records(table, columns, dialect, report):
+        pair, record = _to_row(line, cells, columns)
+        pair = collections.add(line, pair)
         if (
             columns.value is not None
             and not seen_columns.issuperset(record)
@@ -76,7 +88,8 @@ def read_rows(
             seen_columns.update(ignored)
             more = f" and {len(ignored) - SHOWN_COLUMNS_MAX} more" if len(ignored) > SHOWN_COLUMNS_MAX else ""
             report.warn(f"ignored columns: {', '.join(map(repr, ignored[:SHOWN_COLUMNS_MAX]))}{more}")
-        duplicates.add(line, pair.key)
+        if not isinstance(pair, ElementRow) or pair.replace:
+            duplicates.add(line, pair.key)
         if columns.ttl in record:
             ttl_missing = False
             report.layout["ttl"] = f"column {columns.ttl!r}"
@@ -121,6 +134,36 @@ def _read_line(table: TextIO, line: int) -> str:
         return table.readline(LINE_MAX)
     except UnicodeError:
         raise BadRow(line, f"the text at or after this line is not {table.encoding}: check --encoding") from None
+
+
+def _to_row(line: int, record: Record, columns: Columns) -> tuple[KeyValuePair, Record]:
+    """Convert *record* to a string or an element. Also return the record without the cells that describe an element.
+
+    Any table may have a column named ``type``, so an element must also have the column ``member``.
+    """
+    type = record.get("type")
+    if not (isinstance(type, str) and columns.allows_elements and ("member" in record or "member_base64" in record)):
+        return _to_pair(line, record, columns), record
+    type, rest = type.strip().casefold(), {name: cell for name, cell in record.items() if name not in ELEMENT_FIELDS}
+    if type not in ELEMENT_TYPES:
+        is_plain = type in ("", "string") and not any(record.get(name) for name in ELEMENT_FIELDS[1:])
+        return _to_pair(line, rest, columns), rest if is_plain else record
+    unused = [] if type == "zset" else ["score"]
+    if type in ("set", "zset"):
+        unused += [f"{columns.value}", f"{columns.value}_base64"]
+    for name in unused:
+        if record.get(name) not in (None, ""):
+            raise BadRow(line, f"a {type} has no {name}, but the row has one")
+    pair = _to_pair(line, rest if type in ("hash", "list") else {**rest, f"{columns.value}": ""}, columns)
+    member, score = _cell_bytes(line, record, "member"), _parse_score(line, record) if type == "zset" else None
+    return ElementRow(pair.key, pair.value, pair.ttl, type=type, member=member, score=score), rest
+
+
+def _parse_score(line: int, record: Record) -> float | str:
+    text = _cell_text(line, record, "score").strip()
+    if not _SCORE.fullmatch(text) or (isinf(float(text)) and "inf" not in text.casefold()):
+        raise BadRow(line, f"the score is {text[:40]!r}: expected a number such as 3, -0.5, 1e9 or inf")
+    return str(float(text)) if isinf(float(text)) else float(text)
 
 
 def _to_pair(line: int, record: Record, columns: Columns) -> KeyValuePair:

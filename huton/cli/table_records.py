@@ -10,6 +10,7 @@ import attrs
 from huton.base.text import escape_controls
 
 __all__ = [
+    "ELEMENT_FIELDS",
     "LINE_MAX",
     "REVISION_FIELDS",
     "BadRow",
@@ -29,6 +30,9 @@ The limit is the base64 length of the largest allowed value, plus a margin.
 
 REVISION_FIELDS: Final = ("create_revision", "mod_revision", "version")
 """Fields that appear in the HTTP API's key listings but cannot be imported. An import ignores them silently."""
+
+ELEMENT_FIELDS: Final = ("type", "member", "score", "member_base64")
+"""The further columns of a row that holds one element of a collection."""
 
 InputFormat = Literal["csv", "tsv", "json", "jsonl"]
 Quoting = Literal["csv", "none"]
@@ -66,6 +70,11 @@ class Columns:
     ttl: str | None = "ttl"
     ttl_required: bool = False
     json_values: bool = False
+
+    @property
+    def allows_elements(self) -> bool:
+        """Whether a row can be an element of a collection. The columns of such a row must have no other use."""
+        return self.value is not None and not {name.casefold() for name in self.known()} & set(ELEMENT_FIELDS)
 
     def required(self) -> list[str]:
         """Return the names of the key and value columns.

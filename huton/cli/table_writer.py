@@ -1,7 +1,8 @@
 """The CSV, TSV and JSON lines writers of ``huton export``.
 
 The columns are ``key``, ``value`` and ``ttl`` (in whole seconds). Binary data goes in base64 under ``key_base64``
-and ``value_base64`` instead, as in the HTTP API.
+and ``value_base64`` instead, as in the HTTP API. A collection has a row for each element, with the further columns
+``type``, ``member`` and ``score``.
 """
 
 from __future__ import annotations
@@ -15,11 +16,14 @@ from math import ceil
 from typing import Final, Literal
 
 from huton.base.text import bytes_to_json_field
+from huton.cli.element_rows import ElementRow
 from huton.cli.http_client import KeyValuePair
+from huton.cli.table_records import ELEMENT_FIELDS
 
-__all__ = ["HEADER", "OutputFormat", "csv_lines", "json_lines"]
+__all__ = ["COLLECTIONS_HEADER", "HEADER", "OutputFormat", "csv_lines", "json_lines", "to_record"]
 
 HEADER: Final = ("key", "value", "ttl", "key_base64", "value_base64")
+COLLECTIONS_HEADER: Final[tuple[str, ...]] = (*HEADER, *ELEMENT_FIELDS)
 
 OutputFormat = Literal["csv", "tsv", "jsonl"]
 
@@ -35,8 +39,10 @@ A spreadsheet may split the cell at that character. A list of signed numbers doe
 """
 
 
-def csv_lines(rows: Iterable[KeyValuePair], *, delimiter: str, encoding: str, raw: bool = False) -> Iterator[str]:
-    """Yield *rows* as lines of CSV, the header first.
+def csv_lines(
+    rows: Iterable[KeyValuePair], *, delimiter: str, encoding: str, raw: bool = False, header: tuple[str, ...] = HEADER
+) -> Iterator[str]:
+    """Yield *rows* as lines of CSV, the *header* first.
 
     Text that *encoding* cannot represent is written in base64. Unless *raw* is set, text that a spreadsheet could
     evaluate as a formula is also written in base64.
@@ -44,18 +50,20 @@ def csv_lines(rows: Iterable[KeyValuePair], *, delimiter: str, encoding: str, ra
     line = _LineBuffer()
     # This terminator makes csv quote cells that contain CR or LF. _LineBuffer then shortens it to LF.
     writer = csv.writer(line, delimiter=delimiter, lineterminator="\r\n")
-    writer.writerow(HEADER)
+    writer.writerow(header)
     yield line.text
     for row in rows:
-        record = _to_record(row, encoding)
+        record = to_record(row, encoding)
         if not raw:
             _escape_formula(record, "key", row.key, delimiter)
             _escape_formula(record, "value", row.value, delimiter)
-        writer.writerow([record.get(name, "") for name in HEADER])
+            if isinstance(row, ElementRow):
+                _escape_formula(record, "member", row.member, delimiter)
+        writer.writerow([record.get(name, "") for name in header])
         yield line.text
 
 
-def _escape_formula(record: dict[str, str | int], name: str, data: bytes, delimiter: str) -> None:
+def _escape_formula(record: dict[str, str | float], name: str, data: bytes, delimiter: str) -> None:
     """Base64-encode the cell *name* of *record* if a spreadsheet could read the cell as a formula.
 
     The encoded value moves to the column ``NAME_base64``.
@@ -79,7 +87,7 @@ def _is_formula(text: str, delimiter: str) -> bool:
 def json_lines(rows: Iterable[KeyValuePair], *, encoding: str) -> Iterator[str]:
     """Yield *rows* as JSON objects, one per line. Text that *encoding* cannot represent is written in base64."""
     for row in rows:
-        yield json.dumps(_to_record(row, encoding), ensure_ascii=False, separators=(",", ":")) + "\n"
+        yield json.dumps(to_record(row, encoding), ensure_ascii=False, separators=(",", ":")) + "\n"
 
 
 class _LineBuffer:
@@ -91,11 +99,15 @@ class _LineBuffer:
         self.text = text[:-2] + "\n"
 
 
-def _to_record(row: KeyValuePair, encoding: str) -> dict[str, str | int]:
-    record: dict[str, str | int] = {
-        **bytes_to_json_field("key", row.key, encoding),
-        **bytes_to_json_field("value", row.value, encoding),
-    }
+def to_record(row: KeyValuePair, encoding: str) -> dict[str, str | float]:
+    """Return the cells of *row* by their columns. Text that *encoding* cannot represent is written in base64."""
+    record: dict[str, str | float] = {**bytes_to_json_field("key", row.key, encoding)}
+    if isinstance(row, ElementRow):
+        record |= {"type": row.type, **bytes_to_json_field("member", row.member, encoding)}
+        if row.score is not None:
+            record["score"] = row.score
+    if not isinstance(row, ElementRow) or row.has_value:
+        record |= bytes_to_json_field("value", row.value, encoding)
     if row.ttl is not None:
         # Use whole seconds, since some locales read 3.600 as 3600. Round up so that no key expires early.
         record["ttl"] = ceil(row.ttl)

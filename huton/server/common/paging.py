@@ -30,12 +30,14 @@ class KeyRange:
 
     Attributes:
         reverse: iterate from the last key to the first.
+        strings_only: skip the keys that hold collections.
     """
 
     prefix: bytes = b""
     start: bytes | None = None
     stop: bytes | None = None
     reverse: bool = False
+    strings_only: bool = False
 
     def after(self, key: bytes) -> KeyRange:
         """Return the part of this range that follows *key* in iteration order."""
@@ -115,4 +117,5 @@ def _scan(state: StateReader, bucket: bytes, key_range: KeyRange, limit: int, no
         limit=limit,
         reverse=key_range.reverse,
         now=now,
+        strings_only=key_range.strings_only,
     )

@@ -21,16 +21,21 @@ from huton.errors import RequestError
 from huton.kv.buckets import scan_bucket_counts
 from huton.kv.commands import check_bucket_name, check_key, check_range
 from huton.kv.keyspace import (
+    TYPE_NAMES,
     count_keys,
     get_record,
     is_expired,
     record_expiry,
+    record_kind,
+    record_length,
     record_revisions,
     record_value,
     remaining_ns,
     scan_with_expired,
+    value_size,
 )
 from huton.server.common.reply_budget import get_reply_budget
+from huton.server.http.elements import ADD_COMMANDS, Cursor, Element, pop_cursor, read_elements
 from huton.server.http.messages import Request, Response
 from huton.server.http.watch import EVENT_STREAM_HEADERS
 from huton.statemachine import StateReader
@@ -40,6 +45,9 @@ __all__ = ["browse"]
 PAGE_ENTRIES: Final = 50
 PAGE_BYTES: Final = 4 << 20
 """A page ends after ``PAGE_ENTRIES`` entries, or once values of ``PAGE_BYTES`` bytes have been read for it."""
+
+PAGE_ELEMENTS: Final = 20
+"""The most elements of the selected collection that a page contains."""
 
 PREVIEW_BYTES: Final = 100
 SELECTED_BYTES: Final = 64 << 10
@@ -57,6 +65,7 @@ class _Place:
     Attributes:
         prefix, start: the page lists the names with this prefix, from *start* onward.
         key: the selected key, if any.
+        cursor: where the page of the selected key's elements starts.
         is_visible: tells whether the viewer may see a bucket.
     """
 
@@ -64,6 +73,7 @@ class _Place:
     prefix: bytes
     start: bytes
     key: bytes | None
+    cursor: Cursor
     is_visible: Callable[[bytes], bool]
 
 
@@ -71,6 +81,7 @@ async def browse(context: ServerContext, request: Request) -> Response:
     query = request.query
     bucket, key = query.pop_bytes("bucket"), query.pop_bytes("key")
     prefix, start = query.pop_bytes("prefix") or b"", query.pop_bytes("start") or b""
+    cursor = pop_cursor(query)
     query.reject_unknown()
     check_range(prefix, start, None, None)
     place = _Place(
@@ -78,6 +89,7 @@ async def browse(context: ServerContext, request: Request) -> Response:
         prefix,
         start,
         None if key is None else check_key(key),
+        cursor,
         partial(request.permissions.allows, Role.READ),
     )
     if bucket is not None:
@@ -124,7 +136,10 @@ def _read_page(state: StateReader, now: int, place: _Place) -> dict[str, object]
         return page
     page["keys"] = count_keys(state, place.bucket)
     if place.key is not None and (selected := get_record(state, place.bucket, place.key)) is not None:
-        page["selected"] = _entry_json(place.key, selected, now, SELECTED_BYTES)
+        entry = page["selected"] = _entry_json(place.key, selected, now, SELECTED_BYTES)
+        if entry.get("type") in ADD_COMMANDS:
+            elements, entry["cursor"] = read_elements(state, selected, place.cursor, PAGE_ELEMENTS)
+            entry["elements"] = [_element_json(element) for element in elements]
     size = 0
     for number, (key, record) in enumerate(scan_with_expired(state, place.bucket, place.prefix, place.start)):
         if number == PAGE_ENTRIES or size >= PAGE_BYTES:
@@ -135,13 +150,26 @@ def _read_page(state: StateReader, now: int, place: _Place) -> dict[str, object]
     return page
 
 
+def _element_json(element: Element) -> dict[str, object]:
+    """Return *element*, with the beginning and the size of its member and of its value."""
+    parts = {"member": element.member, "value": element.value}
+    previews = {
+        name: {"value": data[:PREVIEW_BYTES], "size": len(data)} for name, data in parts.items() if data is not None
+    }
+    return {**previews, **element.numbers_json()}
+
+
 def _entry_json(key: bytes, record: bytes, now: int, value_bytes_max: int) -> dict[str, object]:
-    value, expiry = record_value(record), record_expiry(record)
+    kind, expiry = record_kind(record), record_expiry(record)
     create_revision, mod_revision, version = record_revisions(record)
     return {
         "key": key,
-        "value": value[:value_bytes_max],
-        "size": len(value),
+        **(
+            {"type": TYPE_NAMES[kind], "length": record_length(record)}
+            if kind
+            else {"value": record_value(record)[:value_bytes_max]}
+        ),
+        "size": value_size(record),
         "create_revision": create_revision,
         "mod_revision": mod_revision,
         "version": version,

@@ -15,12 +15,23 @@ from huton.api.server_context import ServerContext
 from huton.base.text import bytes_to_json_field
 from huton.errors import InvalidRequest, OutcomeUnknown, RequestError
 from huton.kv.commands import KEYS_MAX, check_bucket_name, check_items
-from huton.kv.machine import KeyValue
+from huton.kv.keyspace import KeyValue, get_record, value_size
+from huton.kv.trees.pages import LAST_NUMBER_KEY
 from huton.server.common.paging import KeyRange, read_page
 from huton.server.common.reply_budget import get_reply_budget
 from huton.server.http.messages import HttpProblem, Request, Response, json_response
+from huton.statemachine import StateReader
 
-__all__ = ["LIMIT_MAX", "JsonEntry", "decode_json_lines", "list_keys", "put_keys", "text_or_bytes"]
+__all__ = [
+    "LIMIT_DEFAULT",
+    "LIMIT_MAX",
+    "JsonEntry",
+    "decode_json_lines",
+    "entry_json",
+    "list_keys",
+    "put_keys",
+    "text_or_bytes",
+]
 
 G = TypeVar("G", bound="JsonEntry")
 
@@ -38,6 +49,8 @@ async def list_keys(context: ServerContext, request: Request) -> Response:
         start=query.pop_bytes("start"),
         stop=query.pop_bytes("stop"),
         reverse=query.pop_bool("reverse"),
+        # Clients that were written for strings expect a value in each entry.
+        strings_only=not query.pop_bool("collections"),
     )
     after = query.pop_bytes("after")
     if after is not None:
@@ -46,13 +59,23 @@ async def list_keys(context: ServerContext, request: Request) -> Response:
     local = query.pop_bool("local")
     query.reject_unknown()
     page = await read_page(context.backend, check_bucket_name(name), key_range, limit, get_reply_budget(), local=local)
-    return json_response(200, {"entries": [_entry_json(entry) for entry in page.entries], "more": page.has_more})
+    state = context.backend.state()  # The page was read from this state, without an ``await`` since.
+    content = {"entries": [entry_json(state, name, entry) for entry in page.entries], "more": page.has_more}
+    if not key_range.strings_only:
+        content["collections_used"] = state.get(LAST_NUMBER_KEY) is not None
+    return json_response(200, content)
 
 
-def _entry_json(entry: KeyValue) -> dict[str, object]:
+def entry_json(state: StateReader, bucket: bytes, entry: KeyValue) -> dict[str, object]:
+    """Return *entry*, which was read from *bucket* in *state*, as JSON. A collection is described, without elements."""
+    record = None if entry.length is None else get_record(state, bucket, entry.key)
     return {
         **bytes_to_json_field("key", entry.key),
-        **bytes_to_json_field("value", entry.value),
+        **(
+            bytes_to_json_field("value", entry.value)
+            if record is None
+            else {"type": entry.type, "length": entry.length, "size": value_size(record)}
+        ),
         "create_revision": entry.create_revision,
         "mod_revision": entry.mod_revision,
         "version": entry.version,

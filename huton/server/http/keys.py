@@ -16,7 +16,7 @@ from huton.api.backend import (
 )
 from huton.api.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton.api.server_context import ServerContext
-from huton.errors import CompareFailed, InvalidRequest, Overloaded
+from huton.errors import CompareFailed, InvalidRequest, Overloaded, WrongType
 from huton.kv.commands import (
     TTL_NS_MAX,
     Delete,
@@ -54,6 +54,10 @@ async def get_key(context: ServerContext, request: Request) -> Response:
     if entry is None:
         # 404 takes precedence over preconditions (RFC 9110 §13.2.1).
         raise _not_found_error()
+    if entry.length is not None:
+        raise WrongType(
+            f"the key holds a {entry.type}, not a string; append /elements to the path to read a collection"
+        )
     _check_if_match(condition, entry.mod_revision)
     headers = (*_revision_headers(entry.mod_revision), (b"Cache-Control", b"no-cache"))
     if condition.violates_if_none_match(entry.mod_revision):

@@ -1,5 +1,9 @@
 /* The data section: a browser for buckets and keys. Names and values are bytes, which the server sends as Base64. */
 const RECONNECT_MS = 2000, SEARCH_DELAY_MS = 200;
+const ELEMENT_COLUMNS = {
+  hash: {member: "Field", value: "Value"}, list: {index: "Index", value: "Value"},
+  set: {member: "Member"}, zset: {score: "Score", member: "Member"},
+};
 let dataRequest = null, searchTimer = 0, shownEntry = null, chosenFormat = null, focusEntry = false;
 
 const fromBase64 = text => Uint8Array.from(atob(text), character => character.charCodeAt(0));
@@ -75,19 +79,43 @@ function hexDump(bytes) {
   return lines.join("\n");
 }
 
+const describeCollection = ({type, length}) =>
+  `${type === "zset" ? "sorted set" : type}, ${formatNumber(length)} ${length === 1 ? "element" : "elements"}`;
+
+/* The beginning of a value or of a member, which has `size` bytes in total. */
+function drawPreview({value, size}) {
+  const bytes = fromBase64(value), text = decodeText(bytes, bytes.length < size);
+  return text === null ? createElement("span", "faint", "binary") : bytes.length < size ? `${text}…` : text;
+}
+
+function drawElements(entry) {
+  if (!entry.elements) return update("entry-note");
+  const columns = Object.entries(ELEMENT_COLUMNS[entry.type]), isBytes = field => field === "member" || field === "value";
+  update("element-columns", createElement("tr", "", ...columns.map(([field, title]) => createElement("th", isBytes(field) ? "" : "number", title))));
+  update("element-rows", ...entry.elements.map(element => createElement("tr", "", ...columns.map(([field]) =>
+    isBytes(field) ? createElement("td", "preview", drawPreview(element[field])) : createElement("td", "number", String(element[field]))))));
+  const links = [];
+  if (currentPlace().has("cursor")) links.push(link("First elements", placeWith({cursor: ""})));
+  if (entry.cursor !== null) links.push(link("Next elements", placeWith({cursor: entry.cursor})));
+  update("entry-note", ...links);
+}
+
 function drawEntry(key, entry) {
   byId("entry").hidden = key === null;
   if (key === null) return;
   update("entry-key", key);
-  byId("formats").hidden = byId("entry-value").hidden = !entry;
+  byId("formats").hidden = byId("entry-value").hidden = !entry || "type" in entry;
+  byId("elements").hidden = !entry?.elements;
   if (focusEntry) byId("entry-key").focus();
   focusEntry = false;
   if (!entry) {
     update("entry-facts", "This key does not exist.");
     return update("entry-note");
   }
-  update("entry-facts", `${formatBytes(entry.size)}; revision ${entry.mod_revision}; created at revision ` +
+  const summary = entry.type ? `${describeCollection(entry)}; ` : "";
+  update("entry-facts", `${summary}${formatBytes(entry.size)}; revision ${entry.mod_revision}; created at revision ` +
     `${entry.create_revision}; version ${entry.version}; TTL: ${formatTtl(entry.ttl)}`);
+  if (entry.type) return drawElements(entry);
   const bytes = fromBase64(entry.value), truncated = bytes.length < entry.size, text = decodeText(bytes, truncated);
   const possible = {json: text !== null && !truncated && isJson(text), text: text !== null, hex: true};
   const format = [chosenFormat, "json", "text", "hex"].find(name => possible[name]);
@@ -102,8 +130,8 @@ function drawEntry(key, entry) {
 }
 
 function drawKeyRow(entry) {
-  const key = formatName(entry.key), bytes = fromBase64(entry.value), text = decodeText(bytes, bytes.length < entry.size);
-  return [link(key, placeWith({key})), text ?? createElement("span", "faint", "binary"), formatBytes(entry.size),
+  const key = formatName(entry.key), preview = entry.type ? createElement("span", "faint", describeCollection(entry)) : drawPreview(entry);
+  return [link(key, placeWith({key, cursor: ""})), preview, formatBytes(entry.size),
     String(entry.mod_revision), formatTtl(entry.ttl)];
 }
 
@@ -166,7 +194,7 @@ async function followData() {
   update("place", ...(place.has("bucket") ? [link("Buckets", "#data"), " / ", place.get("bucket")] : ["Buckets"]));
   byId("prefix").ariaLabel = byId("prefix").placeholder = place.has("bucket") ? "Keys that start with" : "Buckets that start with";
   if (!searchTimer) byId("prefix").value = place.get("prefix") ?? "";
-  const query = ["bucket", "prefix", "start", "key"].filter(field => place.has(field)).map(field => `${field}=${parseName(place.get(field))}`);
+  const query = ["bucket", "prefix", "start", "key", "cursor"].filter(field => place.has(field)).map(field => `${field}=${parseName(place.get(field))}`);
   while (!signal.aborted) {
     try {
       const response = await fetch(`v1/browse?${query.join("&")}`, {headers: authorization(), cache: "no-store", signal});

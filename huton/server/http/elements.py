@@ -1,0 +1,202 @@
+"""The elements of hashes, lists, sets and sorted sets: read them page by page, and add them from JSON Lines."""
+
+from __future__ import annotations
+
+import re
+from itertools import groupby
+from math import isinf
+from typing import Final, Literal
+
+import attrs
+import msgspec
+
+from huton.api.backend import linearizable_state, submit_transaction
+from huton.api.server_context import ServerContext
+from huton.base.text import bytes_to_json_field
+from huton.errors import WrongType
+from huton.kv.calls import Call
+from huton.kv.commands import (
+    Delete,
+    Expire,
+    SetWithOptions,
+    TransactionCommand,
+    check_bucket_name,
+    check_key,
+    check_value,
+)
+from huton.kv.declarations import Operation
+from huton.kv.keyspace import TYPE_NAMES, get_record, record_kind, to_key_value
+from huton.kv.trees.bulk import open_collection
+from huton.kv.trees.pages import INLINE_BYTES_MAX
+from huton.kv.values.scores import split_entry
+from huton.server.common.paging import PAGE_BYTES_MAX
+from huton.server.common.reply_budget import get_reply_budget
+from huton.server.http.bulk import LIMIT_DEFAULT, LIMIT_MAX, JsonEntry, decode_json_lines, entry_json, text_or_bytes
+from huton.server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
+from huton.statemachine import StateReader
+
+__all__ = ["ADD_COMMANDS", "Cursor", "Element", "list_elements", "pop_cursor", "put_elements", "read_elements"]
+
+ADD_COMMANDS: Final = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
+"""The types whose elements this module can read and write, each with the command that adds elements."""
+
+Cursor = tuple[int, bytes]
+"""Where a page starts: a number of entries to skip, counted from the first entry whose key is at least these bytes.
+
+The bytes are only the beginning of a long key, so that a cursor fits in a URL. In a list they are empty.
+"""
+
+
+@attrs.frozen
+class Element:
+    """One element of a collection. A field is None if the collection's type does not have it."""
+
+    member: bytes | None = None
+    value: bytes | None = None
+    score: float | None = None
+    index: int | None = None
+
+    def numbers_json(self) -> dict[str, object]:
+        """Return the score or the index as JSON fields. JSON has no infinite numbers, so those are strings."""
+        if self.score is not None:
+            return {"score": str(self.score) if isinf(self.score) else self.score}
+        return {} if self.index is None else {"index": self.index}
+
+
+def pop_cursor(query: QueryParameters) -> Cursor:
+    """Return the parameter ``cursor``, or the start of the collection if it is absent."""
+    match = re.fullmatch(rb"([0-9]{1,18})-((?:[0-9a-f]{2})*)", query.pop_bytes("cursor") or b"0-")
+    if match is None:
+        raise HttpProblem(400, "bad-query", "the parameter cursor must be the cursor from an earlier page")
+    return int(match[1]), bytes.fromhex(match[2].decode())
+
+
+def read_elements(state: StateReader, record: bytes, cursor: Cursor, limit: int) -> tuple[list[Element], str | None]:
+    """Read up to *limit* elements, and roughly ``PAGE_BYTES_MAX`` bytes, of the collection in a key's *record*.
+
+    Returns:
+        The elements, and the cursor of the next page if there is one.
+
+    Raises:
+        WrongType: the type is not in ``ADD_COMMANDS``.
+    """
+    type = TYPE_NAMES[record_kind(record)]
+    if type not in ADD_COMMANDS:
+        raise WrongType(f"the key holds a {type}, not a hash, list, set or zset")
+    (tree,) = open_collection(state, record).trees
+    start = cursor[0] + (tree.rank(cursor[1]) if cursor[1] else 0)
+    elements: list[Element] = []
+    size = 0
+    for index, (key, value) in enumerate(tree.items(start), start):
+        if len(elements) == limit or size >= PAGE_BYTES_MAX:
+            head = key[:INLINE_BYTES_MAX]
+            return elements, f"{index - (tree.rank(head) if head else 0)}-{head.hex()}"
+        size += len(key) + len(value)
+        if type == "zset":
+            member, score = split_entry(key)
+            elements.append(Element(member, score=score))
+        elif type == "list":
+            elements.append(Element(value=value, index=index))
+        else:
+            elements.append(Element(key, value if type == "hash" else None))
+    return elements, None
+
+
+async def list_elements(context: ServerContext, request: Request) -> Response:
+    name, key = request.path_parameters
+    query, backend = request.query, context.backend
+    cursor, local = pop_cursor(query), query.pop_bool("local")
+    limit = query.pop_int("limit", default=LIMIT_DEFAULT, maximum=LIMIT_MAX)
+    query.reject_unknown()
+    bucket, key = check_bucket_name(name), check_key(key)
+    if not local:
+        await linearizable_state(backend)  # After this, the local state is recent enough.
+    await get_reply_budget().wait_turn()
+    await get_reply_budget().wait_for_space()
+    state = backend.state()
+    record = get_record(state, bucket, key)
+    if record is None:
+        raise HttpProblem(404, "not-found", "the key does not exist")
+    elements, following = read_elements(state, record, cursor, limit)
+    content = entry_json(state, bucket, to_key_value(key, record, backend.cluster_time))
+    return json_response(200, {**content, "elements": list(map(_element_json, elements)), "cursor": following})
+
+
+def _element_json(element: Element) -> dict[str, object]:
+    return {
+        **({} if element.member is None else bytes_to_json_field("member", element.member)),
+        **element.numbers_json(),
+        **({} if element.value is None else bytes_to_json_field("value", element.value)),
+    }
+
+
+# ---------------------------------------------------------------------- writing
+
+
+class ElementLine(JsonEntry, frozen=True, forbid_unknown_fields=True):
+    """One line of ``PUT /v1/buckets/{bucket}/elements``: an element to add, or a string to set.
+
+    Attributes:
+        replace: whether to delete the key first.
+    """
+
+    type: Literal["string", "hash", "list", "set", "zset"] = "string"
+    member: str | None = None
+    member_base64: bytes | None = None
+    score: float | Literal["inf", "-inf"] | None = None
+    replace: bool = False
+
+
+_LINE_DECODER: Final = msgspec.json.Decoder(ElementLine)
+
+_FIELDS: Final = {
+    "string": ("value",),
+    "hash": ("member", "value"),
+    "list": ("value",),
+    "set": ("member",),
+    "zset": ("score", "member"),
+}
+"""The fields that a line of each type must have, in the order of the arguments of the type's command."""
+
+
+async def put_elements(context: ServerContext, request: Request) -> Response:
+    """Apply the lines of the request body in order, in one atomic write."""
+    (name,) = request.path_parameters
+    request.query.reject_unknown()
+    bucket, bytes_max = check_bucket_name(name), context.backend.value_bytes_max
+    lines = [_parse_line(number, line, bytes_max) for number, line in decode_json_lines(request.body, _LINE_DECODER)]
+    if not lines:
+        raise HttpProblem(400, "bad-request", "the request body is empty; expected at least one line of JSON")
+    operations: list[Operation] = []
+    for (key, type), group in groupby(lines, lambda parsed: (parsed[0], parsed[1].type)):
+        words: list[bytes] = []
+        ttl, replace = None, False
+        for _, line, arguments in group:
+            if line.replace or type == "string":
+                words, ttl, replace = [], None, True
+            words += arguments
+            ttl = line.ttl_ns or ttl
+        if type == "string":
+            operations.append(SetWithOptions(bucket, ((key, words[0]),), ttl))
+            continue
+        if replace:
+            operations.append(Delete(bucket, (key,)))
+        operations.append(Call(bucket, (ADD_COMMANDS[type], key, *words), bytes_max=bytes_max))
+        if ttl is not None:
+            operations.append(Expire(bucket, key, ttl))
+    result = await submit_transaction(context.backend, TransactionCommand((), tuple(operations)))
+    return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % result.revision),))
+
+
+def _parse_line(number: int, line: ElementLine, bytes_max: int) -> tuple[bytes, ElementLine, list[bytes]]:
+    """Return the key of *line*, the line itself, and its arguments for the command of its type."""
+    key, value = line.key_and_value
+    score = None if line.score is None else str(line.score).encode()
+    fields = {"score": score, "member": text_or_bytes(line.member, line.member_base64), "value": value}
+    given = {name: data for name, data in fields.items() if data is not None}
+    if key is None or tuple(given) != _FIELDS[line.type]:
+        expected = ", ".join(_FIELDS[line.type])
+        raise HttpProblem(
+            400, "bad-request", f"line {number}: expected exactly these for a {line.type}: key, {expected}"
+        )
+    return check_key(key), line, [check_value(data, bytes_max) for data in given.values()]
