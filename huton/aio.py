@@ -61,7 +61,7 @@ from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, InvalidRequest, WrongProcess
+from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType
 from huton.eventloop.thread_guard import Closed
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
@@ -1383,7 +1383,10 @@ class BucketView:
 
     def __contains__(self, key: Key) -> bool:
         try:
-            return self.get(key) is not None
+            try:
+                return self.get(key) is not None
+            except WrongType:
+                return True
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -51,7 +51,7 @@ from huton.bridge.lifetime import Closable, NodeContext
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms, set_key
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, InvalidRequest, WrongProcess
+from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType
 from huton.eventloop.thread_guard import Closed
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
@@ -1251,7 +1251,10 @@ class Bucket:
 
     def __contains__(self, key: Key) -> bool:
         try:
-            return self.get(key) is not None
+            try:
+                return self.get(key) is not None
+            except WrongType:
+                return True
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -1478,7 +1481,10 @@ class BucketView:
 
     def __contains__(self, key: Key) -> bool:
         try:
-            return self.get(key) is not None
+            try:
+                return self.get(key) is not None
+            except WrongType:
+                return True
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

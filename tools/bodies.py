@@ -45,6 +45,13 @@ if value is None:
 return value
 """
 
+_CONTAINS: Final = """
+try:
+    return self.get(key) is not None
+except WrongType:
+    return True
+"""
+
 BODIES: Final = {
     "Node.bucket": _bucket("Bucket"),
     "Node.backup": "return iterate(pin_to_process(self._loop), self._inner.backup(local=local))",
@@ -72,7 +79,7 @@ return leadership_terms(lambda: Lock(as_leadership_term(self._inner.lock(name, t
     "Node.transaction": "return Transaction(self._inner.transaction(holding=holding), pin_to_process(self._loop))",
     "BucketView.__reversed__": "return self.keys(reverse=True)",
     "BucketView.__getitem__": _GET_ITEM,
-    "BucketView.__contains__": "return self.get(key) is not None",
+    "BucketView.__contains__": _CONTAINS,
     "BucketView.__len__": "return self.count()",
     "BucketView.__bool__": "return True",
     "TransactionBucket.__setitem__": "self.set(key, value)",
@@ -297,7 +304,7 @@ SYNC_OPERATORS: Final = {
     "__getitem__(self, key: Key) -> bytes": _GET_ITEM,
     "__setitem__(self, key: Key, value: bytes) -> None": "self.set(key, value)",
     "__delitem__(self, key: Key) -> None": "if not self.delete(key):\n    raise KeyError(key)",
-    "__contains__(self, key: Key) -> bool": "return self.get(key) is not None",
+    "__contains__(self, key: Key) -> bool": _CONTAINS,
     "__len__(self) -> int": "return self.count()",
     # Without this method, Python would derive the truth value from ``__len__``, and an empty bucket would be false.
     "__bool__(self) -> bool": "return True",

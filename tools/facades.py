@@ -107,7 +107,7 @@ IMPORTS: Final = """
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.open import make_client_config
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, InvalidRequest, WrongProcess
+from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.kv.commands import OnlyIf

@@ -16,6 +16,7 @@ from huton.errors import FrameError, HutonError, NoLeader, NotCertified, Overloa
 from huton.eventloop.coroutines import InTask
 from huton.eventloop.polled_stream import PolledStream
 from huton.eventloop.reactor import ReactorWakeup
+from huton.kv.queries import COLLECTIONS_RPC_VERSION
 from huton.node.transport.connections import certificate_names
 from huton.rpc.errors import error_reply
 from huton.rpc.server_protocol import RpcRequestHandler
@@ -79,8 +80,11 @@ Without this minimum age, clients would reconnect in a tight loop.
 
 WelcomeFactory = Callable[[], ClientWelcome]
 
-NodeCallHandler = Callable[[str, bytes], Awaitable[bytes]]
-"""Executes a ``NodeRequest``: takes the method name and the encoded arguments, and returns the reply data."""
+NodeCallHandler = Callable[[str, bytes, bool], Awaitable[bytes]]
+"""Executes a ``NodeRequest``: takes the method name, the encoded arguments and ``ReadContext.strings_only``.
+
+It returns the reply data.
+"""
 
 
 async def serve_connection(
@@ -232,7 +236,7 @@ class _ServerConnection:
         self._stream = polled_stream
         self._get_welcome = get_welcome
         self._welcome = get_welcome()
-        self._is_remote = False
+        self._is_remote = self._strings_only = False
         self._call_node = call_node
         self._permissions = permissions
         self._handler: RpcRequestHandler | None = None
@@ -268,6 +272,7 @@ class _ServerConnection:
         """Accept the client's first message, *hello*, and send a welcome message with the negotiated RPC version."""
         reader.payload_bytes_max = FRAME_BYTES_MAX
         self._hello = hello
+        self._strings_only = hello.version_max < COLLECTIONS_RPC_VERSION
         self._send_welcome(hello)
 
     def _send_welcome(self, hello: ClientHello) -> None:
@@ -361,7 +366,13 @@ class _ServerConnection:
             self._send(encode_client_frame(error_reply(getattr(message, "id", 0), error, 0)))
             return
         if self._handler is None:
-            self._handler = RpcRequestHandler(driver, self._send, self._core.config.max_value_bytes, self._permissions)
+            self._handler = RpcRequestHandler(
+                driver,
+                self._send,
+                self._core.config.max_value_bytes,
+                self._permissions,
+                strings_only=self._strings_only,
+            )
         self._handler.handle(message)
 
     async def _run_long_poll(self, request: NodeRequest) -> None:
@@ -375,7 +386,7 @@ class _ServerConnection:
 
     async def _execute_and_reply(self, request: NodeRequest) -> None:
         try:
-            reply = ClientReply(request.id, await self._call_node(request.what, request.arguments))
+            reply = ClientReply(request.id, await self._call_node(request.what, request.arguments, self._strings_only))
         except HutonError as error:
             reply = error_reply(request.id, error, 0)
         except Exception as error:

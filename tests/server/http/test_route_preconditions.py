@@ -33,6 +33,7 @@ async def ask(servers: Servers, verb: str, path: str, header: str, body: bytes =
 async def test_reads_without_an_etag_evaluate_preconditions(tmp_path: Path) -> None:
     async with open_servers(tmp_path) as servers:
         await ask(servers, "PUT", "/v1/locks/x?token=t&ttl=600", "User-Agent: test")
+        await ask(servers, "PUT", "/v1/buckets/x/elements", "User-Agent: test", b'{"key":"x","type":"set","member":""}')
         for path in READS:
             for verb, header, status in [
                 ("GET", 'If-Match: "1"', b"412"),
