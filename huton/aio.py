@@ -43,6 +43,21 @@ from huton.api import watch as inner_watch
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, keys_bytes
 from huton.api.changes import Batch, K
 from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
+from huton.api.collections.deques import StoredDeque
+from huton.api.collections.dicts import StoredDict
+from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.rankings import StoredRanking
+from huton.api.collections.sets import StoredSet
+from huton.api.collections.views_and_transactions import (
+    DequeView,
+    DictView,
+    RankingView,
+    SetView,
+    TransactionDeque,
+    TransactionDict,
+    TransactionRanking,
+    TransactionSet,
+)
 from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
@@ -78,12 +93,24 @@ __all__ = [
     "CodedBucketView",
     "CodedTransactionBucket",
     "CodedWatch",
+    "DequeView",
+    "DictView",
     "Lock",
     "Mirror",
     "Node",
+    "RankingView",
+    "SetView",
+    "StoredDeque",
+    "StoredDict",
+    "StoredRanking",
+    "StoredSet",
     "Subscription",
     "Transaction",
     "TransactionBucket",
+    "TransactionDeque",
+    "TransactionDict",
+    "TransactionRanking",
+    "TransactionSet",
     "View",
     "Watch",
     "connect",
@@ -1046,6 +1073,52 @@ class Bucket:
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self.keys()
 
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[bytes, bytes]:
+        """Return a handle for the Redis hash at *key*. The call reads and writes nothing.
+
+        Args:
+            key: the key that holds the collection. ``expire``, ``ttl`` and ``delete`` accept it like any other key.
+            ttl: if given, each write that adds or changes elements also sets the key's time to live to this value.
+                By default, writes keep the key's expiry.
+        """
+        try:
+            return StoredDict(self._inner.as_dict(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[bytes]:
+        """Return a handle for the Redis set at *key*; see ``as_dict``."""
+        try:
+            return StoredSet(self._inner.as_set(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[bytes]:
+        """Return a handle for the Redis list at *key*; see ``as_dict``.
+
+        With *maxlen*, each call that adds elements also trims the other end to that length. Like *ttl*, it is an option
+        of this handle, and is not stored.
+        """
+        try:
+            return StoredDeque(
+                self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[bytes]:
+        """Return a handle for the Redis sorted set at *key*; see ``as_dict``."""
+        try:
+            return StoredRanking(
+                self._inner.as_ranking(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> Watch:
@@ -1365,6 +1438,38 @@ class BucketView:
             invalid.__traceback__ = None
             raise
 
+    def as_dict(self, key: Key) -> DictView[bytes, bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_dict``."""
+        try:
+            return DictView(self._inner.as_dict(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key) -> SetView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_set``."""
+        try:
+            return SetView(self._inner.as_set(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key) -> DequeView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_deque``."""
+        try:
+            return DequeView(self._inner.as_deque(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key) -> RankingView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_ranking``."""
+        try:
+            return RankingView(self._inner.as_ranking(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def __iter__(self) -> Iterator[bytes]:
         return self.keys()
 
@@ -1512,6 +1617,9 @@ class TransactionBucket(BucketView):
     client inserts a key there. A transaction can read at most 10,000 keys. If another client changes only a key's TTL,
     the transaction does not conflict, so a TTL that it has read may be outdated at commit.
 
+    A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
+    nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.
+
     Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
     that depend on a key's current state, can also raise ``Conflict``.
     """
@@ -1619,6 +1727,42 @@ class TransactionBucket(BucketView):
         """Remove the time to live of *key*, and return whether it had one."""
         try:
             return self._loop.run_sync(self._inner.persist, key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[bytes, bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
+        try:
+            return TransactionDict(self._inner.as_dict(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_set``."""
+        try:
+            return TransactionSet(self._inner.as_set(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_deque``."""
+        try:
+            return TransactionDeque(
+                self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
+        try:
+            return TransactionRanking(
+                self._inner.as_ranking(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC
+            )
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -2272,6 +2416,40 @@ class CodedBucket(Generic[V, K]):
     def __aiter__(self) -> AsyncIterator[K]:
         return AsyncMap(self._coder.decode_key, self._raw.__aiter__())
 
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[V, K]:
+        """See ``Bucket.as_dict``."""
+        try:
+            return StoredDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[V]:
+        """See ``Bucket.as_set``."""
+        try:
+            return StoredSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[V]:
+        """See ``Bucket.as_deque``."""
+        try:
+            return StoredDeque(
+                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[V]:
+        """See ``Bucket.as_ranking``."""
+        try:
+            return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> CodedWatch[V, K]:
@@ -2507,6 +2685,38 @@ class CodedBucketView(Generic[V, K]):
                     reverse=reverse,
                 ),
             )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_dict(self, key: Key) -> DictView[V, K]:
+        """See ``BucketView.as_dict``."""
+        try:
+            return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key) -> SetView[V]:
+        """See ``BucketView.as_set``."""
+        try:
+            return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key) -> DequeView[V]:
+        """See ``BucketView.as_deque``."""
+        try:
+            return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key) -> RankingView[V]:
+        """See ``BucketView.as_ranking``."""
+        try:
+            return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -2794,6 +3004,40 @@ class CodedTransactionBucket(Generic[V, K]):
         """See ``TransactionBucket.persist``."""
         try:
             return self._raw.persist(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
+        """See ``TransactionBucket.as_dict``."""
+        try:
+            return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
+        """See ``TransactionBucket.as_set``."""
+        try:
+            return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
+        """See ``TransactionBucket.as_deque``."""
+        try:
+            return TransactionDeque(
+                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
+        """See ``TransactionBucket.as_ranking``."""
+        try:
+            return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

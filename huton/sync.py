@@ -12,10 +12,22 @@ happened, or may still happen.
 
 from __future__ import annotations
 
+import builtins
 import os
-from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
+from collections.abc import (
+    Callable,
+    Generator,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    Sequence,
+    ValuesView,
+)
 from contextlib import AbstractContextManager, suppress
 from functools import partial
+from math import inf
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
 
@@ -30,9 +42,34 @@ from huton.api import transaction_bucket as inner_transaction_bucket
 from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
-from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, keys_bytes
+from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, check_flag, item_bytes, keys_bytes
 from huton.api.changes import Batch, K
 from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
+from huton.api.collections.access import BlockingAccess
+from huton.api.collections.arguments import (
+    MISSING,
+    ScoreCondition,
+    batch,
+    check_timeout_is_no_field,
+    element_words,
+    index_word,
+    pair_list,
+    range_words,
+    score_options,
+    score_word,
+)
+from huton.api.collections.handle import NO_CODEC, Handle
+from huton.api.collections.pages import ListPager, ScanPager, score_pager
+from huton.api.collections.views_and_transactions import (
+    DequeView,
+    DictView,
+    RankingView,
+    SetView,
+    TransactionDeque,
+    TransactionDict,
+    TransactionRanking,
+    TransactionSet,
+)
 from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, value_of
@@ -51,11 +88,13 @@ from huton.bridge.lifetime import Closable, NodeContext
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms, set_key
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType
+from huton.errors import CommandFailed, Conflict, InvalidRequest, WrongProcess, WrongType
 from huton.eventloop.thread_guard import Closed
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
+from huton.kv.limits import INTEGER_MAX, check_amount, check_integer, check_limit
 from huton.kv.machine import KeyValue
+from huton.kv.replies import INVALID_ARGUMENT
 
 if TYPE_CHECKING:
     from huton.api.memoize import Memoizer
@@ -68,12 +107,24 @@ __all__ = [
     "CodedBucketView",
     "CodedTransactionBucket",
     "CodedWatch",
+    "DequeView",
+    "DictView",
     "Lock",
     "Mirror",
     "Node",
+    "RankingView",
+    "SetView",
+    "StoredDeque",
+    "StoredDict",
+    "StoredRanking",
+    "StoredSet",
     "Subscription",
     "Transaction",
     "TransactionBucket",
+    "TransactionDeque",
+    "TransactionDict",
+    "TransactionRanking",
+    "TransactionSet",
     "View",
     "Watch",
     "connect",
@@ -1089,6 +1140,57 @@ class Bucket:
     def __iter__(self) -> Iterator[bytes]:
         return self.keys()
 
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[bytes, bytes]:
+        """Return a handle for the Redis hash at *key*. The call reads and writes nothing.
+
+        Args:
+            key: the key that holds the collection. ``expire``, ``ttl`` and ``delete`` accept it like any other key.
+            ttl: if given, each write that adds or changes elements also sets the key's time to live to this value.
+                By default, writes keep the key's expiry.
+        """
+        try:
+            return StoredDict(
+                BlockingAccess(self._inner.as_dict(key, ttl=ttl)._access, partial(call, self._loop)), NO_CODEC
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[bytes]:
+        """Return a handle for the Redis set at *key*; see ``as_dict``."""
+        try:
+            return StoredSet(
+                BlockingAccess(self._inner.as_set(key, ttl=ttl)._access, partial(call, self._loop)), NO_CODEC
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[bytes]:
+        """Return a handle for the Redis list at *key*; see ``as_dict``.
+
+        With *maxlen*, each call that adds elements also trims the other end to that length. Like *ttl*, it is an option
+        of this handle, and is not stored.
+        """
+        try:
+            return StoredDeque(
+                BlockingAccess(self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access, partial(call, self._loop)),
+                NO_CODEC,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[bytes]:
+        """Return a handle for the Redis sorted set at *key*; see ``as_dict``."""
+        try:
+            return StoredRanking(
+                BlockingAccess(self._inner.as_ranking(key, ttl=ttl)._access, partial(call, self._loop)), NO_CODEC
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> Watch:
@@ -1463,6 +1565,38 @@ class BucketView:
             invalid.__traceback__ = None
             raise
 
+    def as_dict(self, key: Key) -> DictView[bytes, bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_dict``."""
+        try:
+            return DictView(self._inner.as_dict(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key) -> SetView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_set``."""
+        try:
+            return SetView(self._inner.as_set(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key) -> DequeView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_deque``."""
+        try:
+            return DequeView(self._inner.as_deque(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key) -> RankingView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_ranking``."""
+        try:
+            return RankingView(self._inner.as_ranking(key)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def __iter__(self) -> Iterator[bytes]:
         return self.keys()
 
@@ -1610,6 +1744,9 @@ class TransactionBucket(BucketView):
     client inserts a key there. A transaction can read at most 10,000 keys. If another client changes only a key's TTL,
     the transaction does not conflict, so a TTL that it has read may be outdated at commit.
 
+    A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
+    nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.
+
     Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
     that depend on a key's current state, can also raise ``Conflict``.
     """
@@ -1717,6 +1854,42 @@ class TransactionBucket(BucketView):
         """Remove the time to live of *key*, and return whether it had one."""
         try:
             return self._loop.run_sync(self._inner.persist, key)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[bytes, bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
+        try:
+            return TransactionDict(self._inner.as_dict(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_set``."""
+        try:
+            return TransactionSet(self._inner.as_set(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_deque``."""
+        try:
+            return TransactionDeque(
+                self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
+        try:
+            return TransactionRanking(
+                self._inner.as_ranking(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC
+            )
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -2433,6 +2606,40 @@ class CodedBucket(Generic[V, K]):
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
 
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[V, K]:
+        """See ``Bucket.as_dict``."""
+        try:
+            return StoredDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[V]:
+        """See ``Bucket.as_set``."""
+        try:
+            return StoredSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[V]:
+        """See ``Bucket.as_deque``."""
+        try:
+            return StoredDeque(
+                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[V]:
+        """See ``Bucket.as_ranking``."""
+        try:
+            return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> CodedWatch[V, K]:
@@ -2716,6 +2923,38 @@ class CodedBucketView(Generic[V, K]):
                     reverse=reverse,
                 ),
             )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_dict(self, key: Key) -> DictView[V, K]:
+        """See ``BucketView.as_dict``."""
+        try:
+            return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key) -> SetView[V]:
+        """See ``BucketView.as_set``."""
+        try:
+            return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key) -> DequeView[V]:
+        """See ``BucketView.as_deque``."""
+        try:
+            return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key) -> RankingView[V]:
+        """See ``BucketView.as_ranking``."""
+        try:
+            return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -3007,6 +3246,40 @@ class CodedTransactionBucket(Generic[V, K]):
             invalid.__traceback__ = None
             raise
 
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
+        """See ``TransactionBucket.as_dict``."""
+        try:
+            return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
+        """See ``TransactionBucket.as_set``."""
+        try:
+            return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
+        """See ``TransactionBucket.as_deque``."""
+        try:
+            return TransactionDeque(
+                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
+        """See ``TransactionBucket.as_ranking``."""
+        try:
+            return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
 
 @closes_on_interrupt
 class CodedWatch(Generic[V, K]):
@@ -3057,3 +3330,599 @@ class CodedWatch(Generic[V, K]):
 
     def __next__(self) -> Batch[V, K]:
         return self._coder.decode_batch(self._raw.__next__())
+
+
+class StoredDict(Handle[V, K], Generic[V, K]):
+    """A mapping of fields to values that is stored in one key: a Redis hash. Returned by ``Bucket.as_dict``.
+
+    Fields are str or bytes of any length, and are returned in the bucket's key type. Values use the bucket's codec.
+
+    Each method is atomic, and raises the errors of a read or a write of ``Bucket``. It raises ``WrongType`` if the key
+    holds another type of value, and a write raises ``NotUpgraded`` if a member runs an older version. A missing key is
+    an empty collection, and removing the last element deletes the key.
+    """
+
+    def __init__(self, access: BlockingAccess, coder: Coder[V, K]) -> None:
+        super().__init__(access.target, coder)
+        self._access: BlockingAccess = access
+
+    @overload
+    def get(self, field: Key, *, timeout: float | None = None) -> V | None: ...
+
+    @overload
+    def get(self, field: Key, default: D, *, timeout: float | None = None) -> V | D: ...
+
+    def get(self, field: Key, default: D | None = None, *, timeout: float | None = None) -> V | D | None:
+        """Return the value of *field*, or *default* if there is no such field."""
+        encoded = self._coder.encode_key(field)
+        data = self._access.read((b"HGET", encoded), timeout=timeout)
+        return default if data is None else self._coder.decode(encoded, data)
+
+    def get_many(self, fields: Iterable[Key], *, timeout: float | None = None) -> dict[K, V]:
+        """Return those of up to 10,000 *fields* that exist, with their values."""
+        encoded = element_words(fields, self._coder.encode_key)
+        found = self._access.read((b"HMGET", *encoded), timeout=timeout) if encoded else []
+        return dict([self._coder.decode_item(item) for item in zip(encoded, found, strict=True) if item[1] is not None])
+
+    def contains(self, field: Key, *, timeout: float | None = None) -> bool:
+        """Return whether *field* exists."""
+        return bool(self._access.read((b"HEXISTS", self._coder.encode_key(field)), timeout=timeout))
+
+    def count(self, *, timeout: float | None = None) -> int:
+        """Return the number of fields."""
+        return int(self._access.read((b"HLEN",), timeout=timeout))
+
+    def copy(self, *, timeout: float | None = None) -> dict[K, V]:
+        """Return all fields and values as a ``dict``.
+
+        Raises:
+            CommandFailed: there are more than 100,000 fields or 16 MiB. Use ``items`` instead.
+        """
+        return dict(map(self._coder.decode_item, (self._access.read((b"HGETALL",), timeout=timeout)).items()))
+
+    def keys(self, *, timeout: float | None = None) -> Iterator[K]:
+        """Return a lazy iterator over the fields, in byte order.
+
+        The iterator reads one page at a time, and is not a snapshot. A field that exists throughout appears exactly
+        once, and a field that is added or deleted meanwhile may or may not appear.
+        """
+        return self._access.iterate(ScanPager(b"HSCAN"), lambda item: self._coder.decode_key(item[0]), timeout=timeout)
+
+    def values(self, *, timeout: float | None = None) -> Iterator[V]:
+        """Return a lazy iterator over the values; see ``keys``."""
+        return self._access.iterate(ScanPager(b"HSCAN"), self._coder.decode_value, timeout=timeout)
+
+    def items(self, *, timeout: float | None = None) -> Iterator[tuple[K, V]]:
+        """Return a lazy iterator over the ``(field, value)`` pairs; see ``keys``."""
+        return self._access.iterate(ScanPager(b"HSCAN"), self._coder.decode_item, timeout=timeout)
+
+    def __iter__(self) -> Iterator[K]:
+        return self.keys()
+
+    def set(self, field: Key, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+        """Set *field* to *value*, and return whether the field is new."""
+        command = (b"HSET", self._coder.encode_key(field), self._encode(value))
+        return bool(self._access.send(command, holding=holding, timeout=timeout))
+
+    def update(
+        self,
+        items: Items[V] | Iterable[tuple[Key, V]] | None = None,
+        /,
+        *,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+        **fields: V,
+    ) -> None:
+        """Set up to 10,000 fields, which are given as a mapping, as pairs or as keyword arguments.
+
+        A field called "holding" or "timeout" must be in *items*, because these names are options.
+        """
+        check_timeout_is_no_field(timeout, items, fields)
+        pairs = pair_list([*pair_list(() if items is None else items), *fields.items()])
+        words = [word for field, value in pairs for word in (self._coder.encode_key(field), self._encode(value))]
+        self._access.send(*batch(b"HSET", words), holding=holding, timeout=timeout)
+
+    def setdefault(
+        self, field: Key, default: V, *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> V:
+        """Set *field* to *default* unless it exists, and return the field's value."""
+        encoded = self._coder.encode_key(field)
+        commands = ((b"HSETNX", encoded, self._encode(default)), (b"HGET", encoded))
+        return self._coder.decode(encoded, (self._access.write(*commands, holding=holding, timeout=timeout))[1])
+
+    def increment(
+        self, field: Key, amount: int = 1, *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> int:
+        """Add *amount* to the decimal integer in *field*, and return the result. A missing field counts as 0.
+
+        To read the field back, the codec must encode integers in decimal, as JSON does.
+
+        Raises:
+            NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
+        """
+        command = (b"HINCRBY", self._coder.encode_key(field), b"%d" % check_amount(amount))
+        return int((self._access.write(command, holding=holding, timeout=timeout))[0])
+
+    @overload
+    def pop(self, field: Key, *, holding: FencingToken | None = None, timeout: float | None = None) -> V: ...
+
+    @overload
+    def pop(
+        self, field: Key, default: D, *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> V | D: ...
+
+    def pop(
+        self, field: Key, default: D = MISSING, *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> V | D:
+        """Delete *field* and return its value, or return *default* if there is no such field.
+
+        Raises:
+            KeyError: there is no such field, and no *default* is given.
+        """
+        encoded = self._coder.encode_key(field)
+        data, _ = self._access.write((b"HGET", encoded), (b"HDEL", encoded), holding=holding, timeout=timeout)
+        if data is None and default is MISSING:
+            raise KeyError(field)
+        return default if data is None else self._coder.decode(encoded, data)
+
+    def delete(self, *fields: Key, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+        """Delete up to 10,000 *fields*, and return how many of them existed."""
+        commands = batch(b"HDEL", element_words(fields, self._coder.encode_key))
+        return int(self._access.send(*commands, holding=holding, timeout=timeout))
+
+    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Delete all fields, however many there are."""
+        self._access.send((b"HLEN",), (b"DEL",), holding=holding, timeout=timeout)
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __contains__(self, field: Key) -> bool:
+        return self.contains(field)
+
+    def __getitem__(self, field: Key) -> V:
+        value: V = self.get(field, MISSING)
+        if value is MISSING:
+            raise KeyError(field)
+        return value
+
+    def __setitem__(self, field: Key, value: V) -> None:
+        self.set(field, value)
+
+    def __delitem__(self, field: Key) -> None:
+        if not self._access.write((b"HDEL", self._coder.encode_key(field)), holding=None, timeout=None)[0]:
+            raise KeyError(field)
+
+
+class StoredSet(Handle[V, Any]):
+    """A set that is stored in one key: a Redis set. Returned by ``Bucket.as_set``.
+
+    Members use the bucket's codec, and are equal if their encodings are. So ``1`` and ``1.0`` are two members in JSON,
+    but the order of a dict's keys does not matter. With "pickle", a member must be None, a bool, an int, a float, a
+    str, bytes or a tuple of these. See ``StoredDict`` for atomicity and errors.
+    """
+
+    def __init__(self, access: BlockingAccess, coder: Coder[V, Any]) -> None:
+        super().__init__(access.target, coder)
+        self._access: BlockingAccess = access
+
+    def contains(self, member: V, *, timeout: float | None = None) -> bool:
+        """Return whether *member* is in the set."""
+        return bool(self._access.read((b"SISMEMBER", self._encode_member(member)), timeout=timeout))
+
+    def count(self, *, timeout: float | None = None) -> int:
+        """Return the number of members."""
+        return int(self._access.read((b"SCARD",), timeout=timeout))
+
+    def members(self, *, timeout: float | None = None) -> Iterator[V]:
+        """Return a lazy iterator over the members, in the byte order of their encodings; see ``StoredDict.keys``."""
+        return self._access.iterate(ScanPager(b"SSCAN"), self._decode, timeout=timeout)
+
+    def __iter__(self) -> Iterator[V]:
+        return self.members()
+
+    def add(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+        """Add *member*, and return whether it is new."""
+        return bool(self._access.send((b"SADD", self._encode_member(member)), holding=holding, timeout=timeout))
+
+    def update(self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+        """Add up to 10,000 *members*, and return how many are new."""
+        commands = batch(b"SADD", element_words(members, self._encode_member))
+        return int(self._access.send(*commands, holding=holding, timeout=timeout))
+
+    def discard(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+        """Remove *member* if it is in the set, and return whether it was."""
+        return bool(self._access.send((b"SREM", self._encode_member(member)), holding=holding, timeout=timeout))
+
+    def difference_update(
+        self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> int:
+        """Remove up to 10,000 *members*, and return how many were in the set."""
+        commands = batch(b"SREM", element_words(members, self._encode_member))
+        return int(self._access.send(*commands, holding=holding, timeout=timeout))
+
+    def remove(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Remove *member*.
+
+        Raises:
+            KeyError: *member* is not in the set.
+        """
+        if not (self._access.write((b"SREM", self._encode_member(member)), holding=holding, timeout=timeout))[0]:
+            raise KeyError(member)
+
+    def pop(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> V:
+        """Remove and return a random member.
+
+        Raises:
+            KeyError: the set is empty.
+        """
+        [data] = self._access.write((b"SPOP",), holding=holding, timeout=timeout)
+        if data is None:
+            raise KeyError("pop from an empty set")
+        return self._decode(data)
+
+    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Remove all members, however many there are."""
+        self._access.send((b"SCARD",), (b"DEL",), holding=holding, timeout=timeout)
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __contains__(self, member: V) -> bool:
+        return self.contains(member)
+
+
+class StoredDeque(Handle[V, Any]):
+    """A double-ended queue that is stored in one key: a Redis list. Returned by ``Bucket.as_deque``.
+
+    Elements use the bucket's codec. Indexes count from the left, or from the right if they are negative, and access by
+    index takes logarithmic time. ``contains``, ``index`` and ``remove`` take linear time, and compare encoded values.
+    See ``StoredDict`` for atomicity and errors.
+    """
+
+    def __init__(self, access: BlockingAccess, coder: Coder[V, Any]) -> None:
+        super().__init__(access.target, coder)
+        self._access: BlockingAccess = access
+
+    @property
+    def maxlen(self) -> int | None:
+        """The length to which this handle trims the deque when it adds elements, or None."""
+        return self._target.maxlen
+
+    def count(self, *, timeout: float | None = None) -> int:
+        """Return the number of elements."""
+        return int(self._access.read((b"LLEN",), timeout=timeout))
+
+    def get(self, index: int, *, timeout: float | None = None) -> V:
+        """Return the element at *index*.
+
+        Raises:
+            IndexError: *index* is out of range.
+        """
+        data = self._access.read((b"LINDEX", index_word(index)), timeout=timeout)
+        if data is None:
+            raise IndexError("deque index out of range")
+        return self._decode(data)
+
+    def slice(self, start: int | None = None, stop: int | None = None, *, timeout: float | None = None) -> list[V]:
+        """Return the elements that ``[start:stop]`` would select in a Python list.
+
+        Raises:
+            CommandFailed: the result would have more than 100,000 elements or 16 MiB.
+        """
+        return list(map(self._decode, self._access.read((b"LRANGE", *range_words(start, stop)), timeout=timeout)))
+
+    def contains(self, value: V, *, timeout: float | None = None) -> bool:
+        """Return whether *value* is in the deque."""
+        return self._access.read((b"LPOS", self._encode(value)), timeout=timeout) is not None
+
+    def index(self, value: V, *, timeout: float | None = None) -> int:
+        """Return the index of the first occurrence of *value*.
+
+        Raises:
+            ValueError: *value* is not in the deque.
+        """
+        position = self._access.read((b"LPOS", self._encode(value)), timeout=timeout)
+        if position is None:
+            raise ValueError("the value is not in the deque")
+        return int(position)
+
+    def values(self, *, timeout: float | None = None) -> Iterator[V]:
+        """Return a lazy iterator over the elements, from left to right.
+
+        The iterator reads one page at a time, and is not a snapshot. It raises ``RuntimeError`` if it finds that the
+        elements have shifted between two pages, for example because of ``popleft``.
+        """
+        return self._access.iterate(ListPager(), self._decode, timeout=timeout)
+
+    def __iter__(self) -> Iterator[V]:
+        return self.values()
+
+    def append(self, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Add *value* on the right. Elements beyond ``maxlen`` are removed from the left."""
+        self._access.send(*self._target.push([self._encode(value)], left=False), holding=holding, timeout=timeout)
+
+    def appendleft(self, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Add *value* on the left. Elements beyond ``maxlen`` are removed from the right."""
+        self._access.send(*self._target.push([self._encode(value)], left=True), holding=holding, timeout=timeout)
+
+    def extend(self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Add up to 10,000 *values* on the right, like ``append``."""
+        self._access.send(
+            *self._target.push(element_words(values, self._encode), left=False), holding=holding, timeout=timeout
+        )
+
+    def extendleft(
+        self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> None:
+        """Add up to 10,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
+        self._access.send(
+            *self._target.push(element_words(values, self._encode), left=True), holding=holding, timeout=timeout
+        )
+
+    def pop(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> V:
+        """Remove and return the rightmost element; see ``popleft``."""
+        if not (popped := (self._access.pop(b"RPOP", timeout=timeout, holding=holding))):
+            raise IndexError("pop from an empty deque")
+        return self._decode(popped[0])
+
+    def popleft(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> V:
+        """Remove and return the leftmost element.
+
+        Args:
+            timeout: how many seconds to wait for an element if the deque is empty. None waits indefinitely.
+            holding: as for other writes, but only with a *timeout* of 0.
+
+        Raises:
+            IndexError: the deque is still empty after *timeout*.
+        """
+        if not (popped := (self._access.pop(b"LPOP", timeout=timeout, holding=holding))):
+            raise IndexError("pop from an empty deque")
+        return self._decode(popped[0])
+
+    def set(self, index: int, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Replace the element at *index*.
+
+        Raises:
+            IndexError: *index* is out of range.
+        """
+        try:
+            self._access.write((b"LSET", index_word(index), self._encode(value)), holding=holding, timeout=timeout)
+        except CommandFailed as error:
+            if error.code != INVALID_ARGUMENT:
+                raise
+            raise IndexError("deque index out of range") from None
+
+    def remove(self, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Remove the first occurrence of *value*.
+
+        Raises:
+            ValueError: *value* is not in the deque.
+        """
+        if not (self._access.write((b"LREM", b"1", self._encode(value)), holding=holding, timeout=timeout))[0]:
+            raise ValueError("the value is not in the deque")
+
+    def rotate(self, n: int = 1, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Move up to 1,000 elements from the right end to the left end, or the other way if *n* is negative."""
+        steps = check_integer("n", n, -1000, 1000)
+        ends = (b"RIGHT", b"LEFT") if steps > 0 else (b"LEFT", b"RIGHT")
+        self._access.send(*[(b"LMOVE", self.key, *ends)] * abs(steps), holding=holding, timeout=timeout)
+
+    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Remove all elements, however many there are."""
+        self._access.send((b"LLEN",), (b"DEL",), holding=holding, timeout=timeout)
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __contains__(self, value: V) -> bool:
+        return self.contains(value)
+
+    @overload
+    def __getitem__(self, index: int) -> V: ...
+
+    @overload
+    def __getitem__(self, index: builtins.slice) -> list[V]: ...
+
+    def __getitem__(self, index: int | builtins.slice) -> V | list[V]:
+        if not isinstance(index, slice):
+            return self.get(index)
+        if index.step is not None:
+            raise InvalidRequest("a slice of a deque cannot have a step")
+        return self.slice(index.start, index.stop)
+
+    def __setitem__(self, index: int, value: V) -> None:
+        self.set(index, value)
+
+
+class StoredRanking(Handle[V, Any]):
+    """Members that are ordered by score and stored in one key: a Redis sorted set. Returned by ``Bucket.as_ranking``.
+
+    Members are encoded and compared as in ``StoredSet``. Members with equal scores are in the byte order of their
+    encodings. A score is a float, so integers above 2**53 are rounded. Infinities are valid, and NaN raises
+    ``InvalidRequest``. Ranges of scores include both bounds. See ``StoredDict`` for atomicity and errors.
+    """
+
+    def __init__(self, access: BlockingAccess, coder: Coder[V, Any]) -> None:
+        super().__init__(access.target, coder)
+        self._access: BlockingAccess = access
+
+    def score(self, member: V, *, timeout: float | None = None) -> float | None:
+        """Return the score of *member*, or None if there is no such member."""
+        score: float | None = self._access.read((b"ZSCORE", self._encode_member(member)), timeout=timeout)
+        return score
+
+    def rank(self, member: V, *, reverse: bool = False, timeout: float | None = None) -> int | None:
+        """Return the number of members before *member*, or None if there is no such member.
+
+        The member with the lowest score has the rank 0, or the one with the highest score if *reverse* is true.
+        """
+        name = b"ZREVRANK" if check_flag("reverse", reverse) else b"ZRANK"
+        rank: int | None = self._access.read((name, self._encode_member(member)), timeout=timeout)
+        return rank
+
+    def contains(self, member: V, *, timeout: float | None = None) -> bool:
+        """Return whether *member* is in the ranking."""
+        return self.score(member, timeout=timeout) is not None
+
+    def count(self, low: float = -inf, high: float = inf, *, timeout: float | None = None) -> int:
+        """Return the number of members with scores from *low* to *high*; by default, of all members."""
+        return int(self._access.read((b"ZCOUNT", score_word(low, "low"), score_word(high, "high")), timeout=timeout))
+
+    def top(self, n: int, *, timeout: float | None = None) -> list[tuple[V, float]]:
+        """Return the *n* members with the highest scores as ``(member, score)``, highest first; see ``slice``."""
+        return self.slice(0, check_integer("n", n, 0, INTEGER_MAX), reverse=True, timeout=timeout)
+
+    def slice(
+        self, start: int | None = None, stop: int | None = None, *, reverse: bool = False, timeout: float | None = None
+    ) -> list[tuple[V, float]]:
+        """Return ``(member, score)`` for the ranks ``[start:stop]``. *reverse* is as for ``rank``.
+
+        Raises:
+            CommandFailed: the result would have more than 100,000 members or 16 MiB. Use ``items`` instead.
+        """
+        name = b"ZREVRANGE" if check_flag("reverse", reverse) else b"ZRANGE"
+        reply = self._access.read((name, *range_words(start, stop), b"WITHSCORES"), timeout=timeout)
+        return list(map(self._decode_scored, reply.value))
+
+    def between(
+        self,
+        low: float = -inf,
+        high: float = inf,
+        *,
+        limit: int | None = None,
+        reverse: bool = False,
+        timeout: float | None = None,
+    ) -> list[tuple[V, float]]:
+        """Return ``(member, score)`` for the first *limit* members with scores from *low* to *high*; see ``slice``.
+
+        The lowest score comes first, or the highest if *reverse* is true.
+        """
+        size = check_limit(limit)
+        reply = self._access.read(
+            score_pager(low, high, reverse=reverse).command(-1 if size is None else size), timeout=timeout
+        )
+        return list(map(self._decode_scored, reply.value))
+
+    def items(
+        self, low: float = -inf, high: float = inf, *, reverse: bool = False, timeout: float | None = None
+    ) -> Iterator[tuple[V, float]]:
+        """Return a lazy iterator over ``(member, score)``. The arguments are those of ``between``.
+
+        The iterator reads one page at a time, and is not a snapshot. A member that keeps its score throughout appears
+        exactly once. A member whose score changes meanwhile may be missed or repeated.
+        """
+        return self._access.iterate(score_pager(low, high, reverse=reverse), self._decode_scored, timeout=timeout)
+
+    def members(
+        self, low: float = -inf, high: float = inf, *, reverse: bool = False, timeout: float | None = None
+    ) -> Iterator[V]:
+        """Return a lazy iterator over the members; see ``items``."""
+        return self._access.iterate(
+            score_pager(low, high, reverse=reverse), lambda entry: self._decode(entry[0]), timeout=timeout
+        )
+
+    def __iter__(self) -> Iterator[V]:
+        return self.members()
+
+    def set(
+        self,
+        member: V,
+        score: float,
+        *,
+        only_if: ScoreCondition | None = None,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Give *member* the *score*, and return whether that added the member or changed its score.
+
+        Args:
+            only_if: write only if the member is "absent" or "present", or only if *score* is "higher" or "lower" than
+                its current score. The last two also add a missing member.
+        """
+        command = (b"ZADD", b"CH", *score_options(only_if), score_word(score), self._encode_member(member))
+        return bool(self._access.send(command, holding=holding, timeout=timeout))
+
+    def update(
+        self,
+        scores: Mapping[V, float] | Iterable[tuple[V, float]],
+        *,
+        holding: FencingToken | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Set up to 10,000 *scores*, given as a mapping or as pairs, and return how many members are new."""
+        pairs = pair_list(scores)
+        words = [word for member, score in pairs for word in (score_word(score), self._encode_member(member))]
+        return int(self._access.send(*batch(b"ZADD", words), holding=holding, timeout=timeout))
+
+    def increment(
+        self, member: V, amount: float = 1, *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> float:
+        """Add *amount* to the score of *member*, and return the result. A missing member starts at 0.
+
+        Raises:
+            CommandFailed: the result would be NaN, because the score and *amount* are opposite infinities.
+        """
+        command = (b"ZINCRBY", score_word(amount, "amount"), self._encode_member(member))
+        return float((self._access.write(command, holding=holding, timeout=timeout))[0])
+
+    def discard(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+        """Remove *member* if it is in the ranking, and return whether it was."""
+        return bool(self._access.send((b"ZREM", self._encode_member(member)), holding=holding, timeout=timeout))
+
+    def remove(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Remove *member*.
+
+        Raises:
+            KeyError: *member* is not in the ranking.
+        """
+        if not (self._access.write((b"ZREM", self._encode_member(member)), holding=holding, timeout=timeout))[0]:
+            raise KeyError(member)
+
+    def remove_between(
+        self, low: float, high: float, *, holding: FencingToken | None = None, timeout: float | None = None
+    ) -> int:
+        """Remove all members with scores from *low* to *high*, and return their number."""
+        command = (b"ZREMRANGEBYSCORE", score_word(low, "low"), score_word(high, "high"))
+        return int(self._access.send(command, holding=holding, timeout=timeout))
+
+    def pop_min(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
+        """Remove the member with the lowest score, and return ``(member, score)``; see ``StoredDeque.popleft``.
+
+        Raises:
+            IndexError: the ranking is still empty after *timeout* seconds.
+        """
+        if not (popped := (self._access.pop(b"ZPOPMIN", timeout=timeout, holding=holding))):
+            raise IndexError("pop from an empty ranking")
+        return self._decode_scored(popped)
+
+    def pop_max(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
+        """Remove the member with the highest score, and return ``(member, score)``; see ``pop_min``."""
+        if not (popped := (self._access.pop(b"ZPOPMAX", timeout=timeout, holding=holding))):
+            raise IndexError("pop from an empty ranking")
+        return self._decode_scored(popped)
+
+    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+        """Remove all members, however many there are."""
+        self._access.send((b"ZCARD",), (b"DEL",), holding=holding, timeout=timeout)
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __contains__(self, member: V) -> bool:
+        return self.contains(member)
+
+    def __getitem__(self, member: V) -> float:
+        score = self.score(member)
+        if score is None:
+            raise KeyError(member)
+        return score
+
+    def __reversed__(self) -> Iterator[V]:
+        return self.members(reverse=True)
+
+    def __setitem__(self, member: V, score: float) -> None:
+        self.set(member, score)
+
+    def __delitem__(self, member: V) -> None:
+        self.remove(member)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from tools.handles import KINDS
+
 
 def _bucket(name: str) -> str:
     """Return the body of a ``bucket`` method that returns the class *name* or its coded counterpart."""
@@ -38,6 +40,19 @@ except Closed:
 """
 
 
+def _handles(owner: str, name: str, access: str) -> dict[str, str]:
+    """Return the bodies of ``as_dict`` and its relatives.
+
+    In *name*, the class of the result, ``{}`` stands for the kind of collection. In *access*, it stands for the access
+    object of the trio handle.
+    """
+    bodies = {}
+    for kind in KINDS:
+        inner = f"self._inner.as_{kind.lower()}(ARGUMENTS)._access"
+        bodies[f"{owner}.as_{kind.lower()}"] = f"return {name.format(kind)}({access.format(inner)}, NO_CODEC)"
+    return bodies
+
+
 _GET_ITEM: Final = """
 value = self.get(key)
 if value is None:
@@ -58,6 +73,8 @@ BODIES: Final = {
     "Node.view": "loop = pin_to_process(self._loop)\nreturn View(loop.run_sync(self._inner.view), loop)",
     "View.bucket": _bucket("BucketView"),
     **_iterators("BucketView", "PageIterator", "self._loop.run_sync("),
+    **_handles("BucketView", "{}View", "{}.through(self._loop.run_sync)"),
+    **_handles("TransactionBucket", "Transaction{}", "{}.through(self._loop.run_sync)"),
     "BucketView.__iter__": "return self.keys()",
     "Bucket.memoize": """
 from huton.bridge.memoize import runners
@@ -138,6 +155,7 @@ if value is DECLINED:
 await checkpoint()
 return default if value is None else value
 """,
+        **_handles("Bucket", "Stored{}", "{}.through(partial(call, self._loop))"),
         **_iterators("Bucket", "AsyncPageIterator", "call(self._loop, "),
         "Bucket.mirror": "loop = pin_to_process(self._loop)\nreturn Mirror(self._inner.mirror(ARGUMENTS), loop)",
         "Mirror.__aenter__": "await call(self._loop, enter_block, self._inner)\nreturn self",
@@ -219,6 +237,7 @@ if timeout is not None:
     arguments.check_timeout(timeout)
 return default if value is None else value
 """,
+        **_handles("Bucket", "Stored{}", "BlockingAccess({}, partial(call, self._loop))"),
         **_iterators("Bucket", "PageIterator", "call(self._loop, timeout, "),
         "Bucket.mirror": """
 loop = pin_to_process(self._loop)

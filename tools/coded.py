@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from copy import deepcopy
 from typing import Final
 
+from tools.handles import KINDS
 from tools.syntax import Function, has_decorator, parse, with_short_traceback
 
 HEADER: Final = '''
@@ -28,6 +29,13 @@ from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
 from huton.api.changes import Batch, K
 from huton.api.codecs import Coder, Entry
+from huton.api.collections.dicts import StoredDict
+from huton.api.collections.sets import StoredSet
+from huton.api.collections.deques import StoredDeque
+from huton.api.collections.rankings import StoredRanking
+from huton.api.collections.views_and_transactions import DequeView, DictView, RankingView, SetView
+from huton.api.collections.views_and_transactions import TransactionDeque, TransactionDict
+from huton.api.collections.views_and_transactions import TransactionRanking, TransactionSet
 from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.iteration import AsyncMap
@@ -86,6 +94,14 @@ RESULTS: Final = {
     "Memoizer": ("Memoizer", "{}._with_coder(self._coder)"),
     "Watch": ("CodedWatch[V, K]", "CodedWatch({}, self._coder)"),
     "Mirror[bytes, bytes]": ("Mirror[K, V]", "{}._with_coder(self._coder)"),
+    **{
+        f"{name}[{'bytes, bytes' if kind == 'Dict' else 'bytes'}]": (
+            f"{name}[{'V, K' if kind == 'Dict' else 'V'}]",
+            f"{name}({{}}._access, self._coder)",
+        )
+        for kind in KINDS
+        for name in (f"Stored{kind}", f"{kind}View", f"Transaction{kind}")
+    },
 }
 """Maps a return annotation to its counterpart in the coded class, and to the expression that decodes the result."""
 

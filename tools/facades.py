@@ -1,6 +1,6 @@
 """Generate ``huton/aio.py`` and ``huton/sync.py`` from the trio classes, which define all three APIs.
 
-    nox -s generate        writes both files, and ``huton/api/coded_bucket.py`` (see ``tools/coded.py``)
+    nox -s generate        writes both files, and those of ``tools/coded.py`` and ``tools/handles.py``
 
 Signatures and docstrings are copied, and the generated bodies delegate to the trio objects. ``REPLACEMENTS`` adapts
 trio-specific phrases in docstrings. A phrase that no longer occurs is an error.
@@ -17,9 +17,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from tools import handles
 from tools.bodies import BODIES, BODIES_BY_FLAVOUR, SYNC_OPERATORS
 from tools.coded import CODED_CLASSES, coded_class, coded_module
-from tools.syntax import has_decorator, parse, with_short_traceback
+from tools.syntax import add_timeout, has_decorator, parse, with_short_traceback
 from tools.words import REPLACEMENTS
 
 ROOT: Final = Path(__file__).parents[1]
@@ -126,6 +127,8 @@ from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
 from huton.api.changes import Batch, K
+from huton.api.collections.access import BlockingAccess
+from huton.api.collections.handle import NO_CODEC
 from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
 from huton.eventloop.thread_guard import Closed
 from huton.api.fencing import FencingToken
@@ -170,12 +173,24 @@ __all__ = [
     "CodedBucketView",
     "CodedTransactionBucket",
     "CodedWatch",
+    "DequeView",
+    "DictView",
     "Lock",
     "Mirror",
     "Node",
+    "RankingView",
+    "SetView",
+    "StoredDeque",
+    "StoredDict",
+    "StoredRanking",
+    "StoredSet",
     "Subscription",
     "Transaction",
     "TransactionBucket",
+    "TransactionDeque",
+    "TransactionDict",
+    "TransactionRanking",
+    "TransactionSet",
     "View",
     "Watch",
     "connect",
@@ -266,8 +281,9 @@ class Facade:
 
     def source(self) -> str:
         """Return the whole file, not yet formatted."""
-        imports = sorted(f"{IMPORTS}{RUNTIME_IMPORTS[self.flavour].strip()}".strip().splitlines())
-        parts = [HEADERS[self.flavour].strip(), "\n".join(imports), MODULE_GLOBALS.strip()]
+        is_sync = self.flavour == "sync"
+        imports = f"{IMPORTS}{RUNTIME_IMPORTS[self.flavour]}{handles.facade_imports(is_sync=is_sync)}".splitlines()
+        parts = [HEADERS[self.flavour].strip(), "\n".join(sorted(filter(None, imports))), MODULE_GLOBALS.strip()]
         modules = {name: ast.parse((ROOT / f"huton/api/{name}.py").read_text()) for name in CLASSES.values()}
         body = ast.parse((ROOT / "huton/api/open.py").read_text()).body
         openers = {"open": OPEN_TEMPLATES, "open_node": OPEN_NODE_TEMPLATES, "connect": CONNECT_TEMPLATES}
@@ -286,6 +302,7 @@ class Facade:
                 class_def.bases.append(ast.Name(BASES[self.flavour][name]))
             parts.append(ast.unparse(class_def))
         parts += [coded_class(name, classes) for name in CODED_CLASSES]
+        parts += handles.blocking_classes() if is_sync else ()
         unused = {before for before, *_ in REPLACEMENTS} - self.used_phrases
         assert not unused, f"these phrases in tools/words.py no longer occur in any docstring: {unused}"
         return "\n\n\n".join(parts) + "\n"
@@ -380,13 +397,6 @@ class Facade:
         return ast.Expr(ast.Constant(self.adapt_docstring(ast.get_docstring(documented, clean=False) or "")))
 
 
-def add_timeout(method: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
-    """Give *method* the keyword parameter *timeout*, unless it has one."""
-    if "timeout" not in [argument.arg for argument in method.args.kwonlyargs]:
-        method.args.kwonlyargs.append(ast.arg("timeout", ast.parse("float | None", mode="eval").body))
-        method.args.kw_defaults.append(ast.Constant(None))
-
-
 def sync_return_type(annotation: str) -> str:
     """Return the counterpart in ``huton.sync`` of the return type *annotation*."""
     annotation = re.sub(r"^AsyncGenerator\[(.*)\]$", r"Generator[\1, None]", annotation)
@@ -420,6 +430,7 @@ def output_path(flavour: str) -> Path:
 
 if __name__ == "__main__":
     sources = {output_path(each): Facade(each).source() for each in HEADERS} | {CODED_PATH: trio_coded_source()}
+    sources[handles.OUTPUT_PATH] = handles.views_and_transactions()
     for path, text in sources.items():
         path.write_text(text)
     for command in ("check --fix-only", "format"):

@@ -23,3 +23,10 @@ def with_short_traceback(body: str) -> str:
     """
     indented = textwrap.indent(body.strip(), "    ")
     return f"try:\n{indented}\nexcept InvalidRequest as invalid:\n    invalid.__traceback__ = None\n    raise"
+
+
+def add_timeout(method: Function) -> None:
+    """Give *method* the keyword parameter *timeout*, unless it has one."""
+    if "timeout" not in [argument.arg for argument in method.args.kwonlyargs]:
+        method.args.kwonlyargs.append(ast.arg("timeout", ast.parse("float | None", mode="eval").body))
+        method.args.kw_defaults.append(ast.Constant(None))

@@ -22,6 +22,13 @@ from huton.api.arguments import (
     ttl_ns,
 )
 from huton.api.backend import put, submit
+from huton.api.collections.access import AsyncAccess
+from huton.api.collections.deques import StoredDeque
+from huton.api.collections.dicts import StoredDict
+from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.rankings import StoredRanking
+from huton.api.collections.sets import StoredSet
+from huton.api.collections.target import make_target
 from huton.api.fencing import FencingToken
 from huton.api.interface import Backend, NodeBackend
 from huton.api.iteration import AsyncPageIterator, item_of, key_of, page_query, read_page, value_of
@@ -401,6 +408,34 @@ class Bucket:
 
     async def _read_page(self, query: PageQuery) -> Page:
         return await read_page(self._backend, query)
+
+    # ------------------------------------------------------------------ collections
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[bytes, bytes]:
+        """Return a handle for the Redis hash at *key*. The call reads and writes nothing.
+
+        Args:
+            key: the key that holds the collection. ``expire``, ``ttl`` and ``delete`` accept it like any other key.
+            ttl: if given, each write that adds or changes elements also sets the key's time to live to this value.
+                By default, writes keep the key's expiry.
+        """
+        return StoredDict(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[bytes]:
+        """Return a handle for the Redis set at *key*; see ``as_dict``."""
+        return StoredSet(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[bytes]:
+        """Return a handle for the Redis list at *key*; see ``as_dict``.
+
+        With *maxlen*, each call that adds elements also trims the other end to that length. Like *ttl*, it is an option
+        of this handle, and is not stored.
+        """
+        return StoredDeque(AsyncAccess(make_target(self._name, key, ttl, maxlen), self._backend), NO_CODEC)
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[bytes]:
+        """Return a handle for the Redis sorted set at *key*; see ``as_dict``."""
+        return StoredRanking(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
 
     # ------------------------------------------------------------------ changes
 

@@ -6,6 +6,10 @@ from collections.abc import Iterator, Sequence
 from typing import TypeVar, overload
 
 from huton.api.arguments import Key, check_batch, key_bytes, scan_query
+from huton.api.collections.access import ViewAccess
+from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.target import make_target
+from huton.api.collections.views_and_transactions import DequeView, DictView, RankingView, SetView
 from huton.api.interface import Reader
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, value_of
 from huton.errors import WrongType
@@ -93,6 +97,22 @@ class BucketView:
         """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
         query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
         return PageIterator(self._read_page, query, item_of)
+
+    def as_dict(self, key: Key) -> DictView[bytes, bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_dict``."""
+        return DictView(ViewAccess(make_target(self._name, key), self._reader), NO_CODEC)
+
+    def as_set(self, key: Key) -> SetView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_set``."""
+        return SetView(ViewAccess(make_target(self._name, key), self._reader), NO_CODEC)
+
+    def as_deque(self, key: Key) -> DequeView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_deque``."""
+        return DequeView(ViewAccess(make_target(self._name, key), self._reader), NO_CODEC)
+
+    def as_ranking(self, key: Key) -> RankingView[bytes]:
+        """Return a handle that reads the collection at *key*; see ``Bucket.as_ranking``."""
+        return RankingView(ViewAccess(make_target(self._name, key), self._reader), NO_CODEC)
 
     def __iter__(self) -> Iterator[bytes]:
         return self.keys()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
 from collections.abc import Callable, Iterable, Mapping
@@ -100,6 +101,22 @@ class Coder(Generic[V, K]):
         if not isinstance(data, bytes):
             raise InvalidRequest(f"expected the codec to return bytes, got {type(data).__name__}")
         return data
+
+    def encode_member(self, member: V) -> bytes:
+        """Encode the *member* of a set or a ranking, so that equal values get equal bytes.
+
+        A codec that the application supplies must ensure that by itself.
+
+        Raises:
+            InvalidRequest: the codec failed, or has no unique encoding for the value.
+        """
+        encode = self.codec[0]
+        typed = getattr(encode, "__self__", None)
+        if isinstance(typed, _TypedCodec):
+            encode = typed.encode_canonical
+        elif self.is_builtin:
+            encode = _CANONICAL_ENCODERS.get(encode, encode)
+        return (self if encode is self.codec[0] else attrs.evolve(self, codec=(encode, self.codec[1]))).encode(member)
 
     def encode_items(self, items: Items[V]) -> dict[bytes, bytes]:
         """Encode the keys and values of *items*; see ``item_bytes``."""
@@ -263,6 +280,43 @@ def _encode_pickle(value: object) -> bytes:
     return pickle.dumps(value, protocol=5)
 
 
+def _canonical_json(value: object) -> bytes:
+    data = _encode_json(value)
+    if b"{" not in data:
+        return data
+    # Decoding first turns all keys into strings, so they sort in the same order after the member is read back.
+    return json.dumps(json.loads(data), ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode()
+
+
+def _canonical_msgpack(value: object) -> bytes:
+    # The first pass orders sets. The second orders the fields of classes, which are read back as dicts.
+    decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(value, order="deterministic"))
+    return msgspec.msgpack.encode(decoded, order="deterministic")
+
+
+def _canonical_pickle(value: object) -> bytes:
+    parts = [value]
+    for part in parts:
+        if type(part) is tuple:
+            parts += part
+        elif part is not None and type(part) not in (bool, int, float, str, bytes):
+            raise TypeError(
+                f"equal objects of type {type(part).__name__} can have different pickles, so a member must be None, "
+                "a bool, an int, a float, a str, bytes or a tuple of these"
+            )
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, protocol=5)
+    pickler.fast = True  # Without its memo, the pickle does not depend on which parts are the same object.
+    pickler.dump(value)
+    return file.getvalue()
+
+
+_CANONICAL_ENCODERS: Final[Mapping[object, Callable[[Any], bytes]]] = {
+    _encode_json: _canonical_json,
+    _encode_msgpack: _canonical_msgpack,
+    _encode_pickle: _canonical_pickle,
+}
+
 _BYTES: Final[Codec[bytes]] = (_encode_bytes, bytes)
 
 _NAMED_CODECS: Final[Mapping[str, Codec[Any]]] = {
@@ -288,6 +342,7 @@ class _TypedCodec:
         module = msgspec.json if name == "json" else msgspec.msgpack
         self._arguments = name, value_type
         self._encode: Callable[[object], bytes] = module.Encoder().encode
+        self._encode_sorted: Callable[[object], bytes] = module.Encoder(order="deterministic").encode
         self._decode: Callable[[bytes], object] = module.Decoder(value_type).decode
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -302,6 +357,10 @@ class _TypedCodec:
         data = self._encode(value)
         self._decode(data)  # msgspec checks types only when it decodes. Without this, every reader would fail.
         return data
+
+    def encode_canonical(self, value: object) -> bytes:
+        """Like ``encode``, but sort dicts and sets, and convert each part to its declared type, such as 1 to 1.0."""
+        return self._encode_sorted(self._decode(self.encode(value)))
 
     def decode(self, data: bytes) -> object:
         return self._decode(data)

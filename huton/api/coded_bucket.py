@@ -12,6 +12,20 @@ from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.changes import Batch, K
 from huton.api.codecs import Coder, Entry
+from huton.api.collections.deques import StoredDeque
+from huton.api.collections.dicts import StoredDict
+from huton.api.collections.rankings import StoredRanking
+from huton.api.collections.sets import StoredSet
+from huton.api.collections.views_and_transactions import (
+    DequeView,
+    DictView,
+    RankingView,
+    SetView,
+    TransactionDeque,
+    TransactionDict,
+    TransactionRanking,
+    TransactionSet,
+)
 from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.iteration import AsyncMap
@@ -326,6 +340,40 @@ class CodedBucket(Generic[V, K]):
     def __aiter__(self) -> AsyncIterator[K]:
         return AsyncMap(self._coder.decode_key, self._raw.__aiter__())
 
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[V, K]:
+        """See ``Bucket.as_dict``."""
+        try:
+            return StoredDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[V]:
+        """See ``Bucket.as_set``."""
+        try:
+            return StoredSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[V]:
+        """See ``Bucket.as_deque``."""
+        try:
+            return StoredDeque(
+                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[V]:
+        """See ``Bucket.as_ranking``."""
+        try:
+            return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> CodedWatch[V, K]:
@@ -561,6 +609,38 @@ class CodedBucketView(Generic[V, K]):
                     reverse=reverse,
                 ),
             )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_dict(self, key: Key) -> DictView[V, K]:
+        """See ``BucketView.as_dict``."""
+        try:
+            return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key) -> SetView[V]:
+        """See ``BucketView.as_set``."""
+        try:
+            return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key) -> DequeView[V]:
+        """See ``BucketView.as_deque``."""
+        try:
+            return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key) -> RankingView[V]:
+        """See ``BucketView.as_ranking``."""
+        try:
+            return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -848,6 +928,40 @@ class CodedTransactionBucket(Generic[V, K]):
         """See ``TransactionBucket.persist``."""
         try:
             return self._raw.persist(self._coder.encode_key(key))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
+        """See ``TransactionBucket.as_dict``."""
+        try:
+            return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
+        """See ``TransactionBucket.as_set``."""
+        try:
+            return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
+        """See ``TransactionBucket.as_deque``."""
+        try:
+            return TransactionDeque(
+                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
+        """See ``TransactionBucket.as_ranking``."""
+        try:
+            return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

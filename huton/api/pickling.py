@@ -18,6 +18,7 @@ import attrs
 
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
+from huton.api.collections.access import TransactionAccess, ViewAccess
 from huton.api.interface import NodeBackend
 from huton.api.locks import Lock
 from huton.api.mirror import Mirror
@@ -54,8 +55,10 @@ REFUSALS: Final[dict[type, tuple[str, str]]] = {
     Subscription: ("a subscription", "send the node, and call node.subscribe() in the other process"),
     Transaction: ("a transaction", "send the node, and call node.transact() in the other process"),
     TransactionBucket: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
+    TransactionAccess: ("a transaction's collection", "send the node, and call node.transact() in the other process"),
     View: ("a view", "send the values that you read, or send the node and call node.view() in the other process"),
     BucketView: ("a view's bucket", "send the values that you read, or send node.bucket(name)"),
+    ViewAccess: ("a view's collection", "send the values that you read, or send the handle from node.bucket(name)"),
     Watch: ("a watch", "send the bucket and a revision, and call bucket.watch(since=revision) in the other process"),
 }
 """The classes whose state belongs to one process, each with a description and the advice for its error message."""

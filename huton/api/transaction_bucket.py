@@ -16,6 +16,15 @@ from huton.api.arguments import (
     ttl_ns,
 )
 from huton.api.bucket_view import BucketView
+from huton.api.collections.access import TransactionAccess
+from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.target import make_target
+from huton.api.collections.views_and_transactions import (
+    TransactionDeque,
+    TransactionDict,
+    TransactionRanking,
+    TransactionSet,
+)
 from huton.api.key_conditions import check_presence
 from huton.api.transaction_buffer import TransactionBuffer
 from huton.errors import CompareFailed
@@ -41,6 +50,9 @@ class TransactionBucket(BucketView):
     ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
     client inserts a key there. A transaction can read at most 10,000 keys. If another client changes only a key's TTL,
     the transaction does not conflict, so a TTL that it has read may be outdated at commit.
+
+    A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
+    nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.
 
     Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
     that depend on a key's current state, can also raise ``Conflict``.
@@ -148,3 +160,21 @@ class TransactionBucket(BucketView):
         if remaining is not None:
             self._buffer().expire(self._name, checked, None)
         return remaining not in (None, inf)
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[bytes, bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
+        return TransactionDict(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_set``."""
+        return TransactionSet(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_deque``."""
+        return TransactionDeque(
+            TransactionAccess(make_target(self._name, key, ttl, maxlen), self._transaction), NO_CODEC
+        )
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
+        return TransactionRanking(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)

@@ -21,7 +21,7 @@ import attrs
 from huton.api.backend import require_version, submit_transaction, supports_transactions
 from huton.api.fencing import lock_lost_error
 from huton.api.interface import TransactionBackend
-from huton.api.pending_operations import PendingOperations
+from huton.api.pending_operations import Elements, PendingOperations
 from huton.api.read_set import ReadSet
 from huton.errors import Conflict, InvalidRequest, NotUpgraded, command_failed
 from huton.kv.commands import (
@@ -260,7 +260,7 @@ class TransactionBuffer:
             self._advance_read_point(now, earlier_count)
 
     def preview(
-        self, key: bytes, operations: Sequence[Operation], elements: Sequence[bytes] | None = None
+        self, key: bytes, operations: Sequence[Operation], elements: Elements | None = None
     ) -> tuple[CommandResult, ...]:
         """Return the results that *operations* on *key* would have after the transaction's writes so far.
 
@@ -278,7 +278,7 @@ class TransactionBuffer:
         return self._preview(operations[0].bucket, key, operations, elements).results
 
     def _preview(
-        self, bucket: bytes, key: bytes, operations: Sequence[Operation], elements: Sequence[bytes] | None
+        self, bucket: bytes, key: bytes, operations: Sequence[Operation], elements: Elements | None
     ) -> Preview:
         is_cleared = bucket in self._cleared
         earlier = [*self._plain_writes(bucket, key), *self._pending.select(bucket, key, elements)]
@@ -460,7 +460,7 @@ class TransactionBuffer:
         self._count_writes(1 - replaced - self._pending.discard_bucket(bucket))
 
     def add_operations(
-        self, operations: Sequence[Operation], key: bytes | None = None, elements: Sequence[bytes] | None = None
+        self, operations: Sequence[Operation], key: bytes | None = None, elements: Elements | None = None
     ) -> None:
         """Buffer *operations*, without reading anything. At commit they run in the order in which they were added.
 

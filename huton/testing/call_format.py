@@ -16,6 +16,7 @@ from typing import Any, Final
 import attrs
 import msgspec
 
+from huton.api.collections.handle import Handle
 from huton.sim.explain.format_commands import format_binary
 
 __all__ = ["format_call", "format_error", "format_result"]
@@ -58,7 +59,7 @@ def format_result(receiver: object, method: str, result: object) -> str:
     if method in ("__exit__", "__aexit__") or result is receiver:
         fence = getattr(result, "fence", None)
         return f"ok, fencing token {fence}" if fence else "ok"
-    if method in ("set", "set_many", "compare_and_set", "__setitem__"):
+    if method in ("set", "set_many", "compare_and_set", "__setitem__") and type(result) is not bool:
         return f"ok, revision {result}" if type(result) is int else "ok"
     return _format_argument(result)
 
@@ -71,12 +72,24 @@ def format_error(error: BaseException) -> str:
 
 def _format_receiver(receiver: object) -> str:
     """Format one of huton's objects by its kind and name, for example ``lock('report')``."""
-    kind = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", re.sub("^(Coded|AsyncPage|Page)", "", type(receiver).__name__)).lower()
+    if isinstance(receiver, Handle):
+        return _format_handle(receiver)
+    kind = re.sub(
+        r"(?<=[a-z])(?=[A-Z])", "_", re.sub("^(Coded|(Async)?(Page|Element))", "", type(receiver).__name__)
+    ).lower()
     kind = {"transaction_bucket": "transaction.bucket", "async_map": "iterator"}.get(kind, kind)
     name = None if kind == "node" else getattr(receiver, "name", None)
     if isinstance(name, bytes):
         name = name.decode(errors="replace")
     return f"{kind}({name!r})" if isinstance(name, str) else kind
+
+
+def _format_handle(handle: Handle[Any, Any]) -> str:
+    """Format a handle as the call that returns it, for example ``bucket('app').as_set('tags')``."""
+    class_name = type(handle).__name__
+    owner = "transaction.bucket" if "Transaction" in class_name else "bucket_view" if "View" in class_name else "bucket"
+    bucket, key = handle._target.bucket.decode(errors="replace"), handle.key.decode(errors="replace")
+    return f"{owner}({bucket!r}).as_{re.sub('Stored|Transaction|View', '', class_name).lower()}({key!r})"
 
 
 def _format_argument(value: object) -> str:

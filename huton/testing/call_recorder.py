@@ -23,6 +23,7 @@ import trio.testing
 
 from huton import aio, sync
 from huton.api import iteration, memoize
+from huton.api.collections import pages
 from huton.api.interrupt_cleanup import _GuardedExit
 from huton.api.simulation_hook import simulated_process
 from huton.bridge.trio_thread import LoopCall
@@ -44,6 +45,10 @@ SPECIAL_METHODS: Final = (
 )
 
 IGNORED_METHODS: Final = (
+    "as_deque",
+    "as_dict",
+    "as_ranking",
+    "as_set",
     "bucket",
     "lock",
     "semaphore",
@@ -89,6 +94,7 @@ def _api_classes() -> tuple[type, ...]:
     """Return the public classes that access the cluster, and their base classes."""
     package = sys.modules["huton"]  # An import would form a cycle, because the package exports huton.testing.
     exported = [getattr(module, name) for module in (package, aio, sync, iteration) for name in module.__all__]
+    exported += [pages.ElementIterator, pages.AsyncElementIterator]
     return tuple(
         dict.fromkeys(
             base

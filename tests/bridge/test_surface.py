@@ -14,7 +14,7 @@ import huton
 import huton.aio
 import huton.errors
 import huton.sync
-from tools import facades
+from tools import facades, handles
 from tools.coded import CODED_CLASSES, coded_class
 from tools.facades import BLOCKING_IN_SYNC, CODED_PATH, TRIO_ONLY_METHODS, Facade, output_path, sync_return_type
 
@@ -32,6 +32,11 @@ def test_generated_modules_are_up_to_date(flavour: str) -> None:
 def test_the_coded_classes_are_up_to_date() -> None:
     """If this fails, run ``nox -s generate``."""
     assert definitions(CODED_PATH.read_text()) == definitions(facades.trio_coded_source())
+
+
+def test_the_handles_for_views_and_transactions_are_up_to_date() -> None:
+    """If this fails, run ``nox -s generate``."""
+    assert definitions(handles.OUTPUT_PATH.read_text()) == definitions(handles.views_and_transactions())
 
 
 @pytest.mark.parametrize("signature", ["(self, values: list[bytes]) -> None", "(self) -> dict[bytes, bytes]"])

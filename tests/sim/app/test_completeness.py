@@ -31,6 +31,7 @@ OTHER_METHODS: Final = {
     "watch": "huton/sim/workloads/watch.py",
     "mirror": "needs trio; it is built on watch",
     "memoize": "needs trio; it is built on get, set and locks",
+    **dict.fromkeys(("as_dict", "as_set", "as_deque", "as_ranking"), "tests/testing/test_collections.py"),
     "set_size_limit": "huton/sim/workloads/cache.py",
 }
 """The public methods of buckets that the reference model lacks, with the workload that covers them or the reason."""
