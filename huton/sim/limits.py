@@ -37,6 +37,7 @@ class LimitOptions:
     batch_evictions: int = _limit("EVICTIONS_MAX", "kv.machine")
     tree_page_entries: int = _limit("PAGE_ENTRIES_MAX", "kv.trees.tree")
     tree_removed_at_once: int = _limit("REMOVED_AT_ONCE_MAX", "kv.trees.tree")
+    scan_whole_elements: int = _limit("SCAN_WHOLE_MAX", "kv.values.elements")
     lock_waiters: int = _limit("WAITERS_MAX", "kv.locks")
     result_bytes: int = _limit("RESULT_BYTES_MAX", "kv.results")
     range_expired_keys: int = _limit("EXPIRED_KEYS_MAX", "kv.transactions")

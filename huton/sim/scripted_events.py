@@ -133,6 +133,7 @@ def client_exists(client: str, options: Options) -> bool:
     counts["a"] = workload.apps
     counts["s"] = workload.limiters
     counts["e"] = workload.cachers
+    counts["v"] = workload.collection_users
     if options.tier == "wire":
         counts |= {"r": options.redis, "p": options.programs}
     return 1 <= int(client[1:]) <= counts.get(client[:1], 0)

@@ -44,6 +44,7 @@ from huton.sim.workloads.limiters import LimiterClient
 from huton.sim.workloads.locks import LockClient
 from huton.sim.workloads.membership import OperatorClient
 from huton.sim.workloads.process import SimWriteBackend
+from huton.sim.workloads.value_types import CollectionClient
 from huton.sim.workloads.watch import WatchClient
 from huton.wire import PeerMessage
 
@@ -126,6 +127,9 @@ class World(BaseWorld):
         ]
         self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
         self.cache_clients: Final = [CacheClient(self, number + 1) for number in range(self.options.workload.cachers)]
+        self.collection_clients: Final = [
+            CollectionClient(self, number + 1) for number in range(self.options.workload.collection_users)
+        ]
         self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]
         self.workloads.extend(
@@ -135,6 +139,7 @@ class World(BaseWorld):
                 *self.lock_clients,
                 *self.app_clients,
                 *self.cache_clients,
+                *self.collection_clients,
                 *self.watch_clients,
                 *self.operators,
             ]
@@ -146,6 +151,7 @@ class World(BaseWorld):
                 *self.lock_clients,
                 *self.app_clients,
                 *self.cache_clients,
+                *self.collection_clients,
                 *self.operators,
                 *self.clients,
             ]

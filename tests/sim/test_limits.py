@@ -26,7 +26,7 @@ NOT_LOWERED: Final = {
     *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX"),
     *("WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     # Limits that change replies, which the models do not predict. tests/kv/test_calls.py checks the refusals.
-    *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX", "SCAN_WHOLE_MAX"),
+    *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX"),
     # A few long elements exceed these limits.
     *("INLINE_BYTES_MAX", "RELEASE_RECORDS_MAX"),
     # Limits on plausible numbers in messages, which the fault "corrupt" exceeds.

@@ -15,7 +15,7 @@ __all__ = ["SCAN_BYTES_MAX", "make_cursor", "parse_cursor", "parse_random_count"
 SCAN_BYTES_MAX: Final = 1 << 20
 """A scan command returns early once it has examined this many bytes."""
 
-SCAN_WHOLE_MAX: Final = 64
+SCAN_WHOLE_MAX: int = 64
 """A scan command examines all elements of a collection that has at most this many, whatever its COUNT option."""
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.keyspace import KeyValue, list_buckets, scan
+from huton.kv.keyspace import KeyValue, get_record, list_buckets, scan
 from huton.kv.size_limit import limited_buckets
 from huton.raft.types import Index
 from huton.replica.revisions import revision_record
 from huton.sim.checks.base import Check
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
+from huton.sim.datatypes.observer import read_value
 from huton.sim.workloads.kv import BUCKET as KV_BUCKET
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
 from huton.storage.interface import ClusterInfo
@@ -23,8 +24,8 @@ __all__ = ["DisasterRecovery"]
 REVISION_GAP_MIN: Final = 1 << 32
 """Number of revisions that the old cluster may still assign after a new cluster has replaced it."""
 
-Contents = dict[tuple[bytes, bytes], tuple[KeyValue, float]]
-"""Each key's ``KeyValue`` and remaining TTL, by bucket and key.
+Contents = dict[tuple[bytes, bytes], tuple[KeyValue, float, object]]
+"""Each key's ``KeyValue``, remaining TTL and elements, by bucket and key.
 
 The TTL is stored separately because comparing two ``KeyValue`` objects with ``==`` ignores their TTLs.
 """
@@ -121,7 +122,14 @@ def _may_change(data: bytes, bucket: bytes, key: bytes) -> bool:
 
 def _contents(state: MemoryState, now: int) -> Contents:
     return {
-        (bucket, entry.key): (entry, entry.ttl)
+        (bucket, entry.key): (entry, entry.ttl, _data(state, bucket, entry.key))
         for bucket in list_buckets(state)
         for entry in scan(state, bucket, now=now)
     }
+
+
+def _data(state: MemoryState, bucket: bytes, key: bytes) -> object:
+    record = get_record(state, bucket, key)
+    assert record is not None
+    value = read_value(state, record)
+    return sorted(value.data) if value.type == "set" else value.data

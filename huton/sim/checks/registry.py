@@ -80,6 +80,7 @@ from huton.sim.checks.state_machine import (
 )
 from huton.sim.checks.step_down import LeaderStepsDown
 from huton.sim.checks.transactions import Serializability, TransactionConditionCheck, TransactionRevisionCheck
+from huton.sim.checks.value_model import ValueModelCheck
 from huton.sim.checks.versions import DataVersionReadable, RevisionAgreement
 from huton.sim.checks.votes import ElectedByQuorum, VoteDecision, VoteDurable, VoteOnce
 from huton.sim.checks.watching import WatchCompleteness
@@ -156,6 +157,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     WholeStateEqualsReplay,
     IndexesMatchData,
     AppModelCheck,
+    ValueModelCheck,
     ReadFreshness,
     ReadAloneFreshness,
     StaleEpochIgnored,

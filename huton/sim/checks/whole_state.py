@@ -21,6 +21,8 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     scan_expiries,
 )
+from huton.kv.trees.audit import audit_collections
+from huton.kv.trees.pages import LAST_NUMBER_KEY
 from huton.raft.state import RaftState
 from huton.raft.types import Index, NodeId, RaftConfig, RecoveredState, Snapshot, Term
 from huton.replica import CheckpointPersisted, ReplicaConfig, SnapshotPersisted
@@ -158,7 +160,7 @@ def _summarize(sessions: SessionTable, revisions: Revisions, cluster_time: int) 
 
 
 class IndexesMatchData(Check):
-    """The key counts and the expiry index describe exactly the stored records, and no record is unreachable."""
+    """The key counts, the expiry index and the trees describe exactly the stored records, and no record is leaked."""
 
     name = "indexes-match"
     source = "huton/kv/keyspace.py"
@@ -178,6 +180,9 @@ class IndexesMatchData(Check):
         records = dict(state.scan(b"b", None))
         for problem in (*_bucket_problems(state, records), *_expiry_problems(state, records)):
             raise self.violation(f"{member.name} {problem}")
+        # A collection gets a number before it writes any record apart from its key's.
+        for problem in audit_collections(state) if LAST_NUMBER_KEY in records else ():
+            raise self.violation(f"on {member.name}, {problem}")
 
 
 def _bucket_problems(state: StateReader, records: Mapping[bytes, bytes]) -> Iterator[str]:

@@ -294,14 +294,14 @@ class _Node(NamedTuple):
 @cache
 def _parse(syntax: str) -> _Node:
     stack = [_Node("(", [[]])]
-    for token in re.findall(r"\w+|\S", syntax):
-        if token in "([{":
-            stack.append(_Node(token, [[]]))
-        elif token in ")]}":
+    for symbol in re.findall(r"\w+|\S", syntax):
+        if symbol in "([{":
+            stack.append(_Node(symbol, [[]]))
+        elif symbol in ")]}":
             node = stack.pop()
             stack[-1].alternatives[-1].append(node)
-        elif token == "|":
+        elif symbol == "|":
             stack[-1].alternatives.append([])
         else:
-            stack[-1].alternatives[-1].append(token)
+            stack[-1].alternatives[-1].append(symbol)
     return stack[0]

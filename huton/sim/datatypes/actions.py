@@ -1,0 +1,132 @@
+"""What a client does with the generator's commands: writes, transactions, reads and scans.
+
+The simulator and ``tests/kv/test_value_model.py`` both use this module, and apply the writes in their own ways.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from huton.errors import CommandFailed
+from huton.kv.calls import Call
+from huton.kv.commands import Clear, Command, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
+from huton.kv.conditions import AtRevision
+from huton.kv.queries import CallQuery, ReadContext
+from huton.kv.replies import FailureReply, error_text
+from huton.kv.transactions import evaluate_reads, is_read_only
+from huton.sim.datatypes.generator import BUCKETS, KEYS, UNIX_TIME_NS, CommandGenerator
+from huton.sim.datatypes.observer import check_command, check_reply
+from huton.sim.datatypes.store import Mismatch, Store
+from huton.statemachine import StateReader
+
+__all__ = ["GROUPS", "Actor"]
+
+GROUPS: Final = ("hash", "list", "list", "set", "set", "zset", "zset", "zset", "zset", "string", "key", "key")
+"""The groups of commands, each about as often as it has commands."""
+
+_SIZE_LIMITS: Final = (None, None, 300, 1_500, 4_000)
+
+
+class Actor:
+    """Draws the actions of one client. It checks reads by itself, and raises ``Mismatch`` if one is wrong."""
+
+    def __init__(self, generator: CommandGenerator) -> None:
+        self._draw = generator
+        self._scan: _Scan | None = None
+
+    def act(self, state: StateReader, store: Store) -> list[Command]:
+        """Read from *state*, which must equal the model *store*, and return the writes to submit."""
+        draw = self._draw
+        bucket, kind = BUCKETS[draw.below(8) == 0], draw.below(40)
+        writes: list[Command] = []
+        if kind == 0:
+            writes.append(SetSizeLimit(draw.choice(BUCKETS), draw.choice(_SIZE_LIMITS)))
+        elif kind == 1:
+            # These operations have their own paths for overwriting a key.
+            key, value = draw.key(), draw.element()
+            operations = (
+                Set(bucket, key, value),
+                SetMany(bucket, ((key, value),)),
+                Delete(bucket, (key,)),
+                Clear(bucket),
+            )
+            writes.append(draw.choice(operations))
+        elif kind < 10:
+            transaction = self._transaction(bucket, store, state.cluster_time)
+            if is_read_only(transaction):
+                result = evaluate_reads(transaction, state, state.cluster_time)
+                check_command(store, transaction, result, state.cluster_time)
+            else:
+                writes.append(transaction)
+        elif kind < 14:
+            writes.extend(self._continue_scan(state, store))
+        else:
+            while (call := self._call(bucket, draw.command())).is_read_only and draw.below(10):
+                _read(state, store, bucket, call.words, call.seed)
+            writes.append(call)
+        return writes
+
+    def _call(self, bucket: bytes, words: tuple[bytes, ...]) -> Call:
+        return Call(bucket, words, UNIX_TIME_NS, self._draw.below(1 << 32))
+
+    def _transaction(self, bucket: bytes, store: Store, time: int) -> TransactionCommand:
+        """Return what the Redis server submits for WATCH, MULTI and EXEC."""
+        draw, calls = self._draw, list[Call]()
+        for _ in range(draw.choice((2, 4, 8))):
+            calls.append(self._call(bucket, draw.command()))
+            if len(calls[-1].buckets) > 1:
+                break  # A write to another bucket evicts at once, but the model evicts at the end of a transaction.
+        watched = [(key, store.find(bucket, key, time)) for key in [draw.key() for _ in range(draw.below(3))]]
+        conditions = [AtRevision(bucket, key, (0 if value is None else value.modified,)) for key, value in watched]
+        return TransactionCommand(tuple(conditions), tuple(calls), continue_on_error=True)
+
+    def _continue_scan(self, state: StateReader, store: Store) -> Iterator[Call]:
+        """Read the next page of a scan, and sometimes remove an element that the page has returned."""
+        draw = self._draw
+        if self._scan is None:
+            self._scan = _Scan(draw.choice(("hash", "set", "zset")))
+        scan = self._scan
+        page = scan.read_page(state, store, 1 + draw.below(8))
+        if scan.cursor == b"0":
+            self._scan = None
+        elif page and draw.below(2):
+            yield self._call(BUCKETS[0], (b"HDEL" if scan.type == "hash" else scan.letter + b"REM", scan.key, page[0]))
+
+
+class _Scan:
+    """A scan over a collection of this *type*. It must return each element that existed whenever it read a page."""
+
+    def __init__(self, type: str) -> None:
+        self.type = type
+        self.letter = type[:1].upper().encode()
+        self.key = KEYS[type][0]
+        self.cursor = b"0"
+        self._missing: list[bytes] = []
+
+    def read_page(self, state: StateReader, store: Store, count: int) -> list[bytes]:
+        """Return the next elements. Afterwards, ``cursor`` is 0 if the scan has ended."""
+        value = store.find(BUCKETS[0], self.key, state.cluster_time)
+        if value is None or value.type != self.type:
+            self.cursor = b"0"
+            return []
+        words = self.letter + b"SCAN", self.key, self.cursor, b"COUNT", b"%d" % count
+        candidates = sorted(value.data) if self.cursor == b"0" else self._missing
+        reply = _read(state, store, BUCKETS[0], words)
+        assert isinstance(reply, list)
+        self.cursor, page = reply[0], list(reply[1][:: 1 if self.type == "set" else 2])
+        self._missing = [name for name in candidates if name in value.data and name not in page]
+        if self.cursor == b"0" and self._missing:
+            raise Mismatch(f"a scan of the {self.type} {self.key!r} ends without the elements {self._missing}")
+        return page
+
+
+def _read(state: StateReader, store: Store, bucket: bytes, words: tuple[bytes, ...], seed: int = 0) -> object:
+    """Evaluate a command outside the log, check its reply, and return the reply as a remote client decodes it."""
+    query = CallQuery(bucket, words, UNIX_TIME_NS, seed)
+    try:
+        reply = query.decode_result(query.encode_result(query.evaluate(ReadContext(state, state.cluster_time))))
+    except CommandFailed as error:
+        reply = FailureReply(error_text(error))
+    check_reply(store, bucket, words, reply, state.cluster_time)
+    return reply

@@ -1,0 +1,202 @@
+"""Apply each log command to the model, and compare the real replies, events and stored data with the model's."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import Any
+
+import attrs
+
+from huton.errors import CommandFailed, command_failed
+from huton.kv.bucket_writer import BUCKET_CLEARED, DELETED, EXPIRED, TTL
+from huton.kv.calls import Call
+from huton.kv.commands import Clear, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
+from huton.kv.conditions import AtRevision
+from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_revisions, record_value, scan_with_expired
+from huton.kv.replies import FailureReply, PairsReply, SetReply, decode_reply, error_text
+from huton.kv.results import CallResult, FailureResult
+from huton.kv.scratch import ScratchState
+from huton.kv.size_limit import read_account
+from huton.kv.trees.collection import Collection
+from huton.kv.values.scores import split_entry
+from huton.kv.work import WorkMeter
+from huton.sim.datatypes import containers, sorted_sets, strings  # noqa: F401  # they fill ``MODELS``
+from huton.sim.datatypes.generator import BUCKETS, JUNK
+from huton.sim.datatypes.store import MODELS, NEVER, Mismatch, ModelCall, Refused, Store, Value
+from huton.statemachine import ChangeRecord, StateReader
+
+__all__ = ["ModelObserver", "check_command", "check_reply", "read_value"]
+
+
+class ModelObserver:
+    """Follows the commands on ``BUCKETS``, which must start empty. Its methods raise ``Mismatch``."""
+
+    def __init__(self) -> None:
+        self._revisions = [0]
+        self._stores = [Store()]
+        # For each key, the record that ``compare`` has last found to equal a value of the model, and that value.
+        self._compared: dict[tuple[bytes, bytes], tuple[bytes, Value]] = {}
+
+    def at(self, revision: int) -> Store:
+        """Return the model as of *revision*. The caller must not change it."""
+        return self._stores[bisect_right(self._revisions, revision) - 1]
+
+    def follow(
+        self, command: object, outcome: object, revision: int, time: int, changes: Sequence[ChangeRecord]
+    ) -> None:
+        """Check the *outcome* of *command*, which is a result or a ``CommandFailed``, and its events for watchers."""
+        before = self._stores[-1]
+        store = check_command(before, command, outcome, time).copy()
+        events = [change for change in changes if change.namespace in BUCKETS]
+        _follow_evictions(store, events, time)
+        _follow_writes(before, store, events, revision)
+        if store != before:
+            self._revisions.append(revision)
+            self._stores.append(store)
+
+    def compare(self, state: StateReader, revision: int, *, thorough: bool) -> None:
+        """Compare *state*, which is at *revision*, with the model.
+
+        If *thorough*, also read the collections whose keys have not changed.
+        """
+        store = self.at(revision)
+        for bucket, values in store.buckets.items():
+            records = dict(scan_with_expired(state, bucket, b""))
+            if list(records) != sorted(values):
+                raise Mismatch(f"{bucket!r} has the keys {list(records)}, expected {sorted(values)}")
+            for key, record in records.items():
+                if thorough or self._compared.get((bucket, key)) != (record, values[key]):
+                    if (found := read_value(state, record)) != values[key]:
+                        raise Mismatch(f"{key!r} in {bucket!r} is {found}, expected {values[key]}")
+                    self._compared[bucket, key] = record, values[key]
+            _, limit, size, _ = read_account(state, bucket) or (b"", None, None, 0)
+            if limit != store.limits[bucket] or (size is not None and size != store.size(bucket)):
+                expected = store.limits[bucket], store.size(bucket)
+                raise Mismatch(f"{bucket!r} has the limit and the size {(limit, size)}, expected {expected}")
+
+
+def read_value(state: StateReader, record: bytes) -> Value:
+    """Decode a key's *record*, and the pages in *state* that it refers to."""
+    kind = record_kind(record)
+    type, expiry, modified = TYPE_NAMES[kind], record_expiry(record) or NEVER, record_revisions(record)[1]
+    if type == "string":
+        return Value(type, record_value(record), expiry, modified)
+    tree = Collection(ScratchState(state), WorkMeter(), kind, record).trees[0]
+    data: object
+    if type in ("set", "zset"):
+        data = set(tree.keys()) if type == "set" else dict(map(split_entry, tree.keys()))
+    else:
+        data = list(tree.values()) if type == "list" else dict(tree.items())
+    return Value(type, data, expiry, modified)
+
+
+def check_command(store: Store, command: object, outcome: Any, time: int) -> Store:
+    """Check the *outcome* of a log *command* on *store*, and return the new store without evictions and revisions."""
+    if isinstance(command, TransactionCommand):
+        if not any(getattr(part, "bucket", None) in BUCKETS for part in command.then):
+            return store
+        holds = [_holds(store, condition, time) for condition in command.conditions]
+        if isinstance(outcome, CommandFailed) or outcome.unmet != (None if all(holds) else holds.index(False)):
+            raise Mismatch(f"{command} returns {outcome!r}, but its conditions evaluate to {holds}")
+        for operation, result in zip(command.then if all(holds) else (), outcome.results, strict=True):
+            store = check_command(store, operation, result, time)
+    elif getattr(command, "bucket", None) not in BUCKETS:
+        pass
+    elif isinstance(command, SetSizeLimit):
+        store = attrs.evolve(store, limits={**store.limits, command.bucket: command.limit})
+    elif isinstance(command, Call | Set | SetMany | Delete | Clear):
+        store = check_reply(store, command.bucket, _words_of(command), _reply_of(command, outcome), time)
+    return store
+
+
+def _holds(store: Store, condition: object, time: int) -> bool:
+    assert isinstance(condition, AtRevision)
+    value = store.find(condition.bucket, condition.key, time)
+    return (0 if value is None else value.modified) in condition.revisions
+
+
+def _words_of(operation: Call | Set | SetMany | Delete | Clear) -> Sequence[bytes]:
+    """Return the Redis command that has the effect of *operation*."""
+    if isinstance(operation, Set | SetMany):
+        items = operation.items if isinstance(operation, SetMany) else [(operation.key, operation.value)]
+        return [b"MSET", *[part for item in items for part in item]]
+    if isinstance(operation, Delete):
+        return [b"DEL", *operation.keys]
+    return operation.words if isinstance(operation, Call) else [b"FLUSHDB"]
+
+
+def _reply_of(operation: object, outcome: Any) -> object:
+    if isinstance(outcome, FailureResult):
+        outcome = command_failed(outcome.code, outcome.message)
+    if isinstance(outcome, CommandFailed):
+        return FailureReply(error_text(outcome))
+    if isinstance(outcome, CallResult):
+        return decode_reply(outcome.reply)
+    return outcome.count if isinstance(operation, Delete) else "OK"
+
+
+def check_reply(store: Store, bucket: bytes, words: Sequence[bytes], real: object, time: int) -> Store:
+    """Check the *real* reply to the command *words*, and return the store after the command. *store* is unchanged."""
+    name = words[0].upper().decode()
+    call = ModelCall(store.copy(), bucket, time, name, real)
+    if JUNK in words:
+        # Like Redis, a few commands look at their key before they parse their arguments.
+        if isinstance(real, FailureReply) or (name[1:] in ("INDEX", "SCAN") and call.find(words[1]) is None):
+            return store
+        raise Mismatch(f"{_format(words)} returns {real!r}, expected an error")
+    try:
+        expected = MODELS[name](call, *words[1:])
+        call.save()
+        store = call.store
+    except Refused as refusal:
+        expected = FailureReply(refusal.code)
+    except (Mismatch, AttributeError, TypeError) as error:
+        # The model of a command with a random result raises these errors if the reply has the wrong shape.
+        raise Mismatch(f"{_format(words)} in {bucket!r} returns {real!r}: {error}") from error
+    if _comparable(real) != _comparable(expected):
+        raise Mismatch(f"{_format(words)} in {bucket!r} returns {real!r}, expected {expected!r}")
+    return store
+
+
+def _comparable(reply: Any) -> object:
+    """Return *reply* in a form in which 1 differs from 1.0, and in which only the first word of an error counts."""
+    if isinstance(reply, list | tuple):
+        return [_comparable(item) for item in reply]
+    if isinstance(reply, PairsReply):
+        return PairsReply, _comparable(reply.value)
+    if isinstance(reply, SetReply):
+        return SetReply, sorted(reply.value)
+    return type(reply), reply.value.split()[0] if isinstance(reply, FailureReply) else reply
+
+
+def _format(words: Sequence[bytes]) -> str:
+    return " ".join([repr(word)[2:-1] or '""' for word in words])
+
+
+def _follow_evictions(store: Store, events: Sequence[ChangeRecord], time: int) -> None:
+    """Remove the keys whose last event is a removal that the command did not ask for. The real code may choose them."""
+    full = [bucket for bucket, limit in store.limits.items() if limit is not None and store.size(bucket) > limit]
+    for (bucket, key), kind in {(event.namespace, event.key): event.kind for event in events}.items():
+        value = store.buckets[bucket].pop(key, None) if kind in (DELETED, EXPIRED) else None
+        if value is not None and value.expiry > time and (kind == EXPIRED or bucket not in full):
+            raise Mismatch(f"{key!r} in {bucket!r} is {kind} at time {time}, expected {value}")
+
+
+def _follow_writes(before: Store, store: Store, events: Sequence[ChangeRecord], revision: int) -> None:
+    """Check that each change has an event, and give the written keys the new *revision*.
+
+    A command may count as a write although it leaves the data as it was, as HSET with the old value does.
+    """
+    for bucket, values in store.buckets.items():
+        own = [event for event in events if event.namespace == bucket]
+        reported, is_cleared = [event.key for event in own], BUCKET_CLEARED in [event.kind for event in own]
+        written = [event.key for event in own if event.kind != TTL]
+        for key in {**before.buckets[bucket], **values}:
+            old, new = before.buckets[bucket].get(key), values.get(key)
+            if new is not None and key in written:
+                values[key] = attrs.evolve(new, modified=revision)
+            elif new != old and not (is_cleared and new is None):
+                is_ttl = old is not None and new is not None and attrs.evolve(old, expiry=new.expiry) == new
+                if key not in (reported if is_ttl else written):
+                    raise Mismatch(f"{key!r} in {bucket!r} must change from {old} to {new}, but has no such event")

@@ -1,0 +1,72 @@
+"""Compare the command table with the reference model on seeded random commands, without the simulator."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from huton.errors import CommandFailed
+from huton.kv.command_table import TABLE
+from huton.kv.commands import Clear, Command, decode_command
+from huton.kv.trees.audit import audit_collections
+from huton.sim.datatypes.actions import GROUPS, Actor
+from huton.sim.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names
+from huton.sim.datatypes.observer import ModelObserver
+from huton.sim.datatypes.store import MODELS
+from huton.sim.limits import LimitOptions, lowered_limits
+from huton.sim.option_types import MS
+from tests.kv.call_harness import CallHarness
+
+DEEP_TREES = LimitOptions(tree_page_entries=3, tree_removed_at_once=2, sweep_keys=3, scan_whole_elements=1)
+
+
+def run_random_commands(seed: int, actions: int, elements: int) -> None:
+    """Check that many random *actions*, and then that no record outlives the buckets."""
+    random, harness, observer = Random(seed), CallHarness(), ModelObserver()
+    actor = Actor(CommandGenerator(random.randrange, GROUPS, elements))
+
+    def apply(command: Command) -> None:
+        outcome: object
+        try:
+            outcome = harness.apply(command)
+        except CommandFailed as error:
+            outcome, harness.changes = error, []
+        observer.follow(command, outcome, harness.index, harness.state.cluster_time, harness.changes)
+        observer.compare(harness.state, harness.index, thorough=harness.index % 20 == 0)
+        assert harness.index % 20 or audit_collections(harness.state) == []
+
+    for _ in range(actions):
+        harness.state.cluster_time += random.randrange(20 * MS)
+        for command in actor.act(harness.state, observer.at(harness.index)):
+            apply(command)
+        due = harness.machine.next_maintenance(harness.state)
+        if due is not None and due[0] <= harness.state.cluster_time and random.randrange(3) == 0:
+            apply(decode_command(due[1]))
+    for bucket in BUCKETS:
+        apply(Clear(bucket))
+    harness.sweep()
+    assert harness.collection_records() == []
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_deep_trees_give_the_replies_of_the_model(seed: int) -> None:
+    """With three entries in a page, a collection of 30 elements has four levels."""
+    with lowered_limits(DEEP_TREES):
+        run_random_commands(seed, 700, elements=30)
+
+
+def test_production_pages_give_the_replies_of_the_model() -> None:
+    """Collections of a few hundred elements exceed one page of the production size."""
+    run_random_commands(3, 300, elements=300)
+
+
+def test_every_command_in_the_table_is_drawn_and_modelled() -> None:
+    """A new function in the table needs an entry in ``SYNTAX`` and a model."""
+    drawn = sorted(name for group in SYNTAX for name in command_names(group))
+    # Messages and blocking pops have their own workloads in the simulator.
+    names = [
+        name for name, row in TABLE.items() if row.group != "pubsub" and not name.startswith((b"BL", b"BR", b"BZ"))
+    ]
+
+    assert drawn == sorted(MODELS) == sorted(name.decode() for name in names)
