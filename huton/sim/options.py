@@ -130,7 +130,7 @@ class WorkloadOptions:
         lockers: the number of clients that take locks.
         limiters: the number of clients that take permits of semaphores and hit rate limiters.
         cachers: the number of clients that write to a bucket with a size limit.
-        collection_users: the number of clients that run commands on hashes, lists, sets and sorted sets.
+        collection_users: the number of clients that run commands on collections, such as hashes and lists.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.

@@ -30,7 +30,7 @@ _ERRORS: Final = {error.__name__.encode(): error for error in (ValueTooLarge, Wr
 
 
 class ValueModelCheck(Check):
-    """Each command on hashes, lists, sets, sorted sets and keys has the reply and the effect that the model predicts.
+    """Each command on collections, strings and keys has the reply and the effect that the model predicts.
 
     Attributes:
         observer: the model at each revision. Clients compare their reads with it.

@@ -22,8 +22,8 @@ from huton.statemachine import StateReader
 
 __all__ = ["GROUPS", "Actor"]
 
-GROUPS: Final = ("hash", "list", "list", "set", "set", "zset", "zset", "zset", "zset", "string", "key", "key")
-"""The groups of commands, each about as often as it has commands."""
+GROUPS: Final = ("hash", "list", "list", "set", "set", *["zset"] * 4, "stream", "stream", "string", "key", "key")
+"""The groups of commands, with the larger groups listed more often."""
 
 _SIZE_LIMITS: Final = (None, None, 300, 1_500, 4_000)
 

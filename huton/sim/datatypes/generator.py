@@ -31,6 +31,7 @@ KEYS: Final[Mapping[str, tuple[bytes, ...]]] = {
     "list": (b"l1", b"l1", b"l2"),
     "set": (b"s1", b"s1", b"s2"),
     "zset": (b"z1", b"z1", b"z2"),
+    "stream": (b"x1", b"x1", b"x2"),
     "string": (b"t1",),
 }
 """The keys that usually hold each type. Lexical ranges need equal scores, so they have their own key, ``lexkey``."""
@@ -45,6 +46,7 @@ _RANGE: Final = (
     f" | lexkey lex lex BYLEX [REV] {_LIMIT})"
 )
 _TTL: Final = "EX seconds | PX milliseconds | EXAT unix_seconds | PXAT unix_milliseconds"
+_TRIM: Final = "(MAXLEN [= | ~] length | MINID [= | ~] id | (MAXLEN ~ length | MINID [~] id) LIMIT count)"
 _WHEN: Final = "[NX | XX] [GT | LT]"
 
 SYNTAX: Final[Mapping[str, Mapping[str, str]]] = {
@@ -110,6 +112,14 @@ SYNTAX: Final[Mapping[str, Mapping[str, str]]] = {
         "ZDIFFSTORE": "key keys",
         "ZINTERCARD": "keys [LIMIT count]",
     },
+    "stream": {
+        "XADD": f"key (* | * | * | [NOMKSTREAM] [{_TRIM}] (* | id | open_id)) entry",
+        "XTRIM": f"key {_TRIM}",
+        "XDEL": "key {id}",
+        "XLEN": "key",
+        "XRANGE XREVRANGE": "key (- | + | id_bound) (- | + | id_bound) [COUNT count]",
+        "XREAD": "[COUNT count] STREAMS (key (id | $) | key key id id)",
+    },
     "string": {
         "SET": f"key value [NX | XX] [GET] [{_TTL} | KEEPTTL]",
         "SETEX": "key seconds value",
@@ -141,13 +151,18 @@ SYNTAX: Final[Mapping[str, Mapping[str, str]]] = {
         "DBSIZE TIME": "",
     },
 }
-"""The arguments of each command, by group. Commands with the same arguments share an entry."""
+"""The arguments of each command, by group. Commands with the same arguments share an entry.
+
+Apart from ``ARGUMENTS``, a command may have ``more_keys``; ``keys``, which begin with their number; one of the
+``weights`` for each of those keys; ``lexkey``; and the ``entry`` of a stream.
+"""
 
 _FREQUENT: Final[Mapping[str, tuple[str, ...]]] = {
     "hash": ("HSET",),
     "list": ("LPUSH", "RPUSH", "LPUSH", "RPUSH", "LTRIM", "LMOVE"),
     "set": ("SADD", "SADD", "SADD", "SADD", "SPOP", "SUNIONSTORE"),
     "zset": ("ZADD", "ZADD", "ZADD", "ZADD", "ZREMRANGEBYRANK", "ZUNIONSTORE"),
+    "stream": ("XADD",),
     "string": ("SET",),
     "key": ("PEXPIRE", "PEXPIRE", "RENAME", "COPY"),
 }
@@ -221,6 +236,8 @@ class CommandGenerator:
                     yield from [("key", self.key()) for _ in range(self.key_count)]
                 elif part == "weights":
                     yield from [("score", self.choice(_WEIGHTS)) for _ in range(self.key_count)]
+                elif part == "entry":
+                    yield from [("value", word) for word in (b"field", self.element())]
                 elif part == "lexkey":
                     yield "key", b"lex"
                 elif part in ARGUMENTS:
@@ -250,6 +267,11 @@ class CommandGenerator:
         """Return a score. The sums of finite scores are exact, whatever their order."""
         return self.choice(_SCORES) if self.below(4) == 0 else self.number(-4, 8)
 
+    def id(self) -> bytes:
+        """Return the id of a stream's entry, usually close to those that XADD generates. It may lack its sequence."""
+        milliseconds = b"%d" % (UNIX_TIME_NS // 10**6 - self.choice((0, 0, 0, 1, 2)))
+        return self.choice((b"0-0", milliseconds, *[milliseconds + b"-" + self.number(0, self.elements // 2)] * 6))
+
 
 _INTEGER_MAX: Final = (1 << 63) - 1
 _SCORES: Final = (b"inf", b"-inf", b"+inf", b"0.5", b"-2.25", b"1e3", b".75", b"0x10")
@@ -269,6 +291,10 @@ ARGUMENTS: Final[Mapping[str, Callable[[CommandGenerator], bytes]]] = {
     "index": lambda draw: draw.number(-draw.elements // 2, draw.elements // 2, 0, 1, -1, -1, -1000, _INTEGER_MAX),
     "bound": lambda draw: draw.choice((b"", b"", b"(")) + draw.score(),
     "lex": lambda draw: draw.choice((b"-", b"+", b"[" + draw.element(), b"(" + draw.element())),
+    "id": CommandGenerator.id,
+    "open_id": lambda draw: draw.id().partition(b"-")[0] + b"-*",
+    "id_bound": lambda draw: draw.choice((b"", b"(")) + draw.id(),
+    "length": lambda draw: draw.number(1, draw.elements // 2, 0, -1),
     "cursor": lambda draw: b"0",
     "pattern": lambda draw: draw.choice((b"*", b"e1*", b"*1", b"?2", b"[el]?", b"[^e]*", b"[a-h]*1*", b"e\\1", b"x*")),
     "type": lambda draw: draw.choice(tuple(KEYS)).encode(),

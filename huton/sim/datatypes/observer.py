@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from typing import Any
+from struct import unpack
+from typing import Any, Final
 
 import attrs
 
@@ -14,19 +15,23 @@ from huton.kv.calls import Call
 from huton.kv.commands import Clear, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
 from huton.kv.conditions import AtRevision
 from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_revisions, record_value, scan_with_expired
-from huton.kv.replies import FailureReply, PairsReply, SetReply, decode_reply, error_text
+from huton.kv.replies import FailureReply, KeyedReply, PairsReply, SetReply, decode_reply, error_text
 from huton.kv.results import CallResult, FailureResult
 from huton.kv.scratch import ScratchState
 from huton.kv.size_limit import read_account
 from huton.kv.trees.collection import Collection
 from huton.kv.values.scores import split_entry
+from huton.kv.values.streams import decode_fields
 from huton.kv.work import WorkMeter
-from huton.sim.datatypes import containers, sorted_sets, strings  # noqa: F401  # they fill ``MODELS``
+from huton.sim.datatypes import containers, sorted_sets, streams, strings  # noqa: F401  # they fill ``MODELS``
 from huton.sim.datatypes.generator import BUCKETS, JUNK
-from huton.sim.datatypes.store import MODELS, NEVER, Mismatch, ModelCall, Refused, Store, Value
+from huton.sim.datatypes.store import LAST_ID, MODELS, NEVER, Mismatch, ModelCall, Refused, Store, Value
 from huton.statemachine import ChangeRecord, StateReader
 
 __all__ = ["ModelObserver", "check_command", "check_reply", "read_value"]
+
+_PARSED_LATE: Final = ("LINDEX", "HSCAN", "SSCAN", "ZSCAN", "XDEL")
+"""The commands that, as in Redis, do not parse all their arguments if their key is absent."""
 
 
 class ModelObserver:
@@ -82,9 +87,13 @@ def read_value(state: StateReader, record: bytes) -> Value:
     type, expiry, modified = TYPE_NAMES[kind], record_expiry(record) or NEVER, record_revisions(record)[1]
     if type == "string":
         return Value(type, record_value(record), expiry, modified)
-    tree = Collection(ScratchState(state), WorkMeter(), kind, record).trees[0]
+    collection = Collection(ScratchState(state), WorkMeter(), kind, record)
+    tree = collection.trees[0]
     data: object
-    if type in ("set", "zset"):
+    if type == "stream":
+        entries: dict[object, object] = {unpack(">QQ", id): decode_fields(fields) for id, fields in tree.items()}
+        data = {LAST_ID: unpack(">QQ", collection.metadata), **entries}
+    elif type in ("set", "zset"):
         data = set(tree.keys()) if type == "set" else dict(map(split_entry, tree.keys()))
     else:
         data = list(tree.values()) if type == "list" else dict(tree.items())
@@ -141,8 +150,7 @@ def check_reply(store: Store, bucket: bytes, words: Sequence[bytes], real: objec
     name = words[0].upper().decode()
     call = ModelCall(store.copy(), bucket, time, name, real)
     if JUNK in words:
-        # Like Redis, a few commands look at their key before they parse their arguments.
-        if isinstance(real, FailureReply) or (name[1:] in ("INDEX", "SCAN") and call.find(words[1]) is None):
+        if isinstance(real, FailureReply) or (name in _PARSED_LATE and call.find(words[1]) is None):
             return store
         raise Mismatch(f"{_format(words)} returns {real!r}, expected an error")
     try:
@@ -163,8 +171,8 @@ def _comparable(reply: Any) -> object:
     """Return *reply* in a form in which 1 differs from 1.0, and in which only the first word of an error counts."""
     if isinstance(reply, list | tuple):
         return [_comparable(item) for item in reply]
-    if isinstance(reply, PairsReply):
-        return PairsReply, _comparable(reply.value)
+    if isinstance(reply, PairsReply | KeyedReply):
+        return type(reply), _comparable(reply.value)
     if isinstance(reply, SetReply):
         return SetReply, sorted(reply.value)
     return type(reply), reply.value.split()[0] if isinstance(reply, FailureReply) else reply

@@ -12,10 +12,12 @@ from fnmatch import fnmatchcase
 from typing import Any, Final, TypeVar
 
 import attrs
+import msgspec
 
 from huton.sim.datatypes.generator import BUCKETS
 
 __all__ = [
+    "LAST_ID",
     "MODELS",
     "NEVER",
     "Mismatch",
@@ -36,7 +38,10 @@ T = TypeVar("T")
 NEVER: Final = 1 << 128
 """The expiry time of a key without a TTL."""
 
-_EMPTY: Final[dict[str, Any]] = {"string": b"", "hash": {}, "list": [], "set": set(), "zset": {}}
+LAST_ID: Final = "last id"
+"""The key under which the dict of a stream holds the highest id that the stream has had."""
+
+_EMPTY: Final[dict[str, Any]] = {"string": b"", "hash": {}, "list": [], "set": set(), "zset": {}, "stream": {}}
 
 
 class Refused(Exception):
@@ -55,8 +60,8 @@ class Value:
     """What a key holds. *data* is never changed in place.
 
     Attributes:
-        type: "string", "hash", "list", "set" or "zset".
-        data: bytes, a dict of fields, a list, a set, or a dict of scores.
+        type: "string", "hash", "list", "set", "zset" or "stream".
+        data: bytes, a dict of fields, a list, a set, a dict of scores, or a dict of entries.
         modified: the revision of the last write.
     """
 
@@ -69,6 +74,9 @@ class Value:
         """Return what the value counts toward the size limit of its bucket."""
         if self.type == "string":
             return 128 + len(key) + len(self.data)
+        if self.type == "stream":
+            entries = [32 + len(msgspec.msgpack.encode(fields)) for id, fields in self.data.items() if id != LAST_ID]
+            return 128 + len(key) + 16 + sum(entries)
         values = sum(map(len, self.data.values())) if self.type == "hash" else 0
         return 128 + len(key) + sum(map(len, self.data)) + values + (24 if self.type == "zset" else 16) * len(self.data)
 

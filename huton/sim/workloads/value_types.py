@@ -1,4 +1,4 @@
-"""A client that runs random Redis commands on hashes, lists, sets, sorted sets and strings."""
+"""A client that runs random Redis commands on hashes, lists, sets, sorted sets, streams and strings."""
 
 from __future__ import annotations
 
