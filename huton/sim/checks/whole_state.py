@@ -189,7 +189,8 @@ def _bucket_problems(state: StateReader, records: Mapping[bytes, bytes]) -> Iter
     keys = [key for key in records if key[:1] == b"k"]
     indexed = {entry: None for entry, _ in scan_expiries(state, b"")}
     cleared = [prefix for prefix, _ in scan_cleared_prefixes(state)]
-    if bool(cleared) != (HAS_CLEARED_KEY in records):
+    # The flag also schedules the sweeps of detached pages, which ``audit_collections`` checks.
+    if bool(cleared) != (HAS_CLEARED_KEY in records) and (cleared or LAST_NUMBER_KEY not in records):
         yield f"has the cleared prefixes {cleared}, but its flag for them says otherwise"
     reachable = len([key for key in keys if key.startswith(tuple(cleared))])
     for bucket in list_buckets(state):
