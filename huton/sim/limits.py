@@ -60,6 +60,9 @@ class LimitOptions:
     dirty_keys: int = _limit("DIRTY_KEYS_MAX", "api.watch_cursor")
     cached_batches: int = _limit("BATCH_CACHE_MAX", "api.watch_cursor")
     cached_record_bytes: int = _limit("CACHED_RECORD_BYTES_MAX", "api.watch_cursor")
+    # Publish and subscribe
+    subscriber_bytes: int = _limit("QUEUED_BYTES_MAX", "replica.subscribers")
+    batch_messages: int = _limit("BATCH_MESSAGES", "api.message_cursor")
     # The replica
     maintenance_commands: int = _limit("COMMANDS_MAX", "replica.maintenance")
     replay_steps: int = _limit("STEPS_MAX", "replica.applier")

@@ -131,6 +131,7 @@ class WorkloadOptions:
         limiters: the number of clients that take permits of semaphores and hit rate limiters.
         cachers: the number of clients that write to a bucket with a size limit.
         collection_users: the number of clients that run commands on collections, such as hashes and lists.
+        messengers: the number of clients that publish messages and subscribe to them.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
@@ -150,6 +151,7 @@ class WorkloadOptions:
     limiters: int = count_field(0)
     cachers: int = count_field(0)
     collection_users: int = count_field(0)
+    messengers: int = count_field(0)
     watchers: int = count_field(0)
     silent: bool = False
     plain: bool = False
@@ -301,7 +303,7 @@ class Options:
         Writes are not rejected, because they wait for space in the request queue.
         """
         workload = self.workload
-        others = PIPELINE_MAX * self.redis + self.programs + 4 * self.redis_guarantees
+        others = PIPELINE_MAX * self.redis + self.programs + 4 * self.redis_guarantees + 2 * workload.messengers
         return (
             self.requests_max <= workload.writes_max + workload.watchers + 3 * workload.apps + workload.traders + others
         )

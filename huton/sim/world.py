@@ -42,6 +42,7 @@ from huton.sim.workloads.cache import CacheClient
 from huton.sim.workloads.kv import KeyValueClient
 from huton.sim.workloads.limiters import LimiterClient
 from huton.sim.workloads.locks import LockClient
+from huton.sim.workloads.messages import MessageClient
 from huton.sim.workloads.membership import OperatorClient
 from huton.sim.workloads.process import SimWriteBackend
 from huton.sim.workloads.value_types import CollectionClient
@@ -130,6 +131,9 @@ class World(BaseWorld):
         self.collection_clients: Final = [
             CollectionClient(self, number + 1) for number in range(self.options.workload.collection_users)
         ]
+        self.message_clients: Final = [
+            MessageClient(self, number + 1) for number in range(self.options.workload.messengers)
+        ]
         self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]
         self.workloads.extend(
@@ -140,6 +144,7 @@ class World(BaseWorld):
                 *self.app_clients,
                 *self.cache_clients,
                 *self.collection_clients,
+                *self.message_clients,
                 *self.watch_clients,
                 *self.operators,
             ]
@@ -278,7 +283,7 @@ class World(BaseWorld):
 
     def open_operations(self) -> int:
         clients = (*self.clients, *self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators)
-        return sum(client.open for client in (*clients, *self.cache_clients))
+        return sum(client.open for client in (*clients, *self.message_clients, *self.cache_clients))
 
 
 def collect_history(world: World) -> list[Operation]:

@@ -24,7 +24,7 @@ NOT_LOWERED: Final = {
     *("BUCKET_NAME_BYTES_MAX", "KEY_BYTES_MAX", "LOCK_NAME_BYTES_MAX", "LABEL_CHARACTERS_MAX", "VALUE_BYTES_MAX"),
     *("KEYS_MAX", "COMMAND_BYTES_MAX", "INTEGER_MAX", "FLOAT_BYTES_MAX", "EXPONENT_MAX", "PERMITS_MAX"),
     *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX"),
-    *("WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
+    *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     # Limits that change replies, which the models do not predict. tests/kv/test_calls.py checks the refusals.
     *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX"),
     # A few long elements exceed these limits.

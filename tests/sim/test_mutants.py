@@ -30,6 +30,7 @@ PACKAGE = Path(huton.__file__).parent
 
 ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen"),
+    "messages",
     *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "replies", "replies-kept", "client-gone"),
     *("program-reads", "bootstrap-once"),
 )

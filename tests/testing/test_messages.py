@@ -18,7 +18,7 @@ async def test_subscribers_get_each_message_once_while_the_leader_is_killed(clus
     async def listen(node: huton.Node) -> None:
         async with node.subscribe("news", codec="json") as messages:
             async for message in messages:
-                on_trio.append(message.value)  # noqa: PERF401  # the loop never ends
+                on_trio.append(message.value)
 
     def listen_in_thread(node: huton.sync.Node) -> None:
         with node.subscribe("news", codec="json") as messages:

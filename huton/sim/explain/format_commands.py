@@ -16,6 +16,7 @@ from huton.kv.commands import decode_command
 from huton.kv.keyspace import record_expiry, record_value
 from huton.kv.locks import FREED
 from huton.kv.ttl import unpack_time
+from huton.kv.values.messages import MESSAGES_NAMESPACE
 from huton.raft.effects import ChangeFinished
 from huton.raft.events import ChangeMembers, TransferLeadership
 from huton.raft.types import MemberRole, NodeId
@@ -107,6 +108,8 @@ def format_change(change: ChangeRecord) -> str:
     kind, namespace, key, new, old = change.kind, change.namespace, change.key, change.new, change.old
     if kind == FREED:
         return f"lock {format_value(key)} is free"
+    if namespace == MESSAGES_NAMESPACE:
+        return f"{format_value(new or b'')} is published on {format_value(key)}"
     if not new:
         return f"{format_value(namespace)}/{format_value(key) if key else '*'} is {kind}"
     expiry = record_expiry(new)

@@ -175,6 +175,7 @@ OPTIONAL_CLIENTS: Final = (
         ("workload", "lockers"),
         ("workload", "limiters"),
         ("workload", "cachers"),
+        ("workload", "messengers"),
         ("workload", "collection_users"),
         ("workload", "apps"),
     ),
