@@ -22,8 +22,9 @@ from huton.eventloop.coroutines import call_when_done
 from huton.kv.bucket_writer import CHANGED, SET, TTL
 from huton.kv.commands import COMMAND_SINCE, MarkAbsent, TransactionCommand
 from huton.kv.conditions import Condition, StayedAbsent
+from huton.kv.keyspace import get_entry, get_expiry
 from huton.replica.watchers import Watcher
-from huton.server.redis.watched_key import read_watched_key
+from huton.server.redis.watched_key import unchanged_conditions
 
 __all__ = ["KeyWatch", "KeyWatches"]
 
@@ -41,11 +42,12 @@ class KeyWatch:
     """
 
     def __init__(self, backend: ReadWriteBackend, bucket: bytes, key: bytes) -> None:
-        seen = read_watched_key(backend, backend.state(), bucket, key)
+        state = backend.state()
+        entry = get_entry(state, bucket, key)
         self.bucket: Final = bucket
         self.key: Final = key
-        self.absent: Final = seen.value is None
-        self.conditions: Final = seen.unchanged_conditions
+        self.absent: Final = entry is None
+        self.conditions: Final = unchanged_conditions(bucket, key, entry, get_expiry(state, bucket, key))
         self.changed = False
 
 

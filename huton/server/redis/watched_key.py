@@ -8,10 +8,10 @@ import attrs
 
 from huton.api.backend import ReadWriteBackend
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs
-from huton.kv.keyspace import get_entry, get_expiry, remaining_ns, string_value
+from huton.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns, string_value
 from huton.statemachine import StateReader
 
-__all__ = ["WatchedKey", "read_watched_key"]
+__all__ = ["WatchedKey", "read_watched_key", "unchanged_conditions"]
 
 
 @attrs.frozen
@@ -33,11 +33,18 @@ def read_watched_key(backend: ReadWriteBackend, state: StateReader, bucket: byte
     """Read *key* from *state*, and return its value, its TTL, and conditions that hold while it is unchanged.
 
     The caller must have validated *key*, and must have obtained *state* from *backend*.
+
+    Raises:
+        WrongType: the key holds a collection.
     """
     entry, expiry = get_entry(state, bucket, key), get_expiry(state, bucket, key)
+    ttl = None if expiry is None else remaining_ns(expiry, backend.cluster_time) or None
+    return WatchedKey(string_value(entry), ttl, unchanged_conditions(bucket, key, entry, expiry))
+
+
+def unchanged_conditions(bucket: bytes, key: bytes, entry: KeyValue | None, expiry: int | None) -> Sequence[Condition]:
+    """Return conditions that hold while *key* keeps this *entry*, of any type, and this *expiry*."""
     if entry is None or expiry is None:
-        return WatchedKey(None, None, [AtRevision(bucket, key, (0,))])
-    value = string_value(entry)
-    ttl = remaining_ns(expiry, backend.cluster_time) or None
+        return [AtRevision(bucket, key, (0,))]
     # Changing the TTL does not change the revision, so compare the expiry too.
-    return WatchedKey(value, ttl, [AtRevision(bucket, key, (entry.mod_revision,)), ExpiryIs(bucket, key, expiry)])
+    return [AtRevision(bucket, key, (entry.mod_revision,)), ExpiryIs(bucket, key, expiry)]
