@@ -309,15 +309,15 @@ def redis_cluster(directory: Path) -> Iterator[BenchCluster]:
 
 
 @contextmanager
-def redis_server(directory: Path, *options: str) -> Iterator[BenchCluster]:
+def redis_server(directory: Path, *options: str, program: str = "redis-server") -> Iterator[BenchCluster]:
     """Run one Redis server, with its data in *directory*, for the duration of the ``with`` block.
 
-    The server syncs every write to disk before acknowledging it.
+    *program* is the Redis executable. The server syncs every write to disk before acknowledging it.
 
     Raises:
         BenchError: Redis is not installed or does not start.
     """
-    redis = shutil.which("redis-server")
+    redis = shutil.which(program)
     if redis is None:
         raise BenchError("redis is not installed: apt-get install redis-server")
     [client] = free_addresses(1)
