@@ -205,6 +205,15 @@ func ask(c client, operation string, number, keys, batch int, value string) erro
 			err = fmt.Errorf("unexpected value: %q", found)
 		}
 		return err
+	case "hset":
+		_, err := c.(*respClient).ask("HSET", "hash", key(number), value)
+		return err
+	case "lpush":
+		_, err := c.(*respClient).ask("LPUSH", "list", value)
+		return err
+	case "zadd":
+		_, err := c.(*respClient).ask("ZADD", "zset", strconv.Itoa(rand.Intn(1000000)), key(number))
+		return err
 	case "put-128", "pipeline", "transaction":
 		if operation == "put-128" {
 			batch = many
@@ -274,7 +283,7 @@ func main() {
 	endpoints := flag.String("endpoints", "", "host:port of each node, separated by commas")
 	clients := flag.Int("clients", 64, "number of clients; client n uses node n modulo the number of nodes")
 	seconds := flag.Float64("seconds", 5, "duration of the run")
-	operation := flag.String("op", "put", "put, get, put-128, pipeline or transaction (run for -seconds); fill or fill-128 (put each key once); or backup")
+	operation := flag.String("op", "put", "put, get, put-128, pipeline, transaction, hset, lpush or zadd (run for -seconds); fill or fill-128 (put each key once); or backup")
 	scatter := flag.Bool("scatter", false, "choose keys at random instead of in order")
 	batch := flag.Int("batch", 100, "keys per pipeline or transaction")
 	size := flag.Int("size", 100, "value size in bytes")

@@ -20,6 +20,7 @@ from huton.base.cli_output import OutputCheckedGroup
 from huton.bench.backup import measure_backups_and_scrapes
 from huton.bench.clusters import parse_agent_command
 from huton.bench.compare import FAILURE_SIGNALS, compare, compare_with_redis
+from huton.bench.data_types import format_data_types, measure_data_types
 from huton.bench.django_cache import format_django_cache, measure_django_cache
 from huton.bench.embedded import format_embedded, measure_embedded
 from huton.bench.growth import measure_growth
@@ -194,6 +195,33 @@ def set_many_(rounds: int, seconds: float, etcd: str, directory: Path | None, js
         cases = measure_set_many(work_dir, rounds, seconds, etcd=etcd)
     click.echo("\n".join(format_cases(cases)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
+@main.command(
+    "collections",
+    epilog="""\b
+Example:
+  python -m huton.bench collections --rounds 3 --elements 100000
+
+Run this in a checkout of huton. Requires Go.""",
+)
+@rounds_option(default=5)
+@seconds_option(default=2.0)
+@click.option(
+    "--elements", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Size of the large collections."
+)
+@directory_option
+@json_option
+def collections_(rounds: int, seconds: float, elements: int, directory: Path | None, json_file: Path | None) -> None:
+    """Measure hashes, lists and sorted sets.
+
+    Compares the CPU time of commands in large collections with that in collections of 1,000 elements. Then compares the
+    rates of HSET, LPUSH and ZADD from 64 clients with the rate of SET.
+    """
+    with _work_directory(directory) as work_dir:
+        results = measure_data_types(work_dir, rounds, seconds, elements)
+    click.echo("\n".join(format_data_types(results)))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
 
 
 @main.command("size-limit", epilog="\b\nExample:\n  python -m huton.bench size-limit --rounds 1 --limit-mib 4")

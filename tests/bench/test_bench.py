@@ -288,6 +288,14 @@ def test_size_limit_end_to_end() -> None:
     assert printed.count("of the write rate without a limit") == 3
 
 
+@pytest.mark.real_time
+@pytest.mark.long
+@needs_go
+def test_collections_end_to_end() -> None:
+    printed = bench("collections", "--rounds", "1", "--seconds", "0.2", "--elements", "2000")
+    assert (printed.count(" us "), printed.count("of the rate of SET")) == (20, 4)
+
+
 @pytest.mark.slow
 @needs_go
 @pytest.mark.skipif(not HAS_ETCD, reason="needs etcd-server and golang-etcd-server-dev")
