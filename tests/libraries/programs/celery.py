@@ -1,4 +1,4 @@
-"""Celery: a task queue that needs Redis lists."""
+"""Celery: a task queue whose workers need Lua."""
 
 from celery import Celery
 from steps import URL, begin, step
@@ -14,3 +14,6 @@ def add(a: int, b: int) -> int:
 
 with step("delay"):
     add.apply_async((1, 2), retry=False)
+with step("worker"), app.connection() as connection:
+    # A worker declares its control queue at startup, and hangs if that fails.
+    app.control.mailbox.Node("worker", channel=connection.default_channel).Consumer()

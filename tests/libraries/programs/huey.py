@@ -1,4 +1,4 @@
-"""huey: a task queue that needs Redis lists."""
+"""huey: a task queue made of a list, with its results in a hash."""
 
 from huey import RedisHuey
 from steps import URL, begin, step
@@ -13,4 +13,8 @@ def add(a: int, b: int) -> int:
 
 
 with step("task"):
-    add(1, 2)
+    result = add(1, 2)
+    huey.execute(huey.dequeue())
+    assert (result.get(), huey.pending_count()) == (3, 0)
+with step("read_schedule"):
+    assert huey.read_schedule() == []

@@ -1,4 +1,4 @@
-// ioredis: strings and command batches.
+// ioredis: strings, hashes and command batches.
 const Redis = require('ioredis')
 const { assert, begin, step, stored, url } = require('steps')
 
@@ -19,8 +19,10 @@ async function main() {
   await step('multi()', async () => {
     assert.deepEqual(await client.multi().set('a', 7).incr('a').exec(), [[null, 'OK'], [null, 8]])
   })
-  await step('hset', () => client.hset('hash', 'field', 'value'))
-  await step('what was refused has left nothing', async () => assert.equal(await client.exists('hash'), 0))
+  await step('hset', async () => {
+    assert.equal(await client.hset('hash', 'field', 'value'), 1)
+    assert.deepEqual(await client.hgetall('hash'), { field: 'value' })
+  })
   client.disconnect()
 }
 

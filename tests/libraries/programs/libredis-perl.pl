@@ -1,4 +1,4 @@
-# Redis.pm: strings and command batches.
+# Redis.pm: strings, hashes and command batches.
 use strict;
 use warnings;
 use HTTP::Tiny;
@@ -44,5 +44,7 @@ step('multi', sub {
     $client->incr('a');
     expect(join(' ', $client->exec), 'OK 8');
 });
-step('hset', sub { $client->hset('hash', 'field', 'value') });
-step('what was refused has left nothing', sub { expect(0 + $client->exists('hash'), 0) });
+step('hset', sub {
+    expect(0 + $client->hset('hash', 'field', 'value'), 1);
+    expect(join(' ', $client->hgetall('hash')), 'field value');
+});

@@ -1,5 +1,5 @@
 <?php
-// phpredis: strings, and sessions that are locked during a request.
+// phpredis: strings, hashes, and sessions that are locked during a request.
 require 'steps.php';
 
 begin('php-redis', phpversion('redis'));
@@ -47,9 +47,6 @@ step('multi', function () use ($client) {
     expect($client->multi()->set('a', 7)->incr('a')->exec() === [true, 8], 'multi');
 });
 step('hSet', function () use ($client) {
-    // phpredis returns false, and the caller must fetch the error.
-    $client->hSet('hash', 'field', 'value') !== false || throw new Exception($client->getLastError());
-});
-step('what was refused has left nothing', function () use ($client) {
-    expect($client->exists('hash') === 0, 'exists');
+    expect($client->hSet('hash', 'field', 'value') === 1, 'hSet');
+    expect($client->hGetAll('hash') === ['field' => 'value'], 'hGetAll');
 });

@@ -1,4 +1,4 @@
-// node-redis: strings and command batches.
+// node-redis: strings, hashes and command batches.
 const { createClient } = require('redis')
 const { assert, begin, step, stored, url } = require('steps')
 
@@ -23,8 +23,10 @@ async function main() {
   await step('multi().exec()', async () => {
     assert.deepEqual(await client.multi().set('a', '7').incr('a').exec(), ['OK', 8])
   })
-  await step('hset', () => client.hSet('hash', 'field', 'value'))
-  await step('what was refused has left nothing', async () => assert.equal(await client.exists('hash'), 0))
+  await step('hset', async () => {
+    assert.equal(await client.hSet('hash', 'field', 'value'), 1)
+    assert.deepEqual({ ...(await client.hGetAll('hash')) }, { field: 'value' })
+  })
   client.destroy()
 }
 

@@ -1,4 +1,4 @@
-"""redis-py: expiring keys, pipelines, locks, and commands that huton does not support."""
+"""redis-py: expiring keys, pipelines, locks, collections, and a command that huton does not support."""
 
 import redis
 from steps import URL, begin, step, stored, together
@@ -49,14 +49,23 @@ with step("transaction"):
     together(lambda: client.transaction(double, "doubled"))
     assert client.get("doubled") == str(2**40)
 with step("hset"):
-    client.hset("hash", "field", "value")
+    assert client.hset("hash", "field", "value") == 1
+    assert client.hgetall("hash") == {"field": "value"}
 with step("lpush"):
-    client.lpush("list", "value")
+    assert client.lpush("list", "a", "b") == 2
+    assert client.lrange("list", 0, -1) == ["b", "a"]
 with step("sadd"):
-    client.sadd("set", "value")
+    assert client.sadd("set", "a", "b", "a") == 2
+    assert client.smembers("set") == {"a", "b"}
 with step("zadd"):
-    client.zadd("sorted", {"value": 1})
+    assert client.zadd("sorted", {"a": 2, "b": 0.5}) == 2
+    assert [(member, score) for member, score in client.zrange("sorted", 0, -1, withscores=True)] == [
+        ("b", 0.5),
+        ("a", 2),
+    ]
 with step("publish"):
-    client.publish("channel", "message")
+    assert client.publish("channel", "message") == 0
+with step("pfadd"):
+    client.pfadd("estimate", "value")
 with step("refused commands create no keys"):
-    assert not client.exists("hash", "list", "set", "sorted")
+    assert not client.exists("estimate")

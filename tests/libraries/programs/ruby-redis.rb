@@ -1,4 +1,4 @@
-# redis-rb: strings and command batches.
+# redis-rb: strings, hashes and command batches.
 require 'json'
 require 'net/http'
 require 'redis'
@@ -45,5 +45,7 @@ end
 step('multi') do
   expect(client.multi { |transaction| transaction.set('a', 7); transaction.incr('a') }, ['OK', 8])
 end
-step('hset') { client.hset('hash', 'field', 'value') }
-step('what was refused has left nothing') { expect client.exists('hash'), 0 }
+step('hset') do
+  expect(client.hset('hash', 'field', 'value'), 1)
+  expect(client.hgetall('hash'), { 'field' => 'value' })
+end
