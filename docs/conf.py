@@ -15,7 +15,7 @@ from sphinx.application import Sphinx
 SECTIONS = {
     "Tutorials": "tutorial tutorial-cluster testing",
     "How-to guides": "buckets runtimes workers"
-    " django fastapi flask diskcache processes remote-clients transactions locks watch expiry"
+    " django fastapi flask diskcache processes remote-clients collections transactions locks watch expiry"
     " rate-limits memoize"
     " redis-libraries import-export project testing-elsewhere ../examples/README",
     "Operations": "operating deploying membership backup disaster-recovery upgrading security monitoring"

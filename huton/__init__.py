@@ -24,6 +24,18 @@ if TYPE_CHECKING:
     from huton.api.coded_bucket import CodedBucketView as CodedBucketView
     from huton.api.coded_bucket import CodedTransactionBucket as CodedTransactionBucket
     from huton.api.coded_bucket import CodedWatch as CodedWatch
+    from huton.api.collections.deques import StoredDeque as StoredDeque
+    from huton.api.collections.dicts import StoredDict as StoredDict
+    from huton.api.collections.rankings import StoredRanking as StoredRanking
+    from huton.api.collections.sets import StoredSet as StoredSet
+    from huton.api.collections.views_and_transactions import DequeView as DequeView
+    from huton.api.collections.views_and_transactions import DictView as DictView
+    from huton.api.collections.views_and_transactions import RankingView as RankingView
+    from huton.api.collections.views_and_transactions import SetView as SetView
+    from huton.api.collections.views_and_transactions import TransactionDeque as TransactionDeque
+    from huton.api.collections.views_and_transactions import TransactionDict as TransactionDict
+    from huton.api.collections.views_and_transactions import TransactionRanking as TransactionRanking
+    from huton.api.collections.views_and_transactions import TransactionSet as TransactionSet
     from huton.api.locks import Lock as Lock
     from huton.api.memoize import AsyncMemoized as AsyncMemoized
     from huton.api.memoize import Memoized as Memoized
@@ -115,8 +127,8 @@ _HOMES = {
     "Address": "huton.config",
     "AdminRequestRefused": "huton.errors",
     "AsyncMemoized": "huton.api.memoize",
-    "Batch": "huton.api.changes",
     "BackupStatus": "huton.api.status",
+    "Batch": "huton.api.changes",
     "Bucket": "huton.api.bucket",
     "BucketProtocol": "huton.api.protocols",
     "BucketUsage": "huton.kv.buckets",
@@ -135,6 +147,8 @@ _HOMES = {
     "ConfigError": "huton.errors",
     "Conflict": "huton.errors",
     "CorruptRecord": "huton.errors",
+    "DequeView": "huton.api.collections.views_and_transactions",
+    "DictView": "huton.api.collections.views_and_transactions",
     "DirectoryLocked": "huton.errors",
     "DuplicateMember": "huton.errors",
     "Entry": "huton.api.codecs",
@@ -176,19 +190,29 @@ _HOMES = {
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
     "PermissionDenied": "huton.errors",
+    "RankingView": "huton.api.collections.views_and_transactions",
     "RateLimitResult": "huton.api.rate_limits",
     "RemoteError": "huton.errors",
     "RequestError": "huton.errors",
     "RunsElsewhere": "huton.errors",
     "SafetyViolation": "huton.errors",
     "SessionExpired": "huton.errors",
+    "SetView": "huton.api.collections.views_and_transactions",
     "StorageError": "huton.errors",
     "StorageFull": "huton.errors",
+    "StoredDeque": "huton.api.collections.deques",
+    "StoredDict": "huton.api.collections.dicts",
+    "StoredRanking": "huton.api.collections.rankings",
+    "StoredSet": "huton.api.collections.sets",
     "Subscription": "huton.api.subscriptions",
     "Transaction": "huton.api.transactions",
     "TransactionBucket": "huton.api.transaction_bucket",
     "TransactionBucketProtocol": "huton.api.protocols",
+    "TransactionDeque": "huton.api.collections.views_and_transactions",
+    "TransactionDict": "huton.api.collections.views_and_transactions",
     "TransactionProtocol": "huton.api.protocols",
+    "TransactionRanking": "huton.api.collections.views_and_transactions",
+    "TransactionSet": "huton.api.collections.views_and_transactions",
     "TransactionsProtocol": "huton.api.protocols",
     "ValueTooLarge": "huton.errors",
     "View": "huton.api.views",
