@@ -413,6 +413,20 @@ def libraries_killed(session: nox.Session) -> None:
     session.run("python", "-m", "tests.libraries", "--kill", session.create_tmp(), *session.posargs)
 
 
+@nox.session(name="redis-differential")
+def redis_differential(session: nox.Session) -> None:
+    """Compare replies to random commands with Redis 7.2, from ``REDIS_SERVER`` or the PATH. Pass ``--seeds N``."""
+    session.install("-e", ".")
+    session.run("python", "-m", "tests.conformance.differential", *session.posargs)
+
+
+@nox.session(name="redis-suite")
+def redis_suite(session: nox.Session) -> None:
+    """Run Redis' own tests of collections and pub/sub. Pass a source tree of Redis 7.2, or set ``REDIS_SOURCE``."""
+    session.install("-e", ".")
+    session.run("python", "-m", "tests.conformance.redis_suite", *session.posargs)
+
+
 @nox.session(name="redis-py")
 def redis_py(session: nox.Session) -> None:
     """Run redis-py's own tests of keys, strings, pipelines and locks against an agent. Arguments go to pytest."""
