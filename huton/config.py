@@ -246,6 +246,8 @@ class Config:
         http, resp: the addresses on which the node serves HTTP and Redis clients, as an agent does; by default none.
             The HTTP port requires ``client_token`` if that is set. Both ports use the certificate in ``tls``.
         password: the password that Redis clients must send.
+        broker: make the Redis port a broker for task queues: pops are at-least-once, and an outage looks like a
+            connection error to clients.
         admin_token: the token that also lets HTTP clients change the membership and the leader.
         http_hosts: host names to accept in HTTP requests, besides localhost, IP addresses and ``advertise``.
         plain: the client ports that do not use TLS, for example behind a proxy: "http", "resp" or both.
@@ -294,6 +296,7 @@ class Config:
     http: Address | None = attrs.field(default=None, converter=_convert_http)
     resp: Address | None = attrs.field(default=None, converter=_convert_resp)
     password: str | None = attrs.field(default=None, repr=False)
+    broker: bool = False
     admin_token: str | None = attrs.field(default=None, repr=False)
     http_hosts: tuple[str, ...] = attrs.field(default=(), converter=_convert_http_hosts)
     plain: tuple[str, ...] = attrs.field(default=(), converter=_convert_plain)
@@ -427,6 +430,7 @@ class Settings(TypedDict, total=False):
     http: str | Address | None
     resp: str | Address | None
     password: str | None
+    broker: bool
     admin_token: str | None
     http_hosts: str | Iterable[str] | None
     plain: str | Iterable[str] | None

@@ -24,6 +24,7 @@ from huton.kv.declarations import LogCommand
 from huton.kv.patterns import compile_pattern
 from huton.kv.queries import BucketsQuery, ChangesQuery, Query, ReadContext, TransactionQuery, TurnsQuery
 from huton.kv.rate_limits import Hit
+from huton.kv.receipts import SettleReceipts
 from huton.kv.turns import TURN_PREFIX
 from huton.kv.values.messages import PUBLISH
 
@@ -98,6 +99,7 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     Hit: WRITE_NAME,
     LockHeld: READ_NAME,
     Sweep: ADMIN,
+    SettleReceipts: ADMIN,
     BackupCommand: ADMIN,
     TransactionCommand: WRITE,  # Each part has its own rule.
     TransactionQuery: READ,  # Each part has its own rule.

@@ -203,6 +203,14 @@ On a trusted network, you can pass --insecure instead.""",
     help="Address to listen on for Redis clients, or 'off'.",
 )
 @env_option(
+    "--broker",
+    is_flag=True,
+    help=(
+        "Serve task queues such as Celery and RQ: pops are at-least-once, and Redis clients see an outage as a "
+        "connection error."
+    ),
+)
+@env_option(
     "--http",
     type=AddressType(allow_off=True),
     default=HTTP_DEFAULT,
@@ -326,6 +334,7 @@ def agent(
     token_file: Path | None,
     admin_token_file: Path | None,
     insecure: bool,
+    broker: bool,
     log_level: str,
 ) -> None:
     """Run a node that serves Redis and HTTP clients."""
@@ -385,6 +394,7 @@ def agent(
             token=read_secret("--token-file", token_file),
             admin_token=read_secret("--admin-token-file", admin_token_file),
             insecure=insecure,
+            broker=broker,
             has_credentials=credentials_file is not None,
             http_hosts=tuple(clean_setting(name) for names in http_host for name in clean_setting(names).split(",")),
             plain=tuple(name.lower() for names in plain for name in re.split(r"[,\s]+", clean_setting(names)) if name),

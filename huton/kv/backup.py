@@ -42,12 +42,14 @@ from huton.kv.keyspace import (
     record_value,
     remaining_ns,
 )
+from huton.kv.receipts import RECEIPT_ID_BYTES, RECEIPT_PREFIX, encode_receipt, scan_receipts
 from huton.kv.scratch import ScratchState
 from huton.kv.size_limit import HAS_BACKLOG_KEY, limited_buckets, restored_account
 from huton.kv.trees.bulk import CollectionBuilder, Element, iter_elements, open_collection
 from huton.kv.trees.collection import COLLECTION_TYPES
 from huton.kv.trees.pages import LAST_NUMBER_KEY
 from huton.kv.ttl import pack_time
+from huton.kv.values.pops import Popped
 from huton.statemachine import StateReader
 
 __all__ = [
@@ -57,6 +59,7 @@ __all__ = [
     "BucketChunk",
     "CollectionRecord",
     "ElementsRecord",
+    "ReceiptRecord",
     "SizeLimitRecord",
     "backup_blocks",
     "count_keys_in",
@@ -137,7 +140,14 @@ class ElementsRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     elements: list[Element]
 
 
-TaggedRecord = SizeLimitRecord | CollectionRecord | ElementsRecord
+class ReceiptRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
+    """Popped elements whose delivery was not confirmed. A restored cluster puts them back as soon as it starts."""
+
+    bucket: BucketName
+    popped: Popped
+
+
+TaggedRecord = SizeLimitRecord | CollectionRecord | ElementsRecord | ReceiptRecord
 """The kinds of records that a backup holds besides strings. Never reuse a tag, or change a released record's fields."""
 
 BackupRecord = BucketChunk | TaggedRecord
@@ -209,7 +219,7 @@ def _iter_tagged_records(state: StateReader) -> Iterator[TaggedRecord]:
 def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[BackupRecord, int]]:
     """Yield the unexpired keys of *state* in order: strings in batches from one bucket, and collections as records.
 
-    Each item comes with the number of bytes that were read to produce it.
+    The receipts follow the keys. Each item comes with the number of bytes that were read to produce it.
 
     Args:
         state: the state to read. It must not change during the iteration.
@@ -237,6 +247,8 @@ def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[Bac
                 keys, size = [], 0
         if size:
             yield (bucket, keys), size
+    for bucket, popped in scan_receipts(state):
+        yield ReceiptRecord(bucket, popped), sum([len(element) + RECORD_OVERHEAD_BYTES for element in popped.elements])
 
 
 def _iter_collection(
@@ -342,6 +354,8 @@ class BackupReader:
                 is_valid = False
             elif isinstance(record, SizeLimitRecord):
                 is_valid, last_limited = record.bucket > last_limited, record.bucket
+            elif isinstance(record, ReceiptRecord):
+                is_valid = True
             elif isinstance(record, CollectionRecord):
                 is_valid, elements = _is_valid_collection(record), _ElementCheck(record.lengths)
                 keys = [(record.bucket, record.key)]
@@ -495,7 +509,7 @@ class _RestoredState:
         self._final: dict[bytes, bytes] = {}
         self._pages = ScratchState(_EmptyState())
         self._bucket = self._prefix = b""
-        self._bucket_number = self._key_count = 0
+        self._bucket_number = self._key_count = self._receipt_count = 0
         self._collection: tuple[CollectionRecord, CollectionBuilder] | None = None
 
     def add(self, record: BackupRecord) -> None:
@@ -510,6 +524,11 @@ class _RestoredState:
             self._add_elements([])
         elif isinstance(record, ElementsRecord):
             self._add_elements(record.elements)
+        elif isinstance(record, ReceiptRecord):
+            self._receipt_count += 1
+            state_key = RECEIPT_PREFIX + self._receipt_count.to_bytes(RECEIPT_ID_BYTES, "big")
+            self._records.append((state_key, encode_receipt(1, record.bucket, record.popped)))
+            self._add_expiry(1, state_key, b"")
         else:
             self._select_bucket(record[0])
             for item in record[1]:
@@ -558,6 +577,9 @@ class _RestoredState:
         self._records.append((state_key, header + payload))
         self._key_count += 1
         if ttl:
-            expiry = expiry_key(ttl, state_key)
-            self._records.append((expiry, self._bucket))
-            self._final[NEXT_EXPIRY_KEY] = min(self._final.get(NEXT_EXPIRY_KEY, expiry[1:]), expiry[1:])
+            self._add_expiry(ttl, state_key, self._bucket)
+
+    def _add_expiry(self, time: int, state_key: bytes, bucket: bytes) -> None:
+        expiry = expiry_key(time, state_key)
+        self._records.append((expiry, bucket))
+        self._final[NEXT_EXPIRY_KEY] = min(self._final.get(NEXT_EXPIRY_KEY, expiry[1:]), expiry[1:])

@@ -40,6 +40,7 @@ from huton.kv.limits import (
 )
 from huton.kv.locks import Acquire, AcquireAttempt, ForceRelease, LockCommand, Release, Renew, Withdraw
 from huton.kv.rate_limits import Hit
+from huton.kv.receipts import SettleReceipts
 from huton.kv.results import (
     BAD_COMMAND,
     BAD_COMMAND_MESSAGE,
@@ -139,7 +140,7 @@ class Sweep(LogCommand, frozen=True, tag=10):
         return DeleteResult(sweep(context, state))
 
 
-Command = Operation | LockCommand | Hit | TransactionCommand | SetSizeLimit | BackupCommand | Sweep
+Command = Operation | LockCommand | Hit | TransactionCommand | SetSizeLimit | SettleReceipts | BackupCommand | Sweep
 """Any log command, for annotations and ``isinstance``."""
 
 COMMAND_SINCE: Final[Mapping[type[LogCommand], int]] = {command: command.since for command in declared(LogCommand)}

@@ -6,6 +6,8 @@ beginning would have to skip every key that was deleted since the last checkpoin
 
 The pages of deleted and trimmed collections are reclaimed in the same way. See ``huton.kv.trees.pages``.
 
+A sweep puts back the elements of expired receipts. See ``huton.kv.receipts``.
+
 A sweep also does the background work for size limits: it measures a bucket that has just been given a limit, or evicts
 keys from a bucket whose limit was lowered. See ``huton.kv.size_limit``.
 """
@@ -24,6 +26,7 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     scan_expiries,
 )
+from huton.kv.receipts import RECEIPT_PREFIX, return_receipt, sweep_cost
 from huton.kv.size_limit import HAS_BACKLOG_KEY, has_backlog, scan_backlog
 from huton.kv.trees.pages import release_collection, sweep_detached
 from huton.statemachine import ApplyContext, StateReader, StateWriter
@@ -103,12 +106,17 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
     if start is None:
         return 0
     writers: dict[bytes, BucketWriter] = {}
+    receipts: list[bytes] = []
     count, next_key = 0, None
     for key, name in scan_expiries(state, start):
         expiry, state_key = int.from_bytes(key[:8], "big"), key[8:]
-        if count == limit or expiry > context.cluster_time:
+        if count >= limit or expiry > context.cluster_time:
             next_key = key
             break
+        if state_key.startswith(RECEIPT_PREFIX):
+            receipts.append(state_key)
+            count += sweep_cost(state, state_key)
+            continue
         if not name:
             # The record belongs to an unused lock or to an expired ``MarkAbsent`` command, so no bucket's key count
             # changes.
@@ -125,4 +133,7 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
         state.delete(NEXT_EXPIRY_KEY)
     elif next_key != start:
         state.put(NEXT_EXPIRY_KEY, next_key)
+    # Undo the latest pop first, so that the elements regain their order.
+    for state_key in reversed(receipts):
+        return_receipt(context, state, state_key)
     return count

@@ -33,6 +33,7 @@ class ListenAddresses:
         token: the bearer token that HTTP clients must send, if any.
         admin_token: the bearer token for membership and leadership changes; see ``serve_http``.
         has_credentials: whether the node has named credentials, which secure both ports.
+        broker: whether the Redis server behaves as a broker for task queues; see ``serve_resp``.
         http_hosts: additional host names that HTTP clients may use for the node; see ``serve_http``.
         insecure: allow non-loopback addresses without TLS or authentication.
 
@@ -50,6 +51,7 @@ class ListenAddresses:
     http_hosts: tuple[str, ...] = ()
     plain: tuple[str, ...] = ()
     has_credentials: bool = False
+    broker: bool = False
 
     def tls_for(self, option: str) -> ssl.SSLContext | None:
         """Return the TLS context of the "http" or "resp" server, or None if that server uses plaintext."""
@@ -99,7 +101,7 @@ async def start_client_ports(
         admin_token=addresses.admin_token,
         hosts=addresses.http_hosts,
     )
-    resp = partial(serve_resp, tls=addresses.tls_for("resp"), password=addresses.password)
+    resp = partial(serve_resp, tls=addresses.tls_for("resp"), password=addresses.password, broker=addresses.broker)
     exposures = []
     for option, serve, address, key, secret in (
         ("resp", resp, addresses.resp, "password", addresses.password),

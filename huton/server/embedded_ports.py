@@ -47,6 +47,7 @@ class EmbeddedPorts:
             insecure=config.insecure,
             http_hosts=config.http_hosts,
             plain=config.plain,
+            broker=config.broker,
             has_credentials=config.credentials_file is not None,
         )
 

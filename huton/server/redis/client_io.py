@@ -246,16 +246,14 @@ class StreamTransport:
             if not connected:
                 disconnected()
             await trio.sleep_forever()
-        if self._buffered_bytes < READ_AHEAD_BYTES_MAX and self._has_hung_up():
-            disconnected()
         result = results[0]
         if isinstance(result, Exception):
             raise result
         return result
 
-    def _has_hung_up(self) -> bool:
-        """Return whether the end of the client's input has arrived, even if trio has not noticed it yet."""
-        socket = self._polled_stream.socket
+    def has_hung_up(self) -> bool:
+        """Return whether the end of the client's input has arrived. With TLS, the result is always false."""
+        socket = self._polled_stream.socket if self._buffered_bytes < READ_AHEAD_BYTES_MAX else None
         piece = None if socket is None else socket.receive(RECEIVE_BYTES)
         if piece:
             self._buffered.append(piece)

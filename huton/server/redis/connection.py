@@ -28,7 +28,7 @@ from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCall,
 from huton.server.redis.command_table import resolve_command
 from huton.server.redis.commands.pubsub import refuse_while_subscribed
 from huton.server.redis.commands.transactions import queue_command
-from huton.server.redis.resp import Command, CommandParser, ErrorReply, Reply, encode
+from huton.server.redis.resp import DISCONNECT, Command, CommandParser, ErrorReply, Reply, encode
 from huton.server.redis.session import RedisSession
 
 __all__ = ["CommandRun", "RedisConnection"]
@@ -189,6 +189,10 @@ class RedisConnection:
         for reply in replies:
             if isinstance(reply, ErrorReply):
                 stats.record_error(reply.message.partition(" ")[0])
+                if reply is DISCONNECT:
+                    self.session.closing = True
+                    self.session.put_back_unsent()  # The replies to later pops of this run are dropped too.
+                    break
             self._append_reply(reply)
         stats.requests[self._kind] += len(replies)
         self._replied += len(replies)

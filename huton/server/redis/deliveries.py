@@ -1,20 +1,29 @@
-"""Track popped elements until their reply is sent, and put back the elements that do not reach their client."""
+"""Track popped elements until their reply is sent, and put back the elements that do not reach their client.
+
+A broker also gives each pop a receipt (``huton.kv.receipts``), so that the elements return even if this node fails.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import attrs
+import msgspec
 
 from huton.api.backend import WriteBackend
 from huton.errors import NoLeader, Overloaded, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
-from huton.kv.commands import Command, encode_command
-from huton.kv.values.pops import Popped, PutBack
+from huton.kv.calls import Call
+from huton.kv.commands import KEYS_MAX, Command, encode_command
+from huton.kv.receipts import PopWithReceipt, SettleReceipts
+from huton.kv.values.pops import Popped, PutBack, find_popped
 from huton.replica.requests.writes import RetriedCommand
 
 __all__ = ["CallLater", "Deliveries", "Delivery"]
+
+CONFIRM_DELAY_NS: Final = 20_000_000
+"""How long confirmations are collected, so that one write confirms many pops and does not delay a worker's next one."""
 
 RETRY_NS: Final = 250_000_000
 """The delay before a write that the cluster has refused for now is submitted again."""
@@ -25,29 +34,60 @@ CallLater = Callable[[int, Callable[[], object]], Callable[[], object]]
 
 @attrs.frozen
 class Delivery:
-    """The elements that one command has popped from *bucket*."""
+    """The elements that one command has popped from *bucket*, and the id of their receipt if they have one."""
 
     bucket: bytes
     popped: Popped
+    receipt: bytes | None
+
+    @staticmethod
+    def of(call: Call, reply: Any) -> Delivery | None:
+        """Return what *call* has popped, given its decoded *reply*. Return None if it popped nothing."""
+        popped = find_popped(call.words, reply)
+        receipt = call.receipt if isinstance(call, PopWithReceipt) else None
+        return None if popped is None else Delivery(call.bucket, popped, receipt)
 
 
 class Deliveries:
     """Settles the pops of one server's clients in the background. A pop is settled even if its connection has ended."""
 
-    def __init__(self, backend: WriteBackend, call_later: CallLater) -> None:
+    def __init__(self, backend: WriteBackend, call_later: CallLater, random_bits: Callable[[int], int]) -> None:
         self._backend = backend
         self._call_later = call_later
+        self._random_bits = random_bits
+        # A receipt id is 8 random bytes that identify this server, and then a counter.
+        self._last_receipt = 0
+        self._unconfirmed: list[bytes] = []
+
+    def add_receipt(self, call: Call) -> PopWithReceipt:
+        """Return the command that runs the pop *call* with a new receipt."""
+        self._last_receipt = (self._last_receipt or self._random_bits(64) << 64) + 1
+        return PopWithReceipt(**msgspec.structs.asdict(call), receipt=self._last_receipt.to_bytes(16, "big"))
 
     def confirm(self, delivery: Delivery) -> None:
         """Record that the reply with the elements has been sent."""
+        if delivery.receipt is not None:
+            self._unconfirmed.append(delivery.receipt)
+            if len(self._unconfirmed) == 1:
+                self._call_later(CONFIRM_DELAY_NS, self._send_confirmations)
 
     def put_back(self, delivery: Delivery) -> None:
         """Return the elements to their key, because the reply cannot be sent."""
-        call_when_done(self._put_back(delivery), _ignore)
+        if delivery.receipt is not None:
+            self._start_writes([SettleReceipts((), delivery.receipt)])
+        else:
+            self._start_writes([PutBack(delivery.bucket, part) for part in delivery.popped.split()])
 
-    async def _put_back(self, delivery: Delivery) -> None:
-        for part in delivery.popped.split():
-            await self._write(PutBack(delivery.bucket, part))
+    def _send_confirmations(self) -> None:
+        receipts, self._unconfirmed = tuple(self._unconfirmed), []
+        self._start_writes([SettleReceipts(receipts[at : at + KEYS_MAX]) for at in range(0, len(receipts), KEYS_MAX)])
+
+    def _start_writes(self, commands: list[Command]) -> None:
+        async def write_all() -> None:
+            for command in commands:
+                await self._write(command)
+
+        call_when_done(write_all(), _ignore)
 
     async def _write(self, command: Command) -> None:
         """Execute *command* once, however long the cluster is unavailable."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from huton.eventloop.env import Clock
 from huton.server.redis.command_spec import BlockingCommand
 from huton.server.redis.connection import RedisConnection
@@ -43,18 +45,29 @@ async def _command_loop(
                 await fast_path_done
         while (run := connection.next_run(clock.now())) is not None:
             if isinstance(run[0][0], BlockingCommand) and (earlier := connection.pop_output()):
-                await transport.send(earlier)
-                session.confirm_sent()
+                await _send_with_pops(session, transport, earlier)
                 del earlier
+                if session.closing:
+                    return False
             connection.queue_replies(await execute_run(session, run, in_order))
         if connection.protocol_error is not None:
             session.warn("Redis protocol error", connection.protocol_error)
         replies = connection.pop_output()
         if session.messages:
             replies = [*replies, *session.pop_messages()]
-        if replies:
+        if session.unsent_pops:
+            await _send_with_pops(session, transport, replies)
+        elif replies:
             await transport.send(replies)
-            session.confirm_sent()
         # Free the replies, which may be large, before waiting for the next command.
         del replies
     return True
+
+
+async def _send_with_pops(session: RedisSession, transport: RedisTransport, replies: Sequence[bytes]) -> None:
+    """Send *replies*, which may contain popped elements. A write to a client that has gone would seem to succeed."""
+    if session.unsent_pops and transport.has_hung_up():
+        session.closing = True
+    else:
+        await transport.send(replies)
+        session.confirm_sent()

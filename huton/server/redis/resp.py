@@ -24,6 +24,7 @@ from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 __all__ = [
     "ARGUMENTS_MAX",
     "COMMAND_BYTES_MAX",
+    "DISCONNECT",
     "INLINE_BYTES_MAX",
     "NO_REPLY",
     "OK",
@@ -396,6 +397,9 @@ Reply = (
 """
 
 OK: Final = EncodedReply(b"+OK\r\n")
+
+DISCONNECT: Final = ErrorReply("OUTCOMEUNKNOWN the write may or may not have been applied")
+"""An error that is counted but not sent: the server closes the connection instead."""
 
 NO_REPLY: Final = EncodedReply(b"")
 """The reply to a command whose connection is closed instead of answered."""

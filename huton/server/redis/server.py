@@ -43,6 +43,7 @@ async def serve_resp(
     *,
     tls: ssl.SSLContext | None = None,
     password: str | None = None,
+    broker: bool = False,
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve Redis clients on *address* until cancelled.
@@ -50,6 +51,7 @@ async def serve_resp(
     Args:
         tls: the TLS context for client connections, if any.
         password: the password that clients must first send with AUTH, if any.
+        broker: whether to behave as a broker for task queues; see docs/blocking-pops.md.
         task_status: receives the bound address, with the actual port.
 
     Raises:
@@ -68,6 +70,7 @@ async def serve_resp(
         password=password,
         credentials=context.credentials,
         call_later=timers.call_later,
+        is_broker=broker,
     )
     client_ids = count(1)
     pipeline_budget = PipelineBudget()

@@ -24,7 +24,7 @@ from huton.kv.replies import error_text
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.redis.deliveries import CallLater, Deliveries
-from huton.server.redis.resp import ErrorReply
+from huton.server.redis.resp import DISCONNECT, ErrorReply
 from huton.server.redis.watch_tracking import KeyWatches
 
 if TYPE_CHECKING:
@@ -142,6 +142,7 @@ class ServerState:
         call_later: starts a timer.
         blocked: the clients that are in a blocking command, by client id.
         deliveries: puts back popped elements that do not reach their client.
+        is_broker: whether pops are at-least-once, and an outage looks like a connection error to clients.
     """
 
     def __init__(
@@ -156,6 +157,7 @@ class ServerState:
         password: str | None = None,
         credentials: Credentials | None = None,
         call_later: CallLater = _no_timers,
+        is_broker: bool = False,
     ) -> None:
         self.backend = backend
         self.status = status
@@ -169,7 +171,8 @@ class ServerState:
         self.watches = KeyWatches(backend)
         self.call_later = call_later
         self.blocked: dict[int, Blocked] = {}
-        self.deliveries = Deliveries(backend, call_later)
+        self.deliveries = Deliveries(backend, call_later, self.random_bits)
+        self.is_broker = is_broker
         self.started_ns = env.clock.now()
         self.stats = stats
         self.reply_budget = reply_budget
@@ -182,6 +185,11 @@ class ServerState:
     def error_reply(self, error: RequestError) -> ErrorReply:
         """Convert *error* to a Redis error reply, and clear its traceback."""
         clear_tracebacks(error)
+        if self.is_broker and isinstance(error, OutcomeUnknown):
+            return DISCONNECT
+        if self.is_broker and isinstance(error, NoLeader | Overloaded | StorageFull):
+            # Celery and RQ exit after any other error. Nothing was written, so a retry is safe.
+            return ErrorReply(f"LOADING {error}")
         if isinstance(error, NoLeader) and self._election_in_progress():
             # Some clients automatically retry after a LOADING error.
             return ErrorReply(f"LOADING {error}; a new leader is being elected")

@@ -42,6 +42,10 @@ class RedisTransport(Protocol):
         """
         ...
 
+    def has_hung_up(self) -> bool:
+        """Return whether the client is known to have closed the connection. This method does not wait."""
+        ...
+
     @property
     def call_soon(self) -> Callable[[Callable[[], None]], None]:
         """A function that runs a callback, either immediately or at the end of the current batch of input."""

@@ -1,8 +1,8 @@
-"""The blocking pops: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP, BZPOPMIN, BZPOPMAX and BZMPOP.
+"""The commands that pop from lists and sorted sets, such as LPOP and BLPOP, outside MULTI.
 
-A pop joins the node's queue for its keys (``huton.api.waiters``). Whenever it has a turn, it submits the command's
-function in ``huton.kv.values.pops``, which does not wait. Meanwhile the connection reads from its socket, so that it
-notices a client that hangs up.
+A blocking pop joins the node's queue for its keys (``huton.api.waiters``). Whenever it has a turn, it submits the
+command's function in ``huton.kv.values.pops``, which does not wait. Meanwhile the connection reads from its socket, so
+that it notices a client that hangs up. On a broker, every pop has a receipt (``huton.kv.receipts``).
 """
 
 from __future__ import annotations
@@ -10,20 +10,21 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from huton.api.backend import require_version
+from huton.api.backend import require_version, submit
 from huton.api.waiters import Waiter
 from huton.errors import NoLeader
 from huton.eventloop.coroutines import call_when_done
+from huton.kv.calls import Call
 from huton.kv.command_table import TABLE
 from huton.kv.commands import decode_result, encode_command
 from huton.kv.replies import NULL_ARRAY, decode_reply
 from huton.kv.results import CallResult
-from huton.kv.values.pops import BLOCKING_POPS, find_popped, parse_blocking_pop
+from huton.kv.values.pops import BLOCKING_POPS, PLAIN_POPS, parse_blocking_pop
 from huton.replica import Overtaken
 from huton.replica.requests.writes import RetriedCommand
 from huton.server.redis.blocked import BlockedClient
-from huton.server.redis.calls import make_call
-from huton.server.redis.command_spec import BlockingCommand, CommandGroup
+from huton.server.redis.calls import make_call, submit_call
+from huton.server.redis.command_spec import COMMANDS, BlockingCommand, CommandSpec, WriteCommand
 from huton.server.redis.deliveries import Delivery
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
@@ -31,8 +32,24 @@ from huton.server.redis.session import RedisSession
 __all__: list[str] = []
 
 
+async def plain_pop(session: RedisSession, command: Command) -> Reply:
+    """Handle a pop that does not wait."""
+    if not session.server.is_broker:
+        return await submit_call(session, command)
+    call = _make_pop(session, command)
+    reply: Reply = decode_reply((await submit(session.backend, call, CallResult)).reply)
+    if (delivery := Delivery.of(call, reply)) is not None:
+        session.unsent_pops.append(delivery)
+    return reply
+
+
+def _make_pop(session: RedisSession, command: Command) -> Call:
+    call = make_call(session, command)
+    return session.server.deliveries.add_receipt(call) if session.server.is_broker else call
+
+
 async def blocking_pop(session: RedisSession, command: Command) -> Reply:
-    """Handle a blocking pop outside MULTI: reply with the first element that arrives, or with a null on timeout."""
+    """Handle a blocking pop: reply with the first element that arrives, or with a null on timeout."""
     pop = parse_blocking_pop(command)
     await require_version(session.backend, TABLE[command[0].upper()].since)
     waiter = Waiter(session.server.backend, session.bucket, pop.keys, pop.kind)
@@ -59,7 +76,7 @@ class _Attempt:
     def __init__(self, session: RedisSession, waiter: Waiter, command: Command) -> None:
         self._session = session
         self._waiter = waiter
-        self._call = make_call(session, command)
+        self._call = _make_pop(session, command)
         self._outcome: Reply | Exception = None
         self._is_done = self._is_abandoned = False
 
@@ -88,10 +105,9 @@ class _Attempt:
         result = decode_result(await session.backend.submit(RetriedCommand(partial(encode_command, call))))
         assert isinstance(result, CallResult)
         reply: Reply = decode_reply(result.reply)
-        popped = find_popped(call.words, reply)
-        if popped is None:
+        delivery = Delivery.of(call, reply)
+        if delivery is None:
             return None
-        delivery = Delivery(call.bucket, popped)
         if self._is_abandoned or self._waiter.is_closed:
             session.server.deliveries.put_back(delivery)
             return None
@@ -103,8 +119,11 @@ class _Attempt:
         self._waiter.wake()
 
 
-for _name in BLOCKING_POPS:
-    _row = TABLE[_name]
-    CommandGroup(_row.group).register(_name, BlockingCommand, _row.arity, _row.summary, _row.flags, _row.keys)(
-        blocking_pop
-    )
+def _register() -> None:
+    for name in (*PLAIN_POPS, *BLOCKING_POPS):
+        row, action = TABLE[name], WriteCommand(plain_pop) if name in PLAIN_POPS else BlockingCommand(blocking_pop)
+        # MULTI runs the table's function instead of these handlers.
+        COMMANDS[name] = CommandSpec(row.group, action, row.arity, row.summary, row.flags, row.keys, False)
+
+
+_register()

@@ -1,0 +1,53 @@
+"""Broker mode: at-least-once pops, and errors that task queues survive."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
+from huton.kv import receipts
+from huton.server.redis import deliveries
+from huton.server.redis.commands import pops
+from tests.node.cluster import free_address, until
+from tests.server.harness import read_until
+from tests.server.redis.commands.test_pops import EXCHANGES, open_clients
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+
+async def test_delivered_pops_are_confirmed_and_others_return(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The replies are those of an ordinary server. This test uses the setting of an embedded node."""
+    async with open_clients(tmp_path, resp=(address := free_address()), broker=True) as clients:
+        clients.servers.resp["n1"] = address
+        state = clients.servers.node._backend.replica.state
+        replies = await clients.ask("\r\n".join(line for line, _ in EXCHANGES))
+        assert replies == " ".join(expected for _, expected in EXCHANGES)
+        await until(lambda: not any(receipts.scan_receipts(state())), "the confirmations")
+        assert await clients.ask("EXISTS l z") == ":0"
+
+        monkeypatch.setattr(receipts, "RECEIPT_TTL_NS", 50_000_000)
+        monkeypatch.setattr(deliveries.Deliveries, "confirm", lambda *_: None)
+        assert await clients.ask("RPUSH q a\r\nLPOP q\r\nBLPOP q 0") == ":1 $1 a *2 $1 q $1 a"
+
+
+@pytest.mark.parametrize("is_broker", [False, True])
+async def test_outage_looks_like_a_connection_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_broker: bool
+) -> None:
+    """A broker replies with LOADING if nothing was written, and closes the connection if the outcome is unknown."""
+    errors = [NoLeader("a"), Overloaded("b"), StorageFull("c"), OutcomeUnknown("d")]
+
+    async def fail(*_: object) -> None:
+        raise errors.pop(0)
+
+    monkeypatch.setattr(pops, "require_version", fail)
+    async with open_clients(tmp_path, resp=(address := free_address()), broker=is_broker) as clients:
+        clients.servers.resp["n1"] = address
+        stream = await clients.start("BLPOP q 0\r\n" * 4 + "QUIT")
+        replies = (await read_until(stream)).decode().splitlines()
+    if is_broker:
+        assert replies == ["-LOADING a", "-LOADING b", "-LOADING c"]
+    else:
+        assert replies[1:] == ["-OVERLOADED b", "-STORAGEFULL c", "-OUTCOMEUNKNOWN d", "+OK"]
