@@ -38,6 +38,7 @@ class LimitOptions:
     tree_page_entries: int = _limit("PAGE_ENTRIES_MAX", "kv.trees.tree")
     tree_removed_at_once: int = _limit("REMOVED_AT_ONCE_MAX", "kv.trees.tree")
     scan_whole_elements: int = _limit("SCAN_WHOLE_MAX", "kv.values.elements")
+    receipt_ttl: int = _limit("RECEIPT_TTL_NS", "kv.receipts")
     lock_waiters: int = _limit("WAITERS_MAX", "kv.locks")
     result_bytes: int = _limit("RESULT_BYTES_MAX", "kv.results")
     range_expired_keys: int = _limit("EXPIRED_KEYS_MAX", "kv.transactions")

@@ -48,7 +48,10 @@ SHORT_CORE: Final = Rotation(
 SHORT_API: Final = Rotation(
     "core",
     5 * SECOND,
-    ("apps", "leases", "sessions", "apps", "leases", "floods", "sessions", "limiters", "messages", "collections"),
+    (
+        *("apps", "leases", "sessions", "apps", "leases", "floods", "sessions"),
+        *("limiters", "messages", "collections", "pops"),
+    ),
 )
 SHORT_REMOTE: Final = Rotation("wire", 5 * SECOND, ("remote-clients",))
 SHORT_WIRE: Final = Rotation("wire", 5 * SECOND, ("reconnects", "moments", "reconnects", "full-disks", "reconnects"))

@@ -42,8 +42,9 @@ from huton.sim.workloads.cache import CacheClient
 from huton.sim.workloads.kv import KeyValueClient
 from huton.sim.workloads.limiters import LimiterClient
 from huton.sim.workloads.locks import LockClient
-from huton.sim.workloads.messages import MessageClient
 from huton.sim.workloads.membership import OperatorClient
+from huton.sim.workloads.messages import MessageClient
+from huton.sim.workloads.pops import make_pop_clients
 from huton.sim.workloads.process import SimWriteBackend
 from huton.sim.workloads.value_types import CollectionClient
 from huton.sim.workloads.watch import WatchClient
@@ -125,6 +126,7 @@ class World(BaseWorld):
         self.lock_clients: Final = [
             *[LockClient(self, number + 1) for number in range(self.options.workload.lockers)],
             *[LimiterClient(self, number + 1) for number in range(self.options.workload.limiters)],
+            *make_pop_clients(self),
         ]
         self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
         self.cache_clients: Final = [CacheClient(self, number + 1) for number in range(self.options.workload.cachers)]

@@ -27,6 +27,8 @@ NOT_LOWERED: Final = {
     *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     # Limits that change replies, which the models do not predict. tests/kv/test_calls.py checks the refusals.
     *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX"),
+    # tests/kv/test_receipts.py checks these limits on pops and on undoing them.
+    *("RECEIPT_BYTES_MAX", "SEARCHED_ELEMENTS_MAX"),
     # A few long elements exceed these limits.
     *("INLINE_BYTES_MAX", "RELEASE_RECORDS_MAX"),
     # Limits on plausible numbers in messages, which the fault "corrupt" exceeds.

@@ -52,6 +52,7 @@ from huton.sim.checks.membership import (
 )
 from huton.sim.checks.message_validation import ValidMessagesAccepted
 from huton.sim.checks.monotonic import IndexOrder, MonotonicCommit, MonotonicMatch, MonotonicTerm
+from huton.sim.checks.pops import PopConservation
 from huton.sim.checks.queue_bounds import BoundedReadRetries, QueueBounds, WritesRequeuedOnDisconnect
 from huton.sim.checks.raft_rules import (
     AckOnlyMatched,
@@ -150,6 +151,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     LockLossDetected,
     SemaphoreSafety,
     RateLimitSafety,
+    PopConservation,
     SessionConsistency,
     SnapshotEqualsReplay,
     DisasterRecovery,

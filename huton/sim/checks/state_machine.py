@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 from huton.kv.commands import ENCODED_SWEEP, LockCommand, SetSizeLimit
 from huton.kv.declarations import LogCommand, declared
 from huton.kv.rate_limits import Hit
+from huton.kv.values.pops import PutBack
 from huton.raft.types import Index, RecoveredState, Snapshot
 from huton.replica.sessions.table import Session
 from huton.sim.checks.base import Check
@@ -21,9 +22,9 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-_REPEATABLE: Final[tuple[type[LogCommand], ...]] = (*declared(LockCommand), Hit, SetSizeLimit)
+_REPEATABLE: Final[tuple[type[LogCommand], ...]] = (*declared(LockCommand), Hit, PutBack, SetSizeLimit)
 LOCK_COMMAND_TAGS: Final = tuple(bytes((cast("int", kind.__struct_config__.tag),)) for kind in _REPEATABLE)
-"""The type tags of the commands for locks, semaphores, rate limits and size limits.
+"""The type tags of the commands for locks, semaphores, rate limits, undone pops and size limits.
 
 ``ExactlyOnce`` skips these commands, because a client may submit identical ones repeatedly.
 """

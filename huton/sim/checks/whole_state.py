@@ -45,8 +45,8 @@ __all__ = ["IndexesMatchData", "WholeStateEqualsReplay"]
 CHECKPOINT_SAMPLE: Final = 8
 """One in this many checkpoints is read back. Some runs write a checkpoint for almost every entry."""
 
-SWEPT_KINDS: Final = (b"l", b"r", b"s", b"v", b"w")
-"""The first bytes of the records outside buckets that a sweep must delete: locks, limiters and absence marks."""
+SWEPT_KINDS: Final = (b"l", b"r", b"s", b"u", b"v", b"w")
+"""The first bytes of the records outside buckets that a sweep must delete: locks, limiters, receipts and marks."""
 
 Summary = dict[str, object]
 """The parts of a state, by a name that a failure message can use."""

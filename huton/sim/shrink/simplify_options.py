@@ -174,6 +174,7 @@ OPTIONAL_CLIENTS: Final = (
         ("workload", "traders"),
         ("workload", "lockers"),
         ("workload", "limiters"),
+        ("workload", "poppers"),
         ("workload", "cachers"),
         ("workload", "messengers"),
         ("workload", "collection_users"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Final, cast
 
 import attrs
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["serve_redis"]
+__all__ = ["SimBackend", "make_server", "serve_redis"]
 
 SLACK_NS: Final = SECOND
 """Grace period within which a connection handler must return once its client has disconnected.
@@ -60,17 +61,8 @@ commands, and their replies are about the same size.
 
 def serve_redis(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
     """Serve Redis clients from the current process of *member*, as ``huton.server.redis.server`` does."""
-    backend = _SimBackend(world, member)
-    env = cast("Env", _Env(backend.clock, _Random(world, member)))
-    server = ServerState(
-        backend,
-        backend.status,
-        env,
-        ConnectionStats(),
-        ReplyBudget(),
-        version="simulated",
-        call_later=backend.call_later,
-    )
+    backend = SimBackend(world, member)
+    server = make_server(backend, _Random(world, member).getrandbits)
 
     def accept(sock: SimSocket) -> None:
         server.stats.accepted += 1
@@ -80,6 +72,20 @@ def serve_redis(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
     streams.listen(member.name, redis_address(member.name), accept)
 
 
+def make_server(backend: SimBackend, random_bits: Callable[[int], int], *, is_broker: bool = False) -> ServerState:
+    """Return the state of a Redis server on *backend*."""
+    return ServerState(
+        backend,
+        backend.status,
+        cast("Env", SimpleNamespace(clock=backend.clock, random=SimpleNamespace(getrandbits=random_bits))),
+        ConnectionStats(),
+        ReplyBudget(),
+        version="simulated",
+        call_later=backend.call_later,
+        is_broker=is_broker,
+    )
+
+
 class _SimTransport:
     """The transport between a connection handler and its client; see ``huton.server.redis.transport``.
 
@@ -87,7 +93,7 @@ class _SimTransport:
         done: whether the connection handler has returned.
     """
 
-    def __init__(self, streams: SimTcp, backend: _SimBackend, sock: SimSocket) -> None:
+    def __init__(self, streams: SimTcp, backend: SimBackend, sock: SimSocket) -> None:
         self.done = False
         self._streams = streams
         self._backend = backend
@@ -139,6 +145,9 @@ class _SimTransport:
         else:
             self._streams.resume_reading(self._socket)
         return await outcome
+
+    def has_hung_up(self) -> bool:
+        return self._client_gone
 
     def call_soon(self, action: Callable[[], None]) -> None:
         action()
@@ -213,7 +222,7 @@ class _SimTransport:
 # ------------------------------------------------------------------ the backend
 
 
-class _SimBackend:
+class SimBackend:
     """The backend that Redis connection handlers use, for one process of a member; see ``huton.api.backend``."""
 
     value_bytes_max: Final = VALUE_BYTES_MAX
@@ -331,9 +340,3 @@ class _Random:
 
     def getrandbits(self, bits: int) -> int:
         return self.world.rng.bits("chance", self.member.name, self.world.now) >> (64 - bits)
-
-
-@attrs.frozen
-class _Env:
-    clock: Clock
-    random: _Random

@@ -1,0 +1,82 @@
+"""Check that pops lose no element, and deliver an element twice only where a broker may."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from huton.kv.calls import Call, evaluate_call
+from huton.kv.keyspace import scan
+from huton.kv.receipts import scan_receipts
+from huton.sim.checks.base import Check
+from huton.sim.consistency.history import Operation
+from huton.sim.options import Options
+from huton.sim.run_state import RunState
+from huton.sim.workloads.pops import ELEMENT, POP_BUCKET, PopClient, PopProcess, newest_state
+from huton.statemachine import ApplyContext
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["PopConservation"]
+
+
+class PopConservation(Check):
+    """A pushed element is stored or was delivered, unless a node that is not a broker failed while popping it."""
+
+    name = "pops"
+    source = "huton/server/redis/deliveries.py; huton/kv/receipts.py"
+
+    @classmethod
+    def applies_to(cls, options: Options) -> bool:
+        return options.workload.poppers > 0
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        # The process that popped each element last.
+        self._popped_by: dict[bytes, PopProcess] = {}
+        self._last_revision = 0
+
+    def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
+        if context.revision > self._last_revision:
+            self._last_revision = context.revision
+            process = self.world.workloads_of(PopClient)[0].ledger.submitted_by.get(command)
+            if process is not None:
+                self._popped_by |= dict.fromkeys(ELEMENT.findall(result), process)
+
+    def pending_work(self) -> str:
+        state = newest_state(self.world)
+        # A run is too short to wait for receipts that have the production TTL.
+        if state is not None and self.world.options.limits.receipt_ttl and any(scan_receipts(state)):
+            return "a receipt is neither confirmed nor returned"
+        return next(self._problems(), "")
+
+    def on_run_end(self, history: Sequence[Operation]) -> None:
+        for problem in () if self.world.quorum_lost else self._problems():
+            raise self.violation(problem)
+
+    def _problems(self) -> Iterator[str]:
+        world, state = self.world, newest_state(self.world)
+        if state is None:
+            return
+        ledger, is_broker = world.workloads_of(PopClient)[0].ledger, world.options.workload.broker
+        stored: Counter[bytes] = Counter()
+        for entry in scan(state, POP_BUCKET, b""):
+            words = (b"ZRANGE" if entry.key == b"z" else b"LRANGE", entry.key, b"0", b"-1")
+            stored.update(evaluate_call(Call(POP_BUCKET, words), state))
+        in_receipts = [element for _, popped in scan_receipts(state) for element in popped.elements]
+        for element in ledger.pushed:
+            times, process = ledger.delivered.get(element, []), self._popped_by.get(element)
+            if not stored[element] and not times and element not in in_receipts:
+                if is_broker or process is None or not (process.has_ended or process.has_lost_outcome):
+                    yield f"{element!r} was pushed, but is neither stored nor delivered"
+            elif stored[element] + len(times) > 1 and not (is_broker and self._may_repeat(times)):
+                yield f"{element!r} is stored {stored[element]} times, and was delivered {len(times)} times"
+
+    def _may_repeat(self, times: list[int]) -> bool:
+        """Return whether a broker may have failed to confirm the first of the deliveries at *times*."""
+        return bool(times) and (
+            not self.world.healed or min(times) < self.world.healed_at + self.world.options.grace_ns
+        )

@@ -1,0 +1,335 @@
+"""The workload for blocking pops: clients push unique elements, wait for them, time out and hang up.
+
+Each operation is one connection to the production Redis handler, which runs in a member's process. The connection is in
+memory, so the workload runs in both tiers. ``huton.sim.checks.pops`` checks what the clients record.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
+
+from huton.errors import OutcomeUnknown
+from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
+from huton.kv.calls import Call
+from huton.kv.commands import decode_command
+from huton.kv.keyspace import get_record, record_revisions
+from huton.replica import CommandSource
+from huton.server.redis.handler import handle_connection
+from huton.server.redis.resp import encode
+from huton.server.redis.session import RedisSession
+from huton.sim.options import MS, SECOND
+from huton.sim.rng import UINT32_RANGE
+from huton.sim.tcp.redis_server import SimBackend, make_server
+from huton.sim.violation import Violation
+from huton.sim.workloads.locks import LockClient
+from huton.sim.workloads.process import ProcessSleeper, process_has_ended
+from huton.statemachine import StateReader
+
+if TYPE_CHECKING:
+    from huton.api.backend import ReadWriteBackend
+    from huton.server.redis.transport import RedisTransport
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["ELEMENT", "POP_BUCKET", "PopClient", "PopLedger", "PopProcess", "make_pop_clients", "newest_state"]
+
+T = TypeVar("T")
+
+POP_BUCKET: Final = b"jobs"
+
+ELEMENT: Final = re.compile(rb"<b\d+\.\d+\.\d>")
+"""Matches an element. Its name consists of its client, the number of the operation, and its position in the push."""
+
+POPS: Final = (
+    ("BLPOP a {timeout}", "a"),
+    ("BLPOP a {timeout}", "a"),
+    ("BRPOP a b {timeout}", "a b"),
+    ("BLMPOP {timeout} 2 b a LEFT COUNT 2", "b a"),
+    ("BLMOVE a b RIGHT LEFT {timeout}", "a"),
+    ("BZPOPMIN z {timeout}", "z"),
+    ("BZMPOP {timeout} 1 z MAX COUNT 2", "z"),
+)
+"""The blocking commands, each with the keys that it waits for."""
+
+TIMEOUTS_NS: Final = (0, 5 * MS, 30 * MS, 200 * MS, SECOND)
+PATIENCE_NS: Final = (3 * MS, 20 * MS, 200 * MS, SECOND)
+"""A client that hangs up does so after a random part of one of these times."""
+
+POLL_NS: Final = 25 * MS
+"""How often a waiting client checks its connection, and the server's progress."""
+
+
+class PopLedger:
+    """What the clients of one run have observed.
+
+    Attributes:
+        pushed: the elements whose push was acknowledged.
+        delivered: for each element, the times at which the pops that returned it to a client were sent.
+        submitted_by: the process that submitted each encoded command.
+        processes: the server in each member's latest process.
+    """
+
+    def __init__(self) -> None:
+        self.pushed: list[bytes] = []
+        self.delivered: dict[bytes, list[int]] = {}
+        self.submitted_by: dict[bytes, PopProcess] = {}
+        self.processes: dict[str, PopProcess] = {}
+
+
+class PopProcess(SimBackend):
+    """The Redis server in one process of a member. It counts its requests to the replica.
+
+    Attributes:
+        blocked: the connections that are in a blocking command, in order of arrival.
+        started, finished: the number of requests that have started, and that have finished.
+        has_lost_outcome: whether the outcome of one of its writes can never be known.
+    """
+
+    def __init__(self, world: BaseWorld, member: SimMember, ledger: PopLedger) -> None:
+        super().__init__(world, member)
+        self.blocked: dict[_Connection, None] = {}
+        self.started = self.finished = self._draws = 0
+        self.has_lost_outcome = False
+        self._incarnation = member.incarnation
+        self._ledger = ledger
+        self.server = make_server(self, self._random_bits, is_broker=world.options.workload.broker)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the process has crashed, or is left faulty."""
+        return process_has_ended(self.world, self.member, self._incarnation)
+
+    def _random_bits(self, bits: int) -> int:
+        # The checks identify a command by its bytes, so equal commands at the same time need different seeds.
+        self._draws += 1
+        return self.world.rng.bits("pop-seed", self.member.name, self._incarnation, self._draws) >> (64 - bits)
+
+    async def submit(self, command: CommandSource) -> bytes:
+        self._ledger.submitted_by[command if isinstance(command, bytes) else command()] = self
+        try:
+            return await self._count(super().submit(command))
+        except OutcomeUnknown:
+            self.has_lost_outcome = True
+            raise
+
+    async def confirm_read(self) -> None:
+        await self._count(super().confirm_read())
+
+    async def _count(self, request: Awaitable[T]) -> T:
+        self.started += 1
+        try:
+            return await request
+        finally:
+            self.finished += 1
+
+
+class _Connection:
+    """A connection that sends *commands* to *process*. It is the handler's transport, and also its backend.
+
+    Attributes:
+        keys: the keys that the last command waits for, if it is a blocking pop.
+        deadline: when that command times out.
+        replies: the replies that the client has received.
+        is_done: whether the handler has returned.
+    """
+
+    def __init__(self, process: PopProcess, commands: Sequence[str], keys: Sequence[bytes], deadline: int) -> None:
+        self.keys = keys
+        self.deadline = deadline
+        self.replies = b""
+        self.is_done = False
+        self._process = process
+        self._input = [b"".join([b"".join(encode(line.encode().split(), 2)) for line in commands])]
+        self._is_gone = self._is_attempting = False
+        self._attempted_at = -1
+        self._disconnected: Callable[[], None] | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._process, name)
+
+    async def serve(self) -> None:
+        process = self._process
+        session = RedisSession(process.server, process.server.stats.accepted)
+        process.server.stats.accepted += 1
+        session.backend, session.bucket = cast("ReadWriteBackend", self), POP_BUCKET
+        await handle_connection(session, process.clock, cast("RedisTransport", self), gather_in_order)
+        self.is_done = True
+
+    def hang_up(self) -> None:
+        """Close the connection. The server notices at once, unless its process is paused."""
+        self._process.defer(self._notice_hang_up, "clients")
+
+    def close(self) -> None:
+        """Hang up, and receive no more replies."""
+        self._is_gone = True
+        self.hang_up()
+
+    def _notice_hang_up(self) -> None:
+        self._is_gone = True
+        if self._disconnected is not None:
+            self._disconnected()
+
+    async def submit(self, command: CommandSource) -> bytes:
+        decoded = decode_command(command if isinstance(command, bytes) else command())
+        if self in self._process.blocked and isinstance(decoded, Call):
+            self._check_attempt()
+        self._is_attempting = True
+        try:
+            return await self._process.submit(command)
+        finally:
+            self._is_attempting, self._attempted_at = False, self._process.world.now
+
+    def _check_attempt(self) -> None:
+        """Check that there is an element to pop, and that no earlier client still waits for it."""
+        process, now = self._process, self._process.world.now
+        found = [key for key in self.keys if get_record(process.state(), POP_BUCKET, key) is not None]
+        if not found:
+            raise Violation("pop-idle", f"{process.member.name} submits a pop, although {self.keys} are empty")
+        for other in process.blocked:
+            if other is self or now >= self.deadline:
+                return
+            # A client needs a few events to rejoin the queue after an attempt.
+            is_idle = not other._is_attempting and max(other._attempted_at, process.member.paused_until) < now
+            if is_idle and all(key in other.keys for key in found):
+                raise Violation("pop-order", f"{process.member.name} serves {found} to a client that arrived later")
+
+    # ------------------------------------------------------------------ the transport
+
+    async def receive(self, has_read_deadline: bool) -> bytes:
+        return self._input.pop() if self._input else b""
+
+    async def send(self, pieces: Sequence[bytes]) -> None:
+        if not self._is_gone:
+            self.replies += b"".join(pieces)
+
+    async def watch_for_disconnect(self, outcome: CallbackFuture[bytes], disconnected: Callable[[], None]) -> bytes:
+        self._disconnected = disconnected
+        self._process.blocked[self] = None
+        try:
+            if self._is_gone:
+                disconnected()
+            return await outcome
+        finally:
+            self._disconnected = None
+            del self._process.blocked[self]
+
+    def has_hung_up(self) -> bool:
+        return self._is_gone
+
+    def call_soon(self, action: Callable[[], None]) -> None:
+        action()
+
+    def reply_and_receive(self, reply: bytes, receiver: Callable[[bytes | Exception], None]) -> bytes:
+        return reply
+
+    def wake(self) -> None:
+        """Do nothing, because ``receive`` never waits."""
+
+
+class PopClient(LockClient):
+    """A client that repeatedly pushes or pops, each time through a random member.
+
+    Attributes:
+        name: b1, b2, ...
+        ledger: the observations of all these clients.
+    """
+
+    letter: ClassVar[str] = "b"
+
+    def __init__(self, world: BaseWorld, number: int, ledger: PopLedger) -> None:
+        self.ledger = ledger
+        self._is_producer = number % 3 == 1
+        super().__init__(world, number)
+
+    async def _use_lock(self, member: SimMember, numbers: Sequence[int]) -> None:
+        process = self.ledger.processes.get(member.name)
+        if process is None or not process.is_alive:
+            process = self.ledger.processes[member.name] = PopProcess(self._world, member, self.ledger)
+        if self._is_producer:
+            await self._push(process, numbers)
+        else:
+            await self._pop(process, numbers)
+
+    async def _push(self, process: PopProcess, numbers: Sequence[int]) -> None:
+        """Push up to three elements, directly or by renaming a new list."""
+        elements = [f"<{self.name}.{self._count}.{position}>" for position in range(1 + numbers[0] % 3)]
+        listed, scored, new = " ".join(elements), " 1 ".join(elements), f"{self.name}.{self._count}"
+        commands = (
+            [f"RPUSH a {listed}"],
+            [f"LPUSH a {listed}"],
+            [f"RPUSH b {listed}"],
+            [f"ZADD z 1 {scored}"],
+            [f"RPUSH {new} {listed}", f"RENAMENX {new} a"],
+        )[numbers[1] % 5]
+        connection = _Connection(process, commands, (), 0)
+        await self._run(process, connection)
+        if connection.replies.startswith(b":"):
+            self.ledger.pushed += [element.encode() for element in elements]
+
+    async def _pop(self, process: PopProcess, numbers: Sequence[int]) -> None:
+        world, called_at = self._world, self._world.now
+        choice, timeout, leaves, patience, plain = numbers[:5]
+        (template, names), timeout_ns = POPS[choice % len(POPS)], TIMEOUTS_NS[timeout % len(TIMEOUTS_NS)]
+        keys = names.encode().split()
+        if world.options.workload.broker and plain % 6 == 0:
+            template, keys, timeout_ns = "LPOP a", [], 0
+        deadline = called_at + timeout_ns if timeout_ns else 1 << 62
+        connection = _Connection(process, [template.format(timeout=timeout_ns / SECOND)], keys, deadline)
+        if leaves % 3 == 0 or not timeout_ns:
+            world.call_later(PATIENCE_NS[leaves // 3 % 4] * patience // UINT32_RANGE, connection.hang_up)
+        at_deadline: list[tuple[bytes, int]] = []
+        if timeout_ns:
+            world.call_later(timeout_ns - 1, lambda: at_deadline.extend(_existing(newest_state(world), keys)))
+        try:
+            await self._run(process, connection)
+        finally:
+            # A move delivers its element to the second list, from which another client pops it.
+            for element in () if "MOVE" in template else ELEMENT.findall(connection.replies):
+                self.ledger.delivered.setdefault(element, []).append(called_at)
+        if connection.replies == b"*-1\r\n":
+            kept = [key for key in _existing(newest_state(world), keys) if key in at_deadline]
+            if kept or world.now < deadline:
+                raise Violation("pop-timeout", f"{self.name} timed out early, or although {kept} had elements")
+        elif connection.replies.startswith((b"-NOLEADER", b"-LOADING")):
+            world.report_unserved(self.name, called_at, "NoLeader", is_write=True)
+
+    async def _run(self, process: PopProcess, connection: _Connection) -> None:
+        """Serve *connection* to its end. Meanwhile, check that the server does not overlook an element for it."""
+        world, member = self._world, process.member
+        sleeper = ProcessSleeper(world, member)
+        process.defer(lambda: start_coroutine(connection.serve(), lambda _: None), "clients")
+        overlooked: tuple[int, int] | None = None
+        try:
+            while not connection.is_done:
+                await sleeper.wake_at(sleeper.now() + POLL_NS)
+                if world.now >= world.ends_at and connection.keys:
+                    connection.hang_up()
+                found = connection in process.blocked and _existing(process.state(), connection.keys)
+                if not found or process.started != process.finished:
+                    overlooked = None
+                elif overlooked is None or overlooked[0] != process.started or overlooked[1] <= member.paused_until:
+                    overlooked = process.started, world.now
+                elif world.now > overlooked[1]:
+                    raise Violation("pop-wakeup", f"{self.name} waits on the idle {member.name}, which has {found}")
+        finally:
+            connection.close()
+
+
+def make_pop_clients(world: BaseWorld) -> list[PopClient]:
+    """Return the clients of this workload. Every third one pushes, and the others pop."""
+    ledger = PopLedger()
+    return [PopClient(world, number + 1, ledger) for number in range(world.options.workload.poppers)]
+
+
+def newest_state(world: BaseWorld) -> StateReader | None:
+    """Return the state of the running member that has applied the most entries, if any member is running."""
+    replicas = [member.replica for member in world.members.values() if member.replica is not None]
+    return max(replicas, key=lambda replica: replica.raft.state.applied).state if replicas else None
+
+
+def _existing(state: StateReader | None, keys: Sequence[bytes]) -> list[tuple[bytes, int]]:
+    """Return the *keys* that exist, each with the revision at which it was created."""
+    records = [(key, None if state is None else get_record(state, POP_BUCKET, key)) for key in keys]
+    return [(key, record_revisions(record)[0]) for key, record in records if record is not None]
