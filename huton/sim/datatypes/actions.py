@@ -65,6 +65,9 @@ class Actor:
             while (call := self._call(bucket, draw.command())).is_read_only and draw.below(10):
                 _read(state, store, bucket, call.words, call.seed)
             writes.append(call)
+            if draw.below(8) == 0:
+                # A short TTL ends during the run. A long one is still there when the key is changed or overwritten.
+                writes.append(self._call(bucket, (b"PEXPIRE", draw.key(), draw.choice((b"300", b"60000", b"60000")))))
         return writes
 
     def _call(self, bucket: bytes, words: tuple[bytes, ...]) -> Call:

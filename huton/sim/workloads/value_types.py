@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["CollectionClient"]
 
-ACTIONS: Final = 4
+ACTIONS: Final = 12
 """The number of actions in one operation. The client submits their writes without waiting, as in a pipeline."""
 
 
