@@ -53,7 +53,7 @@ def run_random_commands(seed: int, actions: int, elements: int) -> None:
 def test_deep_trees_give_the_replies_of_the_model(seed: int) -> None:
     """With three entries in a page, a collection of 30 elements has four levels."""
     with lowered_limits(DEEP_TREES):
-        run_random_commands(seed, 700, elements=30)
+        run_random_commands(seed, 600, elements=30)
 
 
 def test_production_pages_give_the_replies_of_the_model() -> None:

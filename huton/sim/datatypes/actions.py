@@ -12,7 +12,7 @@ from huton.errors import CommandFailed
 from huton.kv.calls import Call
 from huton.kv.commands import Clear, Command, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
 from huton.kv.conditions import AtRevision
-from huton.kv.queries import CallQuery, ReadContext
+from huton.kv.queries import CallQuery, EntryQuery, PreviewQuery, ReadContext
 from huton.kv.replies import FailureReply, error_text
 from huton.kv.transactions import evaluate_reads, is_read_only
 from huton.sim.datatypes.generator import BUCKETS, KEYS, UNIX_TIME_NS, CommandGenerator
@@ -65,6 +65,8 @@ class Actor:
             while (call := self._call(bucket, draw.command())).is_read_only and draw.below(10):
                 _read(state, store, bucket, call.words, call.seed)
             writes.append(call)
+            if len(call.buckets) == 1 and draw.below(8) == 0:
+                _preview(state, store, call, draw.key())
             if draw.below(8) == 0:
                 # A short TTL ends during the run. A long one is still there when the key is changed or overwritten.
                 writes.append(self._call(bucket, (b"PEXPIRE", draw.key(), draw.choice((b"300", b"60000", b"60000")))))
@@ -133,3 +135,14 @@ def _read(state: StateReader, store: Store, bucket: bytes, words: tuple[bytes, .
         reply = FailureReply(error_text(error))
     check_reply(store, bucket, words, reply, state.cluster_time)
     return reply
+
+
+def _preview(state: StateReader, store: Store, call: Call, key: bytes) -> None:
+    """Check what a transaction of the Python API sees after it buffers *call*: the reply and the type of *key*."""
+    context, time = ReadContext(state, state.cluster_time), state.cluster_time
+    [result] = PreviewQuery(call.bucket, key, (call,), 1).evaluate(context).results
+    value = check_command(store, call, result, time).find(call.bucket, key, time)
+    encoded = PreviewQuery(call.bucket, key, (call,), 0).evaluate(context).entry
+    [entry] = EntryQuery(call.bucket, (key,)).decode_result(encoded)
+    if (entry and entry.type) != (value and value.type):
+        raise Mismatch(f"after a preview of {call.words}, {key!r} is {entry}, expected {value}")
