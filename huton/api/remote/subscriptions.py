@@ -47,7 +47,10 @@ class MessagePoll(msgspec.Struct, frozen=True, array_like=True):
     wait_ns: Annotated[int, msgspec.Meta(ge=0, le=WAIT_NS_MAX)]
 
 
-_reply_decoder: Final = msgspec.msgpack.Decoder(tuple[list[Publication], MessagePosition, str | None])
+# The fields of a ``Publication``. msgspec cannot read the annotations of that class when it is compiled.
+_Fields = tuple[int, int, bytes, bytes, bytes | None]
+
+_reply_decoder: Final = msgspec.msgpack.Decoder(tuple[list[_Fields], MessagePosition, str | None])
 
 
 class ServedSubscription:
@@ -144,7 +147,7 @@ class RpcMessageSource:
             return ()  # The subscription was closed just as the reply arrived.
         messages, self._position, self._cluster_id = _reply_decoder.decode(reply)
         self._is_retrying = False
-        return messages
+        return [Publication(*fields) for fields in messages]
 
     def close(self) -> None:
         self._connection.client.guard.check_process()  # A forked child must not close its parent's subscription.
