@@ -194,7 +194,7 @@ def outcome(function: Callable[..., Any], *args: Any) -> Any:
 
 @settings(max_examples=100)
 @given(programs, st.sampled_from((None, 0, 1, 4)), st.booleans())
-@example(("ranking", [("set", 1, 1.0), ("set", 2, 2.0), ("pop_min",), ("score", 2)]), None, True)
+@example(("ranking", [("set", 1, 1.0), ("set", 2, 2.0), ("pop_min",), ("set", 3, 0.0), ("score", 2)]), None, True)
 def test_handles_agree_with_python(program: tuple[str, list[Step]], maxlen: int | None, in_transaction: bool) -> None:
     """Results, errors and final contents are Python's, however the calls are grouped into transactions."""
     kind, steps = program

@@ -12,10 +12,11 @@ from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.transaction_bucket import TransactionBucket
 from huton.kv.backup_schedule import BackupCommand
+from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
 from huton.kv.conditions import Condition
 from huton.kv.declarations import declared
-from huton.kv.queries import Query
+from huton.kv.queries import PreviewQuery, Query
 from huton.server.redis.command_table import listed_commands
 from huton.sim.app.arguments import ARGUMENTS, FIELDS
 from huton.sim.app.client import METHODS
@@ -39,11 +40,8 @@ OTHER_METHODS: Final = {
 CLIENT_PARAMETERS: Final = ("self", "holding", "min_revision")
 """The parameters that the app client sets by itself."""
 
-REDIS_NOT_SIMULATED: Final = (
-    *("COPY", "MOVE", "RENAME", "RENAMENX", "EXPIRETIME", "PEXPIRETIME"),
-    *("KEYS", "SCAN", "RANDOMKEY", "DBSIZE", "FLUSHALL", "EVAL", "EVALSHA"),
-)
-"""The Redis commands on data that the reference model lacks. docs/simulator-workloads.md lists them too."""
+REDIS_NOT_SIMULATED: Final = ("RANDOMKEY", "FLUSHALL", "EVAL", "EVALSHA")
+"""The Redis commands on data that the reference models lack. docs/simulator-workloads.md lists them too."""
 
 
 @pytest.mark.parametrize("kind", [Bucket, BucketView, TransactionBucket])
@@ -79,10 +77,14 @@ def test_every_field_of_the_modelled_commands_is_drawn() -> None:
 
 
 def test_every_redis_command_on_data_is_simulated_or_listed() -> None:
-    """A new Redis command needs an entry in ``REDIS_COMMANDS``."""
-    on_data = [name for name, spec in listed_commands().items() if {"write", "readonly"} & set(spec.flags)]
+    """A new Redis command needs an entry in ``REDIS_COMMANDS``, unless it is in the command table.
 
-    assert sorted(name.decode() for name in on_data if name not in REDIS_COMMANDS) == sorted(REDIS_NOT_SIMULATED)
+    tests/kv/test_value_model.py checks the commands in that table.
+    """
+    on_data = [name for name, spec in listed_commands().items() if {"write", "readonly"} & set(spec.flags)]
+    missing = [name.decode() for name in on_data if name not in REDIS_COMMANDS and name not in TABLE]
+
+    assert sorted(missing) == sorted(REDIS_NOT_SIMULATED)
 
 
 def client_kinds(workload: WorkloadOptions) -> set[str]:
@@ -96,6 +98,7 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
     queries = Query.__subclasses__()
     unused: set[type] = {*COMMAND_SINCE, *get_args(Condition), *queries}
     unused -= {*declared(BackupCommand)}  # tests/testing/test_scheduled_backups.py runs them with the real scheduler
+    unused -= {PreviewQuery}  # tests/testing/test_collections.py evaluates it under faults
 
     def spy_on(kind: Any) -> None:
         evaluate = kind.evaluate
