@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -23,16 +24,19 @@ __all__ = [
     "request_line",
 ]
 
-ELEMENT_TYPES: Final = ("hash", "list", "set", "zset")
+ELEMENT_TYPES: Final = ("hash", "list", "set", "zset", "stream")
 
 
 @attrs.frozen(kw_only=True)
 class ElementRow(KeyValuePair):
     """One element of a collection, with the key's TTL. The ``value`` is empty in a set or a sorted set.
 
+    In a stream, the ``value`` is the JSON array ``fields`` of the HTTP API. A row without fields holds the stream's
+    last id, if no entry has that id.
+
     Attributes:
         type: one of ``ELEMENT_TYPES``.
-        member: the field of a hash, the member of a set or a sorted set, or the index in a list as decimal digits.
+        member: the field of a hash, the member of a set or a sorted set, the index in a list, or the id in a stream.
         score: in a sorted set, a number, "inf" or "-inf".
         replace: whether an import deletes the key before it adds this element.
     """
@@ -45,12 +49,19 @@ class ElementRow(KeyValuePair):
     @property
     def has_value(self) -> bool:
         """Whether the elements of this type have a value."""
-        return self.type in ("hash", "list")
+        return self.type not in ("set", "zset")
 
 
 def request_line(row: KeyValuePair) -> dict[str, object]:
     """Return *row* as a line for ``NodeClient.add_elements``."""
     line: dict[str, object] = {**bytes_to_json_field("key", row.key), "ttl": row.ttl}
+    if isinstance(row, ElementRow) and row.type == "stream":
+        return line | {
+            "type": row.type,
+            "replace": row.replace,
+            "id": row.member.decode(),
+            "fields": json.loads(row.value),
+        }
     if not isinstance(row, ElementRow) or row.has_value:
         line |= bytes_to_json_field("value", row.value)
     if isinstance(row, ElementRow):
@@ -69,16 +80,15 @@ def read_element_rows(client: NodeClient, bucket: str, key: bytes, warn: Callabl
     page = first = client.elements(bucket, key)
     has_changed = False
     while page is not None and first is not None:
-        for element in page["elements"]:
-            score = element.get("score")
-            yield ElementRow(
-                key,
-                decode_bytes_field(element, "value") if page["type"] in ("hash", "list") else b"",
-                first["ttl"],
-                type=page["type"],
-                member=b"%d" % element["index"] if "index" in element else decode_bytes_field(element, "member"),
-                score=int(score) if isinstance(score, float) and score.is_integer() and abs(score) < 1e15 else score,
-            )
+        elements = page["elements"]
+        if (
+            page["cursor"] is None
+            and page["type"] == "stream"
+            and [page["last_id"]] != [e["id"] for e in elements[-1:]]
+        ):
+            elements.append({"id": page["last_id"], "fields": []})
+        for element in elements:
+            yield _to_row(key, first["ttl"], page["type"], element)
         if page["cursor"] is None:
             break
         cursor, page = page["cursor"], None
@@ -89,6 +99,17 @@ def read_element_rows(client: NodeClient, bucket: str, key: bytes, warn: Callabl
         has_changed = has_changed or page is None or page["mod_revision"] != first["mod_revision"]
     if has_changed:
         warn(f"the key {quote_bytes(key)} changed while it was read, so elements may be missing or repeated")
+
+
+def _to_row(key: bytes, ttl: float | None, type: str, element: dict[str, Any]) -> ElementRow:
+    if type == "stream":
+        fields = json.dumps(element["fields"], ensure_ascii=False, separators=(",", ":"))
+        return ElementRow(key, fields.encode(), ttl, type=type, member=element["id"].encode())
+    member = b"%d" % element["index"] if type == "list" else decode_bytes_field(element, "member")
+    value, score = decode_bytes_field(element, "value") if type in ("hash", "list") else b"", element.get("score")
+    if isinstance(score, float) and score.is_integer() and abs(score) < 1e15:
+        score = int(score)
+    return ElementRow(key, value, ttl, type=type, member=member, score=score)
 
 
 def expand_collections(

@@ -99,8 +99,8 @@ so is text that a spreadsheet would take for a formula, such as =1+1 or @name.
 'huton import' restores the same keys and values, byte for byte.
 
 \b
-A hash, list, set or sorted set has one row for each element, with the further
-columns type, member and score. The member of a list is its index.
+A hash, list, set, sorted set or stream has one row for each element, with the
+further columns type, member and score. In a list, the member is the index.
 
 \b
 Keys written during the export may be missing; all other keys are included. If a
@@ -221,8 +221,8 @@ JSON: one object per line, an array of objects, or one object that maps keys to
 values. A string is stored as its text, any other value as JSON.
 
 \b
-A row with a member and the type hash, list, set or zset is one element of a
-collection, as in 'huton export'. A key's rows together replace its value.
+A row with a member and the type hash, list, set, zset or stream is one element
+of a collection, as in 'huton export'. A key's rows together replace its value.
 
 \b
 Existing keys are overwritten, and of two rows with the same key the last one wins.

@@ -30,7 +30,7 @@ Examples:
   huton get greeting
   huton get logo.png --bucket pictures > logo.png
   huton get greeting --json                   with its revisions and TTL
-  huton get scores --elements                 a hash, list, set or sorted set
+  huton get scores --elements                 a collection, such as a hash
   huton get greeting || echo "no such key"
 
 \b

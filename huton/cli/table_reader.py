@@ -8,6 +8,9 @@ from collections.abc import Iterator
 from math import inf, isinf
 from typing import Any, Final, TextIO
 
+import msgspec
+
+from huton.base.text import quote_bytes
 from huton.cli.csv_reader import read_csv_records
 from huton.cli.duplicate_keys import DuplicateDetector
 from huton.cli.element_rows import ELEMENT_TYPES, CollectionTracker, ElementRow
@@ -154,9 +157,22 @@ def _to_row(line: int, record: Record, columns: Columns) -> tuple[KeyValuePair, 
     for name in unused:
         if record.get(name) not in (None, ""):
             raise BadRow(line, f"a {type} has no {name}, but the row has one")
-    pair = _to_pair(line, rest if type in ("hash", "list") else {**rest, f"{columns.value}": ""}, columns)
+    pair = _to_pair(line, {**rest, f"{columns.value}": ""} if type in ("set", "zset") else rest, columns)
     member, score = _cell_bytes(line, record, "member"), _parse_score(line, record) if type == "zset" else None
+    if type == "stream":
+        _check_stream_entry(line, member, pair.value)
     return ElementRow(pair.key, pair.value, pair.ttl, type=type, member=member, score=score), rest
+
+
+def _check_stream_entry(line: int, id: bytes, fields: bytes) -> None:
+    if not re.fullmatch(rb"[0-9]{1,20}-[0-9]{1,20}", id):
+        raise BadRow(line, f"the member is {quote_bytes(id[:50])}: expected the id of a stream's entry, such as 1815-0")
+    try:
+        is_array = isinstance(msgspec.json.decode(fields), list)
+    except (ValueError, RecursionError, msgspec.DecodeError):
+        is_array = False
+    if not is_array:
+        raise BadRow(line, 'expected the value of a stream\'s entry to be JSON such as [{"name": "a", "value": "b"}]')
 
 
 def _parse_score(line: int, record: Record) -> float | str:

@@ -152,11 +152,12 @@ def _read_page(state: StateReader, now: int, place: _Place) -> dict[str, object]
 
 def _element_json(element: Element) -> dict[str, object]:
     """Return *element*, with the beginning and the size of its member and of its value."""
-    parts = {"member": element.member, "value": element.value}
+    fields = element.fields and b", ".join([b"%b=%b" % field for field in element.fields])
+    parts = {"member": element.member, "value": fields or element.value}
     previews = {
         name: {"value": data[:PREVIEW_BYTES], "size": len(data)} for name, data in parts.items() if data is not None
     }
-    return {**previews, **element.numbers_json()}
+    return {**previews, **element.position_json()}
 
 
 def _entry_json(key: bytes, record: bytes, now: int, value_bytes_max: int) -> dict[str, object]:

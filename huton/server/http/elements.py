@@ -1,11 +1,12 @@
-"""The elements of hashes, lists, sets and sorted sets: read them page by page, and add them from JSON Lines."""
+"""The elements of collections: read them page by page, and add them from JSON Lines."""
 
 from __future__ import annotations
 
 import re
-from itertools import groupby
+from collections.abc import Iterator
+from itertools import chain, groupby
 from math import isinf
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import attrs
 import msgspec
@@ -16,6 +17,7 @@ from huton.base.text import bytes_to_json_field
 from huton.errors import WrongType
 from huton.kv.calls import Call
 from huton.kv.commands import (
+    KEYS_MAX,
     Delete,
     Expire,
     SetWithOptions,
@@ -29,6 +31,7 @@ from huton.kv.keyspace import TYPE_NAMES, get_record, record_kind, to_key_value
 from huton.kv.trees.bulk import open_collection
 from huton.kv.trees.pages import INLINE_BYTES_MAX
 from huton.kv.values.scores import split_entry
+from huton.kv.values.streams import decode_fields, format_id, last_id
 from huton.server.common.paging import PAGE_BYTES_MAX
 from huton.server.common.reply_budget import get_reply_budget
 from huton.server.http.bulk import LIMIT_DEFAULT, LIMIT_MAX, JsonEntry, decode_json_lines, entry_json, text_or_bytes
@@ -37,7 +40,7 @@ from huton.statemachine import StateReader
 
 __all__ = ["ADD_COMMANDS", "Cursor", "Element", "list_elements", "pop_cursor", "put_elements", "read_elements"]
 
-ADD_COMMANDS: Final = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
+ADD_COMMANDS: Final = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD", "stream": b"XADD"}
 """The types whose elements this module can read and write, each with the command that adds elements."""
 
 Cursor = tuple[int, bytes]
@@ -49,15 +52,23 @@ The bytes are only the beginning of a long key, so that a cursor fits in a URL. 
 
 @attrs.frozen
 class Element:
-    """One element of a collection. A field is None if the collection's type does not have it."""
+    """One element of a collection. A field is None if the collection's type does not have it.
+
+    Attributes:
+        id, fields: the id of a stream's entry, and its (name, value) pairs.
+    """
 
     member: bytes | None = None
     value: bytes | None = None
     score: float | None = None
     index: int | None = None
+    id: str | None = None
+    fields: list[tuple[bytes, bytes]] | None = None
 
-    def numbers_json(self) -> dict[str, object]:
-        """Return the score or the index as JSON fields. JSON has no infinite numbers, so those are strings."""
+    def position_json(self) -> dict[str, object]:
+        """Return the id, the score or the index as JSON fields. JSON has no infinite numbers, so those are strings."""
+        if self.id is not None:
+            return {"id": self.id}
         if self.score is not None:
             return {"score": str(self.score) if isinf(self.score) else self.score}
         return {} if self.index is None else {"index": self.index}
@@ -82,7 +93,7 @@ def read_elements(state: StateReader, record: bytes, cursor: Cursor, limit: int)
     """
     type = TYPE_NAMES[record_kind(record)]
     if type not in ADD_COMMANDS:
-        raise WrongType(f"the key holds a {type}, not a hash, list, set or zset")
+        raise WrongType(f"the key holds a {type}, not a hash, list, set, zset or stream")
     (tree,) = open_collection(state, record).trees
     start = cursor[0] + (tree.rank(cursor[1]) if cursor[1] else 0)
     elements: list[Element] = []
@@ -95,6 +106,9 @@ def read_elements(state: StateReader, record: bytes, cursor: Cursor, limit: int)
         if type == "zset":
             member, score = split_entry(key)
             elements.append(Element(member, score=score))
+        elif type == "stream":
+            words = decode_fields(value)
+            elements.append(Element(id=format_id(key).decode(), fields=list(zip(words[::2], words[1::2], strict=True))))
         elif type == "list":
             elements.append(Element(value=value, index=index))
         else:
@@ -119,31 +133,50 @@ async def list_elements(context: ServerContext, request: Request) -> Response:
         raise HttpProblem(404, "not-found", "the key does not exist")
     elements, following = read_elements(state, record, cursor, limit)
     content = entry_json(state, bucket, to_key_value(key, record, backend.cluster_time))
+    if content["type"] == "stream":
+        content["last_id"] = last_id(record).decode()
     return json_response(200, {**content, "elements": list(map(_element_json, elements)), "cursor": following})
 
 
 def _element_json(element: Element) -> dict[str, object]:
     return {
         **({} if element.member is None else bytes_to_json_field("member", element.member)),
-        **element.numbers_json(),
+        **element.position_json(),
         **({} if element.value is None else bytes_to_json_field("value", element.value)),
+        **({} if element.fields is None else {"fields": list(map(_field_json, element.fields))}),
     }
 
 
+def _field_json(field: tuple[bytes, bytes]) -> dict[str, str]:
+    return {**bytes_to_json_field("name", field[0]), **bytes_to_json_field("value", field[1])}
+
+
 # ---------------------------------------------------------------------- writing
+
+
+class StreamField(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One field of an entry of a stream."""
+
+    name: str | None = None
+    name_base64: bytes | None = None
+    value: str | None = None
+    value_base64: bytes | None = None
 
 
 class ElementLine(JsonEntry, frozen=True, forbid_unknown_fields=True):
     """One line of ``PUT /v1/buckets/{bucket}/elements``: an element to add, or a string to set.
 
     Attributes:
+        id, fields: an entry of a stream. Without any fields, the line only raises the stream's last id.
         replace: whether to delete the key first.
     """
 
-    type: Literal["string", "hash", "list", "set", "zset"] = "string"
+    type: Literal["string", "hash", "list", "set", "zset", "stream"] = "string"
     member: str | None = None
     member_base64: bytes | None = None
     score: float | Literal["inf", "-inf"] | None = None
+    id: Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,20}-[0-9]{1,20}$")] | None = None
+    fields: Annotated[list[StreamField], msgspec.Meta(max_length=KEYS_MAX)] | None = None
     replace: bool = False
 
 
@@ -155,6 +188,7 @@ _FIELDS: Final = {
     "list": ("value",),
     "set": ("member",),
     "zset": ("score", "member"),
+    "stream": ("id", "fields"),
 }
 """The fields that a line of each type must have, in the order of the arguments of the type's command."""
 
@@ -169,34 +203,50 @@ async def put_elements(context: ServerContext, request: Request) -> Response:
         raise HttpProblem(400, "bad-request", "the request body is empty; expected at least one line of JSON")
     operations: list[Operation] = []
     for (key, type), group in groupby(lines, lambda parsed: (parsed[0], parsed[1].type)):
-        words: list[bytes] = []
+        elements: list[list[bytes]] = []
         ttl, replace = None, False
         for _, line, arguments in group:
             if line.replace or type == "string":
-                words, ttl, replace = [], None, True
-            words += arguments
+                elements, ttl, replace = [], None, True
+            elements.append(arguments)
             ttl = line.ttl_ns or ttl
         if type == "string":
-            operations.append(SetWithOptions(bucket, ((key, words[0]),), ttl))
+            operations.append(SetWithOptions(bucket, ((key, elements[0][0]),), ttl))
             continue
         if replace:
             operations.append(Delete(bucket, (key,)))
-        operations.append(Call(bucket, (ADD_COMMANDS[type], key, *words), bytes_max=bytes_max))
+        operations += [Call(bucket, words, bytes_max=bytes_max) for words in _add_commands(type, key, elements)]
         if ttl is not None:
             operations.append(Expire(bucket, key, ttl))
     result = await submit_transaction(context.backend, TransactionCommand((), tuple(operations)))
     return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % result.revision),))
 
 
+def _add_commands(type: str, key: bytes, elements: list[list[bytes]]) -> Iterator[tuple[bytes, ...]]:
+    """Yield the commands that add *elements*, each of which is a result of ``_parse_line``."""
+    if type != "stream":
+        yield ADD_COMMANDS[type], key, *chain.from_iterable(elements)
+        return
+    for id, *fields in elements:
+        yield ADD_COMMANDS[type], key, id, *(fields or (b"", b""))
+        if not fields:
+            yield b"XDEL", key, id
+
+
 def _parse_line(number: int, line: ElementLine, bytes_max: int) -> tuple[bytes, ElementLine, list[bytes]]:
     """Return the key of *line*, the line itself, and its arguments for the command of its type."""
     key, value = line.key_and_value
-    score = None if line.score is None else str(line.score).encode()
-    fields = {"score": score, "member": text_or_bytes(line.member, line.member_base64), "value": value}
-    given = {name: data for name, data in fields.items() if data is not None}
+    score, id = (None if text is None else str(text).encode() for text in (line.score, line.id))
+    parts = {"id": id, "score": score, "member": text_or_bytes(line.member, line.member_base64), "value": value}
+    given = {name: [data] for name, data in parts.items() if data is not None}
+    if line.fields is not None:
+        pairs = [(text_or_bytes(f.name, f.name_base64), text_or_bytes(f.value, f.value_base64)) for f in line.fields]
+        given["fields"] = [data for pair in pairs for data in pair if data is not None]
+        if len(given["fields"]) != 2 * len(pairs):
+            raise HttpProblem(400, "bad-request", f"line {number}: expected one name and one value in each field")
     if key is None or tuple(given) != _FIELDS[line.type]:
         expected = ", ".join(_FIELDS[line.type])
         raise HttpProblem(
             400, "bad-request", f"line {number}: expected exactly these for a {line.type}: key, {expected}"
         )
-    return check_key(key), line, [check_value(data, bytes_max) for data in given.values()]
+    return check_key(key), line, [check_value(data, bytes_max) for data in chain.from_iterable(given.values())]

@@ -2,7 +2,7 @@
 const RECONNECT_MS = 2000, SEARCH_DELAY_MS = 200;
 const ELEMENT_COLUMNS = {
   hash: {member: "Field", value: "Value"}, list: {index: "Index", value: "Value"},
-  set: {member: "Member"}, zset: {score: "Score", member: "Member"},
+  set: {member: "Member"}, zset: {score: "Score", member: "Member"}, stream: {id: "Id", value: "Fields"},
 };
 let dataRequest = null, searchTimer = 0, shownEntry = null, chosenFormat = null, focusEntry = false;
 

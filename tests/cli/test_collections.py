@@ -1,0 +1,133 @@
+"""The commands of the CLI on buckets that hold collections."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from click.testing import CliRunner, Result
+
+from huton.cli import duplicate_keys, main
+from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit
+from huton.cli.element_rows import read_element_rows
+from tests.support.command import TIMEOUT
+from tests.support.mixed_bucket import dump, fill
+
+pytestmark = pytest.mark.real_time
+
+HEADER = "key,value,type,member,score\n"
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+    """A single-node agent process whose bucket 0 holds every type."""
+    (child,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
+    with stop_on_exit([child]):
+        child.start()
+        child.wait_ready(TIMEOUT)
+        fill(connect(child, 0))
+        yield child
+
+
+def connect(agent: AgentProcess, db: int) -> Any:
+    return redis.Redis(agent.resp.host, agent.resp.port, db)
+
+
+def run(agent: AgentProcess, *arguments: object) -> Result:
+    return CliRunner().invoke(main, list(map(str, arguments)), env={"HUTON_HTTP": str(agent.http)})
+
+
+def import_text(agent: AgentProcess, directory: Path, text: str, *options: str) -> Result:
+    connect(agent, 9).flushdb()
+    (directory / "table").write_text(text)
+    return run(agent, "import", "--bucket", 9, directory / "table", *options)
+
+
+def test_get_stat_scan_and_measure(agent: AgentProcess) -> None:
+    result = run(agent, "get", "hash")
+    assert (result.exit_code, result.stdout, "holds a hash" in result.stderr) == (2, "", True)
+    assert run(agent, "get", "zset", "--elements").stdout.splitlines()[:3] == ["\t-inf", "\\xff\\x00\t0.1", "=1+1\t3"]
+    assert [run(agent, "get", key, "--elements").exit_code for key in ("a", "none")] == [2, 1]
+    assert run(agent, "stat", "set").stdout.startswith("type      set\nelements  4\n")
+    assert json.loads(run(agent, "stat", "list", "--json").stdout)["length"] == 4
+    assert "value" not in json.loads(run(agent, "get", "list", "--json").stdout)
+    assert run(agent, "scan", "--limit", 2).stdout == "a\t1\nhash\t<hash, 4 elements>\n"
+    measured = json.loads(run(agent, "buckets", "--measure", "--json").stdout.splitlines()[0])["size"]
+    agent.client.set_size_limit("0", 10**6)
+    assert agent.client.usage("0")["size"] == measured
+
+
+@pytest.mark.parametrize(("db", "format"), [(1, "csv"), (2, "tsv"), (3, "jsonl")])
+def test_export_and_import_round_trip(agent: AgentProcess, tmp_path: Path, db: int, format: str) -> None:
+    """The import replaces what the keys held, so a second import changes nothing."""
+    source, target = connect(agent, 8), connect(agent, db)
+    source.flushdb()
+    fill(source)
+    source.rpush("long", *range(1_200))
+    target.set("set", "a string", ex=500)
+    table = tmp_path / "table"
+    table.write_bytes(run(agent, "export", "--bucket", 8, "--format", format).stdout_bytes)
+    for _ in range(2):
+        result = run(agent, "import", "--bucket", db, table)
+        assert (result.exit_code, result.stderr) == (0, "")
+        assert dump(target) == dump(source)
+    assert [target.xadd(key, {"a": "b"}, id=id) for key, id in [("stream", "5-*"), ("stream:empty", "7-*")]] == [
+        b"5-1",
+        b"7-8",
+    ]
+
+
+def test_the_rows_of_a_collection_need_not_be_adjacent(agent: AgentProcess, tmp_path: Path) -> None:
+    result = import_text(agent, tmp_path, "Key,Value,Type,Member\ns,,Set,a\nl,x,list,1\nk,v\ns,,set\nl,y,list,0\n")
+    assert "the order of the rows decides" in result.stderr
+    assert {key: value[1] for key, value in dump(connect(agent, 9)).items()} == {
+        b"s": {b"a", b""},
+        b"l": [b"x", b"y"],
+        b"k": b"v",
+    }
+
+
+def test_too_many_unsorted_collections(agent: AgentProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(duplicate_keys, "KEYS_MAX", 1)
+    rows = "".join(f"{key},,set,{member}\n" for key in "abcd" for member in "xy")
+    result = import_text(agent, tmp_path, f"{HEADER}{rows}c,,set,z\n")
+    assert "line 10: a file with more than 1 collections must be sorted by key; 8 rows were written" in result.stderr
+    assert [connect(agent, 9).scard(key) for key in "abcd"] == [2] * 4
+
+
+@pytest.mark.parametrize("text", ["key,value,type\nk,v,list\n", "key,value,type,member\nk,v,gold,yes\n"])
+def test_other_columns_named_type_stay_ignored(agent: AgentProcess, tmp_path: Path, text: str) -> None:
+    assert "ignored columns: 'type'" in import_text(agent, tmp_path, text).stderr
+    assert connect(agent, 9).get("k") == b"v"
+
+
+@pytest.mark.parametrize(
+    ("row", "message"),
+    [
+        ('z,,zset,a,"1,5"', "the score is '1,5'"),
+        ("z,,zset,a,nan", "the score is 'nan'"),
+        ("z,,zset,a,1e999", "the score is '1e999'"),
+        ("z,v,set,a,", "a set has no value"),
+        ("z,v,hash,a,1", "a hash has no score"),
+        ("z,[],stream,*,", "expected the id"),
+        ("z,{,stream,1-1,", "JSON such as"),
+        ("z,[],stream,0-0,", "must be greater than 0-0"),
+    ],
+)
+def test_bad_elements_are_refused(agent: AgentProcess, tmp_path: Path, row: str, message: str) -> None:
+    result = import_text(agent, tmp_path, f"{HEADER}s,,set,a,\n{row}\n")
+    assert (result.exit_code, "line 3: " in result.stderr, message in result.stderr) == (2, True, True), result.stderr
+    assert connect(agent, 9).keys() == [b"s"]
+
+
+def test_a_change_between_pages_is_reported(agent: AgentProcess) -> None:
+    client, warnings = connect(agent, 7), []
+    client.rpush("list", *range(1_001))
+    rows = read_element_rows(agent.client, "7", b"list", warnings.append)
+    next(rows)
+    client.lpop("list")
+    assert (len(list(rows)), len(warnings)) == (999, 1)
