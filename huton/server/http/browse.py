@@ -152,7 +152,8 @@ def _read_page(state: StateReader, now: int, place: _Place) -> dict[str, object]
 
 def _element_json(element: Element) -> dict[str, object]:
     """Return *element*, with the beginning and the size of its member and of its value."""
-    fields = element.fields and b", ".join([b"%b=%b" % field for field in element.fields])
+    fields = b", ".join([b"%b=%b" % field for field in element.fields or ()])
+    fields = fields.decode(errors="backslashreplace").encode()  # One binary field must not hide the others.
     parts = {"member": element.member, "value": fields or element.value}
     previews = {
         name: {"value": data[:PREVIEW_BYTES], "size": len(data)} for name, data in parts.items() if data is not None

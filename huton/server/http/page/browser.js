@@ -91,9 +91,9 @@ function drawPreview({value, size}) {
 function drawElements(entry) {
   if (!entry.elements) return update("entry-note");
   const columns = Object.entries(ELEMENT_COLUMNS[entry.type]), isBytes = field => field === "member" || field === "value";
-  update("element-columns", createElement("tr", "", ...columns.map(([field, title]) => createElement("th", isBytes(field) ? "" : "number", title))));
+  update("element-columns", createElement("tr", "", ...columns.map(([field, title]) => createElement("th", isBytes(field) ? "" : "position", title))));
   update("element-rows", ...entry.elements.map(element => createElement("tr", "", ...columns.map(([field]) =>
-    isBytes(field) ? createElement("td", "preview", drawPreview(element[field])) : createElement("td", "number", String(element[field]))))));
+    isBytes(field) ? createElement("td", "preview", drawPreview(element[field])) : createElement("td", "preview", String(element[field]))))));
   const links = [];
   if (currentPlace().has("cursor")) links.push(link("First elements", placeWith({cursor: ""})));
   if (entry.cursor !== null) links.push(link("Next elements", placeWith({cursor: entry.cursor})));
