@@ -16,7 +16,7 @@ from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
 from huton.kv.conditions import Condition
 from huton.kv.declarations import declared
-from huton.kv.queries import PreviewQuery, Query
+from huton.kv.queries import Query
 from huton.server.redis.command_table import listed_commands
 from huton.sim.app.arguments import ARGUMENTS, FIELDS
 from huton.sim.app.client import METHODS
@@ -98,7 +98,6 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
     queries = Query.__subclasses__()
     unused: set[type] = {*COMMAND_SINCE, *get_args(Condition), *queries}
     unused -= {*declared(BackupCommand)}  # tests/testing/test_scheduled_backups.py runs them with the real scheduler
-    unused -= {PreviewQuery}  # tests/testing/test_collections.py evaluates it under faults
 
     def spy_on(kind: Any) -> None:
         evaluate = kind.evaluate
