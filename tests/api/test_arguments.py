@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import inspect
 import itertools
+import re
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
@@ -104,6 +105,17 @@ UNUSUAL_VALUES: dict[str, Callable[[], object]] = {
 VALID_ARGUMENTS: dict[str, object] = {
     "address": "no address",
     "by": "unknown",
+    "channel": "c",
+    "default": b"1",
+    "field": "k",
+    "high": 1,
+    "index": 0,
+    "low": 0,
+    "member": b"1",
+    "n_bytes": None,
+    "score": 1,
+    "scores": {b"1": 1},
+    "values": [b"1"],
     "error": ValueError(),
     "expected_revision": 0,
     "function": lambda transaction, *args: transaction.bucket("b").set("k", b"1"),
@@ -122,12 +134,26 @@ VALID_ARGUMENTS: dict[str, object] = {
 EXPECTED_ERRORS = (huton.InvalidRequest, huton.CommandFailed, huton.LockLost, huton.LockTaken, huton.NotShared)
 
 
+def fill_collection(handle: Any) -> None:
+    """Give a collection elements, so that a pop does not wait."""
+    if not handle.count():
+        if isinstance(handle, huton.sync.StoredDeque):
+            handle.extend([b"1"] * 20)
+        elif isinstance(handle, huton.sync.StoredSet):
+            handle.add(b"1")
+        else:
+            handle.update({b"1": 1 if isinstance(handle, huton.sync.StoredRanking) else b"1"})
+
+
 @contextmanager
 def open_target(node: huton.sync.Node, kind: str) -> Iterator[Any]:
     """Yield an open object of the class *kind*."""
     codec: Any = (bytes, bytes) if kind.startswith("Coded") else None
     with ExitStack() as stack:
         found: Any = node
+        if HANDLE.search(kind):
+            method = f"as_{HANDLE.findall(kind)[0].lower()}"
+            fill_collection(getattr(node.bucket("handles"), method)(method))
         if "View" in kind:
             found = stack.enter_context(node.view())
         elif "Transaction" in kind:
@@ -137,6 +163,8 @@ def open_target(node: huton.sync.Node, kind: str) -> Iterator[Any]:
             stack.callback(found.release)
         elif kind == "Mirror":
             found = stack.enter_context(node.bucket("b").mirror())
+        if HANDLE.search(kind):
+            found = getattr(found.bucket("handles"), method)(method)
         if "Bucket" in kind or "Watch" in kind:
             found = found.bucket("b") if codec is None else found.bucket("b", codec=codec)
         yield stack.enter_context(found.watch()) if "Watch" in kind else found
@@ -146,13 +174,16 @@ def parameters_of(kind: str, method: str) -> list[inspect.Parameter]:
     return list(inspect.signature(getattr(getattr(huton.sync, kind), method)).parameters.values())[1:]
 
 
-METHODS = [
+ALL_METHODS = [
     (kind, method)
     for kind in huton.sync.__all__
     if inspect.isclass(getattr(huton.sync, kind))
     for method, function in vars(getattr(huton.sync, kind)).items()
     if inspect.isfunction(function) and not method.startswith("_") and parameters_of(kind, method)
 ]
+HANDLE = re.compile("Dict|Set|Deque|Ranking")
+# ``Subscription.next`` has only a timeout, and would wait for a message.
+METHODS = [(kind, method) for kind, method in ALL_METHODS if not HANDLE.search(kind) and kind != "Subscription"]
 
 
 def consume(result: Any) -> None:
@@ -167,7 +198,9 @@ def consume(result: Any) -> None:
     elif isinstance(result, Generator):
         next(result)
         result.close()
-    elif isinstance(result, (huton.sync.Lock, huton.sync.Watch, huton.sync.CodedWatch, huton.sync.Mirror)):
+    elif isinstance(
+        result, (huton.sync.Subscription, huton.sync.Lock, huton.sync.Watch, huton.sync.CodedWatch, huton.sync.Mirror)
+    ):
         with result:
             pass
     elif isinstance(result, Iterator):
@@ -195,7 +228,9 @@ def call(node: huton.sync.Node, kind: str, method: str, odd: dict[str, object]) 
     if (kind, method) == ("Mirror", "wait"):  # The revision may lie in the future.
         odd = {"timeout": kwargs.setdefault("timeout", 0.01)}
     timeouts = (TimeoutError, huton.NoLeader, huton.OutcomeUnknown) if "timeout" in odd else ()
-    with suppress(*EXPECTED_ERRORS, *timeouts), open_target(node, kind) as owner:
+    # Collections raise Python's errors for a missing element.
+    missing = (LookupError, ValueError) if HANDLE.search(kind) else ()
+    with suppress(*EXPECTED_ERRORS, *timeouts, *missing), open_target(node, kind) as owner:
         consume(getattr(owner, method)(*args, **kwargs))
 
 
@@ -223,6 +258,13 @@ def test_each_parameter_accepts_or_rejects_each_unusual_value(node: huton.sync.N
                 # Without a traceback, since pytest would call the repr of the argument.
                 pytest.fail(f"{parameter.name}={name}: {type(error).__name__}: {error}", pytrace=False)
     assert node.bucket("alive").set("k", b"")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("node", ["embedded"], indirect=True)
+@pytest.mark.parametrize(("kind", "method"), [each for each in ALL_METHODS if HANDLE.search(each[0])])
+def test_collections_accept_or_reject_each_unusual_value(node: huton.sync.Node, kind: str, method: str) -> None:
+    test_each_parameter_accepts_or_rejects_each_unusual_value(node, kind, method)
 
 
 leaves = st.one_of(

@@ -41,7 +41,7 @@ async def test_bucket_and_node_calls_are_checkpoints(tmp_path: Path, mode: str) 
     async with open_node(tmp_path, mode) as node:
         for bucket, value in ((node.bucket("bytes"), b"1"), (node.bucket("json", codec="json"), 1)):
             revision = await bucket.set("k", value)
-            usual = {"key": "k", "keys": ["k"], "value": value, "items": {"k": value}, "ttl": 60}
+            usual = {"key": "k", "keys": ["k"], "value": value, "items": {"k": value}, "ttl": 60, "n_bytes": None}
             for name, method in inspect.getmembers(bucket, inspect.iscoroutinefunction):
                 if name.startswith("_"):
                     continue

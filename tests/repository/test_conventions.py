@@ -52,6 +52,8 @@ SIMULATED: Final = sorted(
         *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access"),
         *("server/redis", "server/common", "rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/errors.py"),
         *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "api/read_set.py"),
+        *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),
+        "api/waiters.py",
         *(
             "statemachine/context.py",
             "statemachine/protocols.py",

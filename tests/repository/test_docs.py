@@ -525,7 +525,7 @@ def test_the_generated_command_tables_are_current() -> None:
 
 def test_the_page_on_new_commands_has_all_places() -> None:
     """docs/adding-a-command.md names exactly the three files that contain its example, and quotes them correctly."""
-    page = (ROOT / "docs/adding-a-command.md").read_text()
+    page = (ROOT / "docs/adding-a-command.md").read_text().partition("## Add a function")[0]
     named = re.findall(r"`(huton/[\w/]+\.py)`", page)
     places = [
         path.relative_to(ROOT).as_posix()
@@ -535,7 +535,9 @@ def test_the_page_on_new_commands_has_all_places() -> None:
 
     assert len(named) == 3
     assert sorted(named) == sorted(
-        path for path in places if not path.startswith(("huton/sim/", "huton/api/transaction_buffer.py"))
+        path
+        for path in places
+        if not path.startswith(("huton/sim/", "huton/api/transaction_buffer.py", "huton/kv/values/key_commands.py"))
     )
     for path, example in zip(named, re.findall(r"(?s)```py\n(.*?)```", page), strict=True):
         assert example in (ROOT / path).read_text()

@@ -168,9 +168,13 @@ def test_an_agent_listens_on_loopback() -> None:
 
 
 def test_nothing_is_unpickled() -> None:
-    """No module imports a deserializer that can execute its input, except for the opt-in codec "pickle"."""
+    """No module imports a deserializer that can execute its input, except for the opt-ins in SECURITY.md."""
+    # The failure reports of ``huton.testing`` read pickles without importing what they name.
+    exceptions = [
+        ROOT / "huton" / name for name in ("api/codecs.py", "contrib/django/encoding.py", "testing/call_format.py")
+    ]
     for path in (ROOT / "huton").rglob("*.py"):
-        allowed = {"pickle"} if path == ROOT / "huton/api/codecs.py" else set()
+        allowed = {"pickle"} if path in exceptions else set()
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
             names += [str(node.module)] if isinstance(node, ast.ImportFrom) else []

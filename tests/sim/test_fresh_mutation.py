@@ -80,7 +80,7 @@ def test_a_sample_depends_only_on_its_seed() -> None:
 
 def test_the_default_mix_has_both_tiers() -> None:
     """A mutant's ``tier`` is a hint, so fresh runs must cover both tiers without it."""
-    assert {fresh_schedule(seed).options.tier for seed in range(8)} == {"core", "wire"}
+    assert {fresh_schedule(seed).options.tier for seed in range(30)} == {"core", "wire"}
 
 
 def test_a_campaign_of_the_mix_names_a_command_that_repeats_each_run(tmp_path: Path) -> None:

@@ -151,7 +151,9 @@ def _print_schedule(schedule: Schedule) -> None:
     nodes = options.pop("nodes")
     click.echo(f"seed {schedule.seed}: {schedule.profile}, {nodes} nodes, {len(schedule.faults)} faults")
     sections = {name: options.pop(name) for name in [*options] if isinstance(options[name], dict)}
-    for name, section in {**sections, "cluster": options}.items():
+    # A limit of 0 stands for its production value.
+    limits = {name: value for name, value in sections.pop("limits").items() if value}
+    for name, section in {**sections, "cluster": options, **({"limits": limits} if limits else {})}.items():
         shown = ", ".join(f"{key} {_format_option(key, value)}" for key, value in section.items())
         click.echo(f"  {name:<9} {shown}")
 

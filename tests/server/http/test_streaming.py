@@ -32,6 +32,7 @@ class Source:
         self.send, self._made = trio.open_memory_channel[bytes | None](100)
         route = Route((b"pieces",), {b"GET": self._respond})
         monkeypatch.setattr(routes, "ROUTES", (*routes.ROUTES, route))
+        monkeypatch.setitem(routes.ROUTE_NAMES, self._respond, "GET /pieces")
 
     async def _respond(self, _host: ServerContext, _request: Request) -> Response:
         return Response(200, (), self._pieces())
