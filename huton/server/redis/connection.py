@@ -102,7 +102,7 @@ class RedisConnection:
 
     @property
     def allows_fast_path(self) -> bool:
-        """Whether the next command may take the fast path for single GET and SET commands.
+        """Whether the next command may take the fast path for single commands.
 
         The connection must be authenticated, outside MULTI and not subscribed, and must have no pending or partly
         received command. The client must be allowed to write to the selected bucket.
@@ -117,12 +117,12 @@ class RedisConnection:
         return not parser.unauthenticated and not parser.has_partial_command and parser.failure is None
 
     def queue_encoded_reply(self, reply: bytes) -> None:
-        """Queue the already encoded *reply* to a single GET or SET that ``FastPath`` has executed."""
+        """Queue the already encoded *reply* to a single command that ``FastPath`` has executed."""
         self._out.append(reply)
         self._out_bytes += len(reply)
 
     def queue_fast_path_reply(self, kind: RequestKind, reply: Reply) -> None:
-        """Encode and queue the *reply* to a GET or SET that ``FastPath`` has executed, and update the statistics."""
+        """Encode and queue the *reply* to a command that ``FastPath`` has executed, and update the statistics."""
         self.session.server.commands_processed += 1
         self._kind = kind
         self.queue_replies([reply])

@@ -1,4 +1,4 @@
-"""A fast path for the most common requests: a single GET or SET without options or pipelining.
+"""A fast path for the most common requests: a single GET, SET or addition to a collection, without pipelining.
 
 The general connection handler is a coroutine that parses and batches commands. It is resumed twice per command: once
 for the request and once for the result. That overhead costs more than a GET or SET itself. The fast path therefore uses
@@ -14,13 +14,16 @@ from typing import Any, Final
 from huton.api.connection_stats import RequestKind
 from huton.errors import RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
+from huton.kv.command_table import CALLS_SINCE, TABLE
 from huton.kv.commands import Set, encode_command_unchecked
 from huton.kv.keyspace import get_value
 from huton.kv.limits import KEY_BYTES_MAX
-from huton.kv.results import RevisionResult, encode_result
+from huton.kv.replies import decode_reply
+from huton.kv.results import CallResult, RevisionResult, decode_result, encode_result
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
+from huton.server.redis.calls import make_call
 from huton.server.redis.connection import RedisConnection
-from huton.server.redis.resp import SINGLE_COMMAND_BYTES_MAX, encode
+from huton.server.redis.resp import SINGLE_COMMAND_BYTES_MAX, encode, parse_single_command
 from huton.server.redis.transport import RedisTransport
 
 __all__ = ["FastPath"]
@@ -44,9 +47,17 @@ GET_HEADERS_BY_LENGTH: Final = {
 SET_RESULT_PREFIX: Final = encode_result(RevisionResult(0))[:-1]
 """The bytes with which the state machine's encoded result of a ``Set`` command begins."""
 
+ADDITIONS: Final = (b"HSET", b"LPUSH", b"RPUSH", b"SADD", b"ZADD")
+"""The commands of the command table that take the fast path. Each writes to one key and replies with a number."""
+
+ADDITION_HEADS: Final = tuple(
+    b"\n$%d\r\n%b\r\n" % (len(name), spelling) for name in ADDITIONS for spelling in (name, name.lower())
+)
+"""What follows the number of arguments in such a command, starting at the line feed."""
+
 
 class FastPath:
-    """Serves one connection's single GET and SET commands with callbacks, bypassing the general connection handler.
+    """Serves one connection's single GET, SET and ``ADDITIONS`` with callbacks, bypassing the general handler.
 
     Args:
         connection: the connection's protocol state. The fast path queues there any command that it cannot execute, and
@@ -67,6 +78,7 @@ class FastPath:
         self._on_read: Callable[[Any], None] = self._finish_get
         self._on_reply_ready: Callable[[], None] = self._send_read_reply
         self._on_write: Callable[[Any], None] = self._finish_set
+        self._on_call: Callable[[Any], None] = self._finish_addition
         self._resume: Callable[[Exception | None], None] = _noop
         # The raw request, key and reply of the GET in progress.
         self._data = b""
@@ -76,11 +88,11 @@ class FastPath:
     def receive(self, data: bytes) -> Awaitable[None] | None:
         """Handle *data* from the client. Return an awaitable if the fast path takes over, otherwise None.
 
-        The fast path serves single GET and SET commands while the general connection handler waits for the awaitable.
+        The fast path serves single commands while the general connection handler waits for the awaitable.
         The awaitable completes when that handler has work to do or must read from the transport again.
         """
         if (
-            data.startswith((GET_PREFIX, SET_PREFIX, LOWER_GET_PREFIX, LOWER_SET_PREFIX))
+            (data.startswith((GET_PREFIX, SET_PREFIX, LOWER_GET_PREFIX, LOWER_SET_PREFIX)) or _is_addition(data))
             and self._connection.allows_fast_path
             and self._backend.data_version
         ):
@@ -91,7 +103,7 @@ class FastPath:
 
     def close(self) -> None:
         """Break the reference cycles, so that the connection's buffers are freed without a garbage collection."""
-        self._on_data = self._on_read = self._on_write = self._resume = self._on_reply_ready = _noop
+        self._on_data = self._on_read = self._on_write = self._on_call = self._resume = self._on_reply_ready = _noop
 
     def _start(self, resume: Callable[[Exception | None], None]) -> None:
         self._resume = resume
@@ -111,6 +123,9 @@ class FastPath:
         is_write = data.startswith(SET_PREFIX) or data.startswith(LOWER_SET_PREFIX)
         try:
             started = self._try_set(data) if is_write else self._try_get(data)
+            if not started and _is_addition(data):
+                is_write = True
+                started = self._try_addition(data)
         except Exception as error:
             self._fail("write" if is_write else "read", error)
             return
@@ -141,6 +156,17 @@ class FastPath:
         call_when_done(
             self._backend.submit(encode_command_unchecked(Set(self._session.bucket, pieces[1], value))), self._on_write
         )
+        return True
+
+    def _try_addition(self, data: bytes) -> bool:
+        command = parse_single_command(data)
+        if (
+            command is None
+            or len(command) < -TABLE[command[0].upper()].arity
+            or self._backend.data_version < CALLS_SINCE
+        ):
+            return False
+        call_when_done(self._backend.submit(encode_command_unchecked(make_call(self._session, command))), self._on_call)
         return True
 
     def _fall_back(self, data: bytes) -> None:
@@ -192,6 +218,17 @@ class FastPath:
         else:
             self._resume_handler(RemoteError(f"expected the result of a Set, got {result[:20]!r}"))
 
+    def _finish_addition(self, result: bytes | Exception) -> None:
+        if not isinstance(result, bytes):
+            self._fail("write", result)
+            return
+        try:
+            reply = b"".join(encode(_decode_call_reply(result), self._session.protocol))
+        except Exception as error:
+            self._fail("write", error)
+        else:
+            self._reply("write", reply)
+
     def _fail(self, kind: RequestKind, error: Exception) -> None:
         """Send a ``RequestError`` to the client, and pass any other *error* to the connection handler."""
         if not isinstance(error, RequestError):
@@ -212,6 +249,18 @@ class FastPath:
         if rest is not None:
             self._connection.queue_encoded_reply(rest)
             self._resume_handler()
+
+
+def _is_addition(data: bytes) -> bool:
+    """Return whether *data* seems to start with one of the ``ADDITIONS``, with a one-digit number of words."""
+    return data.startswith(ADDITION_HEADS, 3)
+
+
+def _decode_call_reply(result: bytes) -> Any:
+    decoded = decode_result(result)
+    if not isinstance(decoded, CallResult):
+        raise RemoteError(f"expected the result of a Call, got {result[:20]!r}")
+    return decode_reply(decoded.reply)
 
 
 def _noop(_: object = None) -> None:

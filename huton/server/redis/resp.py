@@ -34,6 +34,7 @@ __all__ = [
     "ErrorReply",
     "Reply",
     "encode",
+    "parse_single_command",
     "split_inline",
 ]
 
@@ -146,7 +147,7 @@ class CommandParser:
         elif (
             self._arguments_missing == 0
             and not self.unauthenticated
-            and (command := _parse_single_command(data)) is not None
+            and (command := parse_single_command(data)) is not None
         ):
             return [command]
         return self._parse_commands(data, 0)
@@ -291,7 +292,7 @@ A command of this size cannot exceed any limit for authenticated clients.
 _BULK_HEADERS: Final = tuple(b"$%d" % length for length in range(COPY_BYTES_MAX + 1))
 
 
-def _parse_single_command(data: bytes) -> Command | None:
+def parse_single_command(data: bytes) -> Command | None:
     """Parse *data* if it holds exactly one command, and all of its arguments are short and contain no CRLF.
 
     This is the common case for clients that do not pipeline. Return None for all other input, which ``CommandParser``

@@ -1,4 +1,4 @@
-"""The fast path for GET and SET behaves like the regular path."""
+"""The fast path for GET, SET and additions to collections behaves like the regular path."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from huton.errors import CorruptRecord, Overloaded, RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, Coroutine, gather_in_order
+from huton.kv.command_table import CALLS_SINCE
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.results import DeleteResult, encode_result
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
@@ -23,9 +24,13 @@ VALUES = st.sampled_from([b"", b"1", b"\r\n", b"1\r\n$1\r\n2", b"v" * 2_000, b"v
 COMMANDS = st.one_of(
     st.tuples(st.sampled_from([b"GET", b"get", b"Get", b"SET", b"DEL"]), KEYS),
     st.tuples(st.sampled_from([b"SET", b"set", b"GET"]), KEYS, VALUES),
+    st.tuples(st.sampled_from([b"LPUSH", b"rpush", b"SADD", b"HSET"]), KEYS, VALUES),
+    st.tuples(st.sampled_from([b"HSET", b"zadd"]), KEYS, VALUES, VALUES),
+    st.sampled_from([(b"LPUSH", b"a"), (b"ZADD", b"z", b"INCR", b"0.5", b"m"), (b"ZADD", b"z", b"XX", b"1", b"n")]),
     st.sampled_from([(b"MULTI",), (b"EXEC",), (b"SELECT", b"1"), (b"GET",), (b"SET", b"a", b"2", b"NX")]),
 ).map(packed)
 GET, SET = packed([b"GET", b"a"]), packed([b"SET", b"a", b"1"])
+LPUSH = packed([b"LPUSH", b"list", b"1"])
 
 
 @st.composite
@@ -45,8 +50,8 @@ class Client:
         fast_path_replies: the number of replies sent through the fast path.
     """
 
-    def __init__(self, send_bytes_max: int = 1 << 30) -> None:
-        self.node, connection = connect()
+    def __init__(self, send_bytes_max: int = 1 << 30, version: int = CALLS_SINCE) -> None:
+        self.node, connection = connect(version)
         self.session = connection.session
         self.send_bytes_max, self.fast_path_replies, self.received = send_bytes_max, 0, b""
         self.receiver = None
@@ -110,7 +115,7 @@ class Client:
 @given(st.lists(pieces(), max_size=12), st.sampled_from([0, 3, 1 << 30]))
 def test_replies_and_counters_match_the_regular_path(sent, send_bytes_max) -> None:
     """This includes invalid commands, other buckets, MULTI and partial sends."""
-    client, (node, connection) = Client(send_bytes_max), connect()
+    client, (node, connection) = Client(send_bytes_max), connect(CALLS_SINCE)
     client.node.value_bytes_max = node.value_bytes_max = 2_000
     for data in [piece for some in sent for piece in some]:
         usual = exchange(node, connection, data)
@@ -134,9 +139,19 @@ def test_large_value_respects_the_reply_budget(unread: int, reads: int) -> None:
     assert client.node.ids - before == reads
 
 
-def test_unexpected_result_of_set_closes_the_connection() -> None:
+def test_additions_take_the_fast_path_once_the_cluster_has_collections() -> None:
     client = Client()
-    client.start(SET)
+    assert (client.request(LPUSH), client.request(LPUSH), client.fast_path_replies) == (b":1\r\n", b":2\r\n", 2)
+
+    client = Client(version=CALLS_SINCE - 1)
+    assert b"upgrade" in client.request(LPUSH)
+    assert client.fast_path_replies == 0
+
+
+@pytest.mark.parametrize("command", [SET, LPUSH])
+def test_unexpected_result_of_a_write_closes_the_connection(command: bytes) -> None:
+    client = Client()
+    client.start(command)
     client.requests.popleft()[1](encode_result(DeleteResult(1)))
 
     assert (client.received, [type(end) for end in client.ends]) == (b"", [RemoteError])
@@ -161,7 +176,7 @@ def test_push_message_is_sent_between_replies() -> None:
     assert client.finish() == b"$1\r\n1\r\n:2\r\n"
 
 
-@pytest.mark.parametrize("command", [GET, SET])
+@pytest.mark.parametrize("command", [GET, SET, LPUSH])
 def test_request_error_is_a_reply_and_other_errors_close_the_connection(command: bytes) -> None:
     """An error must not propagate to the caller that completes the requests of all clients."""
     client, damage = Client(), CorruptRecord("a page")

@@ -48,10 +48,10 @@ class SingleNode:
 
     value_bytes_max = VALUE_BYTES_MAX
 
-    def __init__(self) -> None:
+    def __init__(self, version: int = 1) -> None:
         self.replica = Replica(
             ReplicaConfig(raft=RaftConfig(id=NodeId("n0"))),
-            boot=recovered_state_of(("n0",)),
+            boot=recovered_state_of(("n0",), version),
             base=DictState(),
             machine=KeyValueMachine(),
             timeouts=lambda: 1,
@@ -148,9 +148,9 @@ def run_to_completion(node: SingleNode, work: Coroutine[Any, Any, Any]) -> Any:
             return ended.value
 
 
-def connect() -> tuple[SingleNode, RedisConnection]:
-    env: Any = SimpleNamespace(clock=SimpleNamespace(now=lambda: 0), random=Random(1))
-    node, status = SingleNode(), cast("Any", None)
+def connect(version: int = 1) -> tuple[SingleNode, RedisConnection]:
+    env: Any = SimpleNamespace(clock=SimpleNamespace(now=lambda: 0, utc=lambda: 0), random=Random(1))
+    node, status = SingleNode(version), cast("Any", None)
     return node, RedisConnection(
         RedisSession(ServerState(node, status, env, ConnectionStats(), ReplyBudget(), version="1"), 1)
     )
