@@ -19,8 +19,12 @@ __all__ = [
     "ScanOptions",
     "index_range",
     "pairs",
+    "parse_at_least",
+    "parse_choice",
     "parse_integer",
     "parse_key",
+    "parse_multi_pop",
+    "parse_pop_count",
     "parse_scan_options",
     "to_integer",
 ]
@@ -50,6 +54,44 @@ def parse_integer(argument: bytes, message: str = NOT_AN_INTEGER) -> int:
     if number is None:
         raise command_error(message)
     return number
+
+
+def parse_at_least(argument: bytes, minimum: int, message: str) -> int:
+    """Parse an integer of at least *minimum*, or raise ``CommandFailed`` with *message*."""
+    number = parse_integer(argument, message)
+    if number < minimum:
+        raise command_error(message)
+    return number
+
+
+def parse_pop_count(argument: bytes) -> int:
+    """Parse the count of a command such as LPOP, or raise ``CommandFailed``."""
+    return parse_at_least(argument, 0, "value is out of range, must be positive")
+
+
+def parse_choice(argument: bytes, choices: tuple[bytes, ...]) -> int:
+    """Return the position of *argument* among the upper-case *choices*, or raise ``CommandFailed``."""
+    if argument.upper() not in choices:
+        raise command_error(SYNTAX_ERROR)
+    return choices.index(argument.upper())
+
+
+def parse_multi_pop(arguments: Words, ends: tuple[bytes, bytes]) -> tuple[Words, bool, int]:
+    """Parse ``numkeys key [key ...] end [COUNT count]``, the *arguments* of LMPOP and ZMPOP.
+
+    Returns:
+        The keys, whether the second of the two *ends* was chosen, and the count.
+    """
+    key_count = parse_at_least(arguments[0], 1, "numkeys should be greater than 0")
+    if key_count + 1 >= len(arguments):
+        raise command_error(SYNTAX_ERROR)
+    from_end, options = bool(parse_choice(arguments[key_count + 1], ends)), arguments[key_count + 2 :]
+    count = 1
+    if len(options) >= 2 and options[0].upper() == b"COUNT":
+        count, options = parse_at_least(options[1], 1, "count should be greater than 0"), options[2:]
+    if options:
+        raise command_error(SYNTAX_ERROR)
+    return arguments[1 : key_count + 1], from_end, count
 
 
 def parse_key(key: bytes) -> bytes:

@@ -1,7 +1,8 @@
-"""What the commands of several types of collections share: scanning with a cursor, and choosing random elements."""
+"""What the commands of several types of collections share: bounded replies, scans and random elements."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from huton.kv.arguments import ScanOptions, parse_integer
@@ -10,13 +11,37 @@ from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
 from huton.kv.replies import command_error
 from huton.kv.trees.tree import Tree
 
-__all__ = ["SCAN_BYTES_MAX", "make_cursor", "parse_cursor", "parse_random_count", "random_entries", "scan_tree"]
+__all__ = [
+    "SCAN_BYTES_MAX",
+    "collect",
+    "make_cursor",
+    "parse_cursor",
+    "parse_random_count",
+    "random_entries",
+    "scan_tree",
+]
 
 SCAN_BYTES_MAX: Final = 1 << 20
 """A scan command returns early once it has examined this many bytes."""
 
 SCAN_WHOLE_MAX: int = 64
 """A scan command examines all elements of a collection that has at most this many, whatever its COUNT option."""
+
+
+def collect(call: CallContext, elements: Iterable[bytes], count: int = 0) -> list[bytes]:
+    """Return *elements* as a list. Pass their *count* if it is known, so that a long reply fails before it is read.
+
+    Raises:
+        CommandFailed: the elements do not fit in one reply.
+    """
+    call.check_reply(count)
+    found: list[bytes] = []
+    size = 0
+    for element in elements:
+        found.append(element)
+        size += len(element)
+        call.check_reply(len(found), size)
+    return found
 
 
 def make_cursor(position: bytes | None) -> bytes:

@@ -5,14 +5,21 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from huton.kv.arguments import SYNTAX_ERROR, index_range, parse_integer
+from huton.kv.arguments import (
+    SYNTAX_ERROR,
+    index_range,
+    parse_at_least,
+    parse_choice,
+    parse_integer,
+    parse_multi_pop,
+    parse_pop_count,
+)
 from huton.kv.call_context import CallContext
 from huton.kv.command_table import DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, arity_error, command
 from huton.kv.replies import NULL_ARRAY, Reply, command_error
 from huton.kv.trees.collection import LIST
 from huton.kv.trees.tree import Tree
-from huton.kv.values.elements import parse_random_count
-from huton.kv.values.ranges import collect, parse_at_least, parse_choice, parse_multi_pop, parse_pop_count
+from huton.kv.values.elements import collect, parse_random_count
 
 __all__ = ["ENDS"]
 

@@ -16,6 +16,7 @@ import attrs
 import msgspec
 
 from huton.errors import CommandFailed
+from huton.kv.arguments import parse_choice, parse_multi_pop
 from huton.kv.call_context import CallContext, CallEnvironment
 from huton.kv.command_table import CALLS_SINCE, NO_KEYS, Words, command
 from huton.kv.declarations import Operation
@@ -26,7 +27,6 @@ from huton.kv.results import ChangeResult
 from huton.kv.scratch import ScratchState
 from huton.kv.trees.collection import LIST, SORTED_SET
 from huton.kv.values import lists, sorted_sets
-from huton.kv.values.ranges import parse_choice, parse_multi_pop
 from huton.kv.values.scores import pack_score, parse_score
 from huton.kv.work import WorkMeter
 from huton.statemachine import ApplyContext, StateWriter

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from huton.kv.arguments import SYNTAX_ERROR, parse_integer
+from huton.kv.arguments import SYNTAX_ERROR, parse_choice, parse_integer
 from huton.kv.call_context import CallContext
 from huton.kv.command_table import NO_KEYS, SLOW_READ, WRITE, Words, command
 from huton.kv.keyspace import record_kind
@@ -17,7 +17,7 @@ from huton.kv.replies import Reply, command_error
 from huton.kv.trees.collection import SET, SORTED_SET
 from huton.kv.trees.scored import ScoredTree
 from huton.kv.trees.tree import Tree
-from huton.kv.values.ranges import collect, parse_choice
+from huton.kv.values.elements import collect
 from huton.kv.values.scores import pack_score, parse_score, split_entry, unpack_score
 from huton.kv.values.sets import parse_limit
 from huton.kv.values.sorted_sets import GROUP, members_reply

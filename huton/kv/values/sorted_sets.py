@@ -6,7 +6,14 @@ from collections.abc import Callable, Iterable
 from math import isnan
 from typing import Final
 
-from huton.kv.arguments import SYNTAX_ERROR, parse_integer, parse_scan_options
+from huton.kv.arguments import (
+    SYNTAX_ERROR,
+    parse_choice,
+    parse_integer,
+    parse_multi_pop,
+    parse_pop_count,
+    parse_scan_options,
+)
 from huton.kv.call_context import CallContext
 from huton.kv.command_table import DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, arity_error, command
 from huton.kv.limits import INTEGER_MAX
@@ -14,8 +21,7 @@ from huton.kv.replies import NULL_ARRAY, PairsReply, Reply, command_error, forma
 from huton.kv.trees.collection import SORTED_SET
 from huton.kv.trees.pages import SCORE_BYTES
 from huton.kv.trees.scored import ScoredTree
-from huton.kv.values.elements import make_cursor, parse_cursor, parse_random_count, random_entries
-from huton.kv.values.ranges import collect, parse_choice, parse_multi_pop, parse_pop_count
+from huton.kv.values.elements import collect, make_cursor, parse_cursor, parse_random_count, random_entries
 from huton.kv.values.scores import (
     Span,
     pack_score,

@@ -20,7 +20,7 @@ from huton.kv.replies import NULL_ARRAY, KeyedReply, Reply, command_error
 from huton.kv.trees.collection import STREAM, Collection
 from huton.kv.trees.pages import decode_body
 from huton.kv.trees.tree import Tree
-from huton.kv.values.ranges import collect
+from huton.kv.values.elements import collect
 
 __all__ = ["ReadRequest", "decode_fields", "format_id", "last_id", "parse_read"]
 
