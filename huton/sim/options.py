@@ -130,7 +130,6 @@ class WorkloadOptions:
         lockers: the number of clients that take locks.
         limiters: the number of clients that take permits of semaphores and hit rate limiters.
         poppers: the number of Redis clients that push elements, or wait for them with blocking pops.
-        broker: whether the servers of those clients are brokers, whose pops have receipts.
         cachers: the number of clients that write to a bucket with a size limit.
         collection_users: the number of clients that run commands on collections, such as hashes and lists.
         messengers: the number of clients that publish messages and subscribe to them.
@@ -152,7 +151,6 @@ class WorkloadOptions:
     lockers: int = count_field(0)
     limiters: int = count_field(0)
     poppers: int = count_field(0)
-    broker: bool = False
     cachers: int = count_field(0)
     collection_users: int = count_field(0)
     messengers: int = count_field(0)

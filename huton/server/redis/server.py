@@ -117,14 +117,16 @@ class _Timers:
     def __init__(self, clock: Clock, reactor: Reactor) -> None:
         self._clock = clock
         self._reactor = reactor
+        self._is_closed = False
         self._pending: dict[trio.CancelScope, None] = {}
 
     def call_later(self, delay_ns: int, callback: Callable[[], object]) -> Callable[[], object]:
         """Call *callback* after *delay_ns*, and return a function that cancels the call."""
         scope = trio.CancelScope()
-        self._pending[scope] = None
-        # A nursery would wrap the listener's errors, such as an address that is in use, in an exception group.
-        trio.lowlevel.spawn_system_task(self._wait, scope, self._clock.now() + delay_ns, callback)
+        if not self._is_closed:
+            self._pending[scope] = None
+            # A nursery would wrap the listener's errors, such as an address that is in use, in an exception group.
+            trio.lowlevel.spawn_system_task(self._wait, scope, self._clock.now() + delay_ns, callback)
         return scope.cancel
 
     async def _wait(self, scope: trio.CancelScope, deadline_ns: int, callback: Callable[[], object]) -> None:
@@ -134,7 +136,8 @@ class _Timers:
         del self._pending[scope]
 
     def close(self) -> None:
-        """Cancel all pending calls."""
+        """Cancel all pending and future calls."""
+        self._is_closed = True
         for scope in self._pending:
             scope.cancel()
 

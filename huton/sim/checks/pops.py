@@ -61,22 +61,24 @@ class PopConservation(Check):
         world, state = self.world, newest_state(self.world)
         if state is None:
             return
-        ledger, is_broker = world.workloads_of(PopClient)[0].ledger, world.options.workload.broker
+        ledger = world.workloads_of(PopClient)[0].ledger
+        for name, server in ledger.processes.items():
+            if server.unconfirmed > 0 and not server.has_ended:
+                yield f"{name} has not confirmed {server.unconfirmed} pops that it has delivered"
         stored: Counter[bytes] = Counter()
         for entry in scan(state, POP_BUCKET, b""):
             words = (b"ZRANGE" if entry.key == b"z" else b"LRANGE", entry.key, b"0", b"-1")
             stored.update(evaluate_call(Call(POP_BUCKET, words), state))
         in_receipts = [element for _, popped in scan_receipts(state) for element in popped.elements]
         for element in ledger.pushed:
-            times, process = ledger.delivered.get(element, []), self._popped_by.get(element)
-            if not stored[element] and not times and element not in in_receipts:
-                if is_broker or process is None or not (process.has_ended or process.has_lost_outcome):
+            deliveries, process = ledger.delivered.get(element, []), self._popped_by.get(element)
+            if not stored[element] and not deliveries and element not in in_receipts:
+                if process is None or process.server.is_broker or not (process.has_ended or process.has_lost_outcome):
                     yield f"{element!r} was pushed, but is neither stored nor delivered"
-            elif stored[element] + len(times) > 1 and not (is_broker and self._may_repeat(times)):
-                yield f"{element!r} is stored {stored[element]} times, and was delivered {len(times)} times"
+            elif stored[element] + sum([self._is_final(*delivery) for delivery in deliveries]) > 1:
+                yield f"{element!r} is stored {stored[element]} times, and was delivered {len(deliveries)} times"
 
-    def _may_repeat(self, times: list[int]) -> bool:
-        """Return whether a broker may have failed to confirm the first of the deliveries at *times*."""
-        return bool(times) and (
-            not self.world.healed or min(times) < self.world.healed_at + self.world.options.grace_ns
-        )
+    def _is_final(self, called_at: int, by_broker: bool) -> bool:
+        """Return whether an element cannot return after this delivery. During faults, a confirmation may be lost."""
+        world = self.world
+        return not by_broker or (world.healed and called_at >= world.healed_at + world.options.grace_ns)

@@ -15,6 +15,7 @@ from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_co
 from huton.kv.calls import Call
 from huton.kv.commands import decode_command
 from huton.kv.keyspace import get_record, record_revisions
+from huton.kv.receipts import SettleReceipts
 from huton.replica import CommandSource
 from huton.server.redis.handler import handle_connection
 from huton.server.redis.resp import encode
@@ -66,14 +67,14 @@ class PopLedger:
 
     Attributes:
         pushed: the elements whose push was acknowledged.
-        delivered: for each element, the times at which the pops that returned it to a client were sent.
+        delivered: for each element, the time of each pop that returned it to a client, and whether a broker served it.
         submitted_by: the process that submitted each encoded command.
         processes: the server in each member's latest process.
     """
 
     def __init__(self) -> None:
         self.pushed: list[bytes] = []
-        self.delivered: dict[bytes, list[int]] = {}
+        self.delivered: dict[bytes, list[tuple[int, bool]]] = {}
         self.submitted_by: dict[bytes, PopProcess] = {}
         self.processes: dict[str, PopProcess] = {}
 
@@ -84,6 +85,7 @@ class PopProcess(SimBackend):
     Attributes:
         blocked: the connections that are in a blocking command, in order of arrival.
         started, finished: the number of requests that have started, and that have finished.
+        unconfirmed: the pops that a broker has delivered, minus those that it has tried to confirm.
         has_lost_outcome: whether the outcome of one of its writes can never be known.
     """
 
@@ -94,7 +96,8 @@ class PopProcess(SimBackend):
         self.has_lost_outcome = False
         self._incarnation = member.incarnation
         self._ledger = ledger
-        self.server = make_server(self, self._random_bits, is_broker=world.options.workload.broker)
+        self.unconfirmed = 0
+        self.server = make_server(self, self._random_bits, is_broker=(member.number + member.incarnation) % 2 == 0)
 
     @property
     def has_ended(self) -> bool:
@@ -107,7 +110,13 @@ class PopProcess(SimBackend):
         return self.world.rng.bits("pop-seed", self.member.name, self._incarnation, self._draws) >> (64 - bits)
 
     async def submit(self, command: CommandSource) -> bytes:
-        self._ledger.submitted_by[command if isinstance(command, bytes) else command()] = self
+        data = command if isinstance(command, bytes) else command()
+        self._ledger.submitted_by[data] = self
+        if isinstance(decoded := decode_command(data), SettleReceipts):
+            self.unconfirmed -= len(decoded.delivered)
+            # A crash rarely hits the short time before this write, so lose some of these writes directly.
+            if not self.world.healed and self._random_bits(2) == 0:
+                raise OutcomeUnknown("the simulator has dropped this write")
         try:
             return await self._count(super().submit(command))
         except OutcomeUnknown:
@@ -273,7 +282,7 @@ class PopClient(LockClient):
         choice, timeout, leaves, patience, plain = numbers[:5]
         (template, names), timeout_ns = POPS[choice % len(POPS)], TIMEOUTS_NS[timeout % len(TIMEOUTS_NS)]
         keys = names.encode().split()
-        if world.options.workload.broker and plain % 6 == 0:
+        if process.server.is_broker and plain % 6 == 0:
             template, keys, timeout_ns = "LPOP a", [], 0
         deadline = called_at + timeout_ns if timeout_ns else 1 << 62
         connection = _Connection(process, [template.format(timeout=timeout_ns / SECOND)], keys, deadline)
@@ -287,7 +296,8 @@ class PopClient(LockClient):
         finally:
             # A move delivers its element to the second list, from which another client pops it.
             for element in () if "MOVE" in template else ELEMENT.findall(connection.replies):
-                self.ledger.delivered.setdefault(element, []).append(called_at)
+                self.ledger.delivered.setdefault(element, []).append((called_at, process.server.is_broker))
+            process.unconfirmed += process.server.is_broker and b"<" in connection.replies
         if connection.replies == b"*-1\r\n":
             kept = [key for key in _existing(newest_state(world), keys) if key in at_deadline]
             if kept or world.now < deadline:
