@@ -25,6 +25,7 @@ from huton.kv.patterns import compile_pattern
 from huton.kv.queries import BucketsQuery, ChangesQuery, Query, ReadContext, TransactionQuery, TurnsQuery
 from huton.kv.rate_limits import Hit
 from huton.kv.receipts import SettleReceipts
+from huton.kv.scripts.operation import ScriptCall
 from huton.kv.turns import TURN_PREFIX
 from huton.kv.values.messages import PUBLISH
 
@@ -32,6 +33,7 @@ __all__ = [
     "DATA_ACCESS",
     "FULL_ACCESS",
     "MEMOIZE_PREFIX",
+    "WRITE",
     "Permissions",
     "Role",
     "Rule",
@@ -278,7 +280,10 @@ class Permissions:
             PermissionDenied: the request is not allowed.
         """
         rule, what = declaration_rule(type(request)), type(request).__name__
-        if isinstance(request, Call) and request.words[0].upper() == PUBLISH:
+        if isinstance(request, ScriptCall):
+            if not request.scope:
+                self.check(WRITE_ALL, "a script without a list of buckets")
+        elif isinstance(request, Call) and request.words[0].upper() == PUBLISH:
             self.check(REDIS_RULES[PUBLISH], "PUBLISH", b"".join(request.words[1:2]))
             return
         if isinstance(request, Operation):

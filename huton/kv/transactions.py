@@ -32,10 +32,11 @@ from huton.kv.results import (
     TransactionResult,
     check_result_size,
 )
+from huton.kv.scripts import operation as _scripts  # noqa: F401  # declares the operation
 from huton.kv.semaphores import is_permit_held
 from huton.kv.size_limit import EVICTED_KEYS_MAX, account_key
 from huton.kv.work import WorkMeter
-from huton.statemachine import ApplyContext, StateReader, StateWriter
+from huton.statemachine import ENTRY_FULL, ApplyContext, StateReader, StateWriter
 
 __all__ = [
     "AnyOperation",
@@ -123,7 +124,7 @@ def _try_operation(
 
 def _exceeds_limit(error: CommandFailed, meter: WorkMeter) -> bool:
     """Return whether *error* concerns a limit of the whole transaction, so that the transaction cannot continue."""
-    return error.code == RESULT_TOO_LONG or meter.spent > meter.limit
+    return error.code in (RESULT_TOO_LONG, ENTRY_FULL) or meter.spent > meter.limit
 
 
 def is_read_only(command: TransactionCommand) -> bool:

@@ -39,6 +39,9 @@ STEPS_MAX: int = 1 << 17
 This is about 1 s of work. The limit applies even if the commands are very small.
 """
 
+WORK_PER_STEP: Final = 100
+"""This much ``ApplyContext.work``, such as the fuel of a script, counts as one more command towards ``STEPS_MAX``."""
+
 FIRST_STEPS_MAX: int = STEPS_MAX >> 3
 """The limit on replay work that applies instead of ``STEPS_MAX`` until a process has written its first checkpoint.
 
@@ -161,7 +164,7 @@ class AppliedState:
         if entry.kind is COMMAND:
             changed = overlay.change_count
             outcomes = self.sessions.apply(index, entry.stamp, entry.data, overlay)
-            replay.steps += len(outcomes) + overlay.change_count - changed
+            replay.steps += len(outcomes) + overlay.change_count - changed + self.sessions.entry_work // WORK_PER_STEP
         replay.size += len(entry.data) + ENTRY_BYTES
         self.index, self._term, self._cluster_time = index, entry.term, entry.stamp
         return outcomes

@@ -3,6 +3,7 @@
 from huton.statemachine.protocols import (
     CHANGE_OVERHEAD_BYTES,
     COMMAND_CHANGES_BYTES_MAX,
+    ENTRY_FULL,
     FIRST_KEY,
     OMITTED,
     RESERVED_PREFIX,
@@ -20,6 +21,7 @@ from huton.statemachine.protocols import (
 __all__ = [
     "CHANGE_OVERHEAD_BYTES",
     "COMMAND_CHANGES_BYTES_MAX",
+    "ENTRY_FULL",
     "FIRST_KEY",
     "OMITTED",
     "RESERVED_PREFIX",

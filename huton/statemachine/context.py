@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 __all__ = [
     "CHANGE_OVERHEAD_BYTES",
     "COMMAND_CHANGES_BYTES_MAX",
+    "ENTRY_FULL",
     "OMITTED",
     "ApplyContext",
     "ChangeBuffer",
@@ -28,6 +29,9 @@ Once the buffer exceeds twice this size, they also omit the record from after th
 
 OMITTED: Final = b""
 """The placeholder for an old or new record that a full ``ChangeBuffer`` did not keep."""
+
+ENTRY_FULL: Final = "entry-full"
+"""The error ``code`` of a command refused because of ``ApplyContext.earlier_work``. Its node submits it again."""
 
 _FIELDS: Final = 6
 """The number of fields of a ``ChangeRecord``."""
@@ -151,9 +155,11 @@ class ApplyContext:
         version: the data version, which all members of the cluster can read.
         changes: the buffer to which the command appends its change events for watchers. If the command fails, its
             events are removed again.
+        earlier_work: the total ``work`` of the earlier commands in the same log entry.
+        work: a command adds to this the work that its size and its writes do not show, in units of about 0.1 µs.
     """
 
-    __slots__ = ("changes", "cluster_time", "index", "revision", "version")
+    __slots__ = ("changes", "cluster_time", "earlier_work", "index", "revision", "version", "work")
 
     # Handwritten: every write creates one on each member, and attrs' ``__init__`` is several times slower under mypyc.
     def __init__(
@@ -169,3 +175,5 @@ class ApplyContext:
         self.revision = index if revision is None else revision
         self.version = version
         self.changes = ChangeBuffer() if changes is None else changes
+        self.earlier_work = 0
+        self.work = 0

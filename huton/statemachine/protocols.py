@@ -11,6 +11,7 @@ from typing import Final, Protocol, runtime_checkable
 from huton.statemachine.context import (
     CHANGE_OVERHEAD_BYTES,
     COMMAND_CHANGES_BYTES_MAX,
+    ENTRY_FULL,
     OMITTED,
     ApplyContext,
     ChangeBuffer,
@@ -20,6 +21,7 @@ from huton.statemachine.context import (
 __all__ = [
     "CHANGE_OVERHEAD_BYTES",
     "COMMAND_CHANGES_BYTES_MAX",
+    "ENTRY_FULL",
     "FIRST_KEY",
     "OMITTED",
     "RESERVED_PREFIX",

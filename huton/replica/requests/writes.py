@@ -42,6 +42,7 @@ from huton.replica.sessions.encoding import (
 )
 from huton.replica.sessions.table import ALREADY_ACKED, RESULT_CACHE_FULL, Session
 from huton.replica.write_types import CommandSource, Overtaken, SessionOver
+from huton.statemachine import ENTRY_FULL
 from huton.wire import OutcomeStatus, WriteOutcome
 
 __all__ = [
@@ -77,6 +78,8 @@ def result_from_outcome(outcome: WriteOutcome) -> bytes | RequestError:
         return OutcomeUnknown(f"the result is no longer cached; {OUTCOME_UNKNOWN_HINT}")
     if outcome.code == RESULT_CACHE_FULL:
         return Overtaken("too many large results are waiting for this node's clients; nothing was written")
+    if outcome.code == ENTRY_FULL:
+        return Overtaken(outcome.message)
     return command_failed(outcome.code, outcome.message)
 
 

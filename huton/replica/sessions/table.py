@@ -195,6 +195,9 @@ class SessionTable:
         history: records the commands' changes.
         base: the initial state.
         idle_ns, sessions_max, clients_idle_ns, clients_max: see ``ReplicaConfig``.
+
+    Attributes:
+        entry_work: the total ``ApplyContext.work`` of the commands in the latest entry.
     """
 
     def __init__(
@@ -218,6 +221,7 @@ class SessionTable:
         self._sessions_max = sessions_max
         self._clients_idle_ns = clients_idle_ns
         self._clients_max = clients_max
+        self.entry_work = 0
         self.restore(base)
 
     @property
@@ -269,6 +273,7 @@ class SessionTable:
         Raises:
             MemoryError, OSError, StorageError: a local failure, not a command's outcome; the node must stop.
         """
+        self.entry_work = 0
         if self._client_sessions:
             self._expire_idle_clients(cluster_time)
         if data == REGISTER_SESSION:
@@ -379,7 +384,9 @@ class SessionTable:
         context = ApplyContext(index, cluster_time, self._revisions.allocate(index), self._revisions.version, changes)
         if is_client_session_command(command) and context.version >= CLIENT_SESSIONS_SINCE:
             return self._apply_client_session_command(command, context)
+        context.earlier_work = self.entry_work
         outcome = _apply_atomically(self._machine, context, command, overlay, session)
+        self.entry_work += context.work
         if outcome.status is not _DONE:
             self._history.roll_back(context.revision)
         elif changes.size > self._history.segment_bytes:

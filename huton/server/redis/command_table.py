@@ -33,7 +33,7 @@ from huton.server.redis.commands import (  # noqa: F401  # registers
 )
 from huton.server.redis.commands.unsupported import unsupported_hint
 from huton.server.redis.resp import Command, Reply
-from huton.server.redis.scripting import known_scripts  # noqa: F401  # registers
+from huton.server.redis.scripting import commands as _scripting  # noqa: F401  # registers
 from huton.server.redis.session import RedisSession
 
 __all__ = ["COMMANDS", "listed_commands", "resolve_command"]

@@ -31,6 +31,7 @@ from huton.kv.commands import (
 )
 from huton.kv.keyspace import KeyValue, remaining_ns
 from huton.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
+from huton.kv.scripts.operation import SCRIPT_COMMANDS
 from huton.kv.transactions import evaluate_reads, is_read_only
 from huton.kv.values.expiry import TTL_COMMANDS, ttl_reply
 from huton.replica import CommandSource
@@ -54,6 +55,7 @@ from huton.server.redis.command_spec import (
 from huton.server.redis.commands.legacy_cas import is_callable
 from huton.server.redis.commands.strings import get_reply
 from huton.server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply
+from huton.server.redis.script_calls import SCRIPTS_SINCE, submit_script
 from huton.server.redis.session import RedisSession
 from huton.server.redis.write_batching import WriteBatch, batch_writes, submit_one
 
@@ -190,6 +192,8 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
 def _missing_feature(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> str | None:
     """Describe the first of the *queued* commands that the cluster is too old to run in a transaction, if any."""
     for _, command in queued:
+        if command[0].upper() in SCRIPT_COMMANDS and session.backend.data_version < SCRIPTS_SINCE:
+            return "scripts in transactions"
         if needs_call(command) and not is_callable(session, command):
             return f"{command[0].upper().decode()} in transactions"
     return None
@@ -208,6 +212,8 @@ async def _execute_queued(session: RedisSession, action: CommandKind | LocalComm
     try:
         if isinstance(action, LocalCommand):
             return action.execute(session, command)
+        if command[0].upper() in SCRIPT_COMMANDS:
+            return await submit_script(session, command)
         if isinstance(action, ReadCall) or (not isinstance(action, SetCommand) and is_callable(session, command)):
             return await submit_call(session, command)
         return await _execute_with_operations(session, action, command)

@@ -21,9 +21,7 @@ UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
         "XACK XAUTOCLAIM XCLAIM XGROUP XINFO XPENDING XREADGROUP XSETID"
     ),
     "huton has no shards: use PUBLISH and SUBSCRIBE": "SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
-    "huton runs no Lua: use WATCH, MULTI and EXEC, or node.transact in Python": (
-        "EVALSHA_RO EVAL_RO FCALL FCALL_RO FUNCTION"
-    ),
+    "huton has no functions: use EVAL and EVALSHA": "FCALL FCALL_RO FUNCTION",
     "huton has no bitmaps, HyperLogLog or LCS: compute the result in the client": (
         "BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS GETBIT LCS PFADD PFCOUNT PFDEBUG PFMERGE PFSELFTEST SETBIT"
     ),

@@ -1,1 +1,1 @@
-"""Native implementations of the Lua scripts that well-known client libraries send."""
+"""The Redis commands for Lua scripts, and built-in implementations of the scripts of well-known libraries."""

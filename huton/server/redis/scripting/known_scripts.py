@@ -1,8 +1,8 @@
-"""EVAL and EVALSHA for the Lua scripts that well-known client libraries send.
+"""Built-in implementations of the Lua scripts that well-known client libraries send, recognized by their SHA1.
 
-huton cannot run Lua. It recognizes each script by its SHA1, and runs a Python implementation that writes atomically,
-like the original. Refusing these scripts would be unsafe, because some libraries then silently fall back to non-atomic
-commands. ``nox -s libraries`` tests the libraries' current releases.
+They work without SCRIPT LOAD, and in a cluster that is not yet upgraded to run Lua. Refusing these scripts there would
+be unsafe, because some libraries then silently fall back to non-atomic commands. Upgraded clusters keep using them
+outside transactions, because they also delete any number of keys and count exactly beyond 2**53.
 """
 
 from __future__ import annotations
@@ -10,30 +10,24 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from hashlib import sha1
 from typing import Final
 
 from huton.api.backend import submit
 from huton.errors import InvalidRequest
 from huton.kv.commands import KEYS_MAX, Delete, DeleteResult, check_keys
-from huton.server.redis.command_spec import ADMIN, SCRIPTING, WRITE, CommandHandler, Dispatch, LocalCommand
+from huton.kv.scripts.store import digest
 from huton.server.redis.commands.keys import matching_keys
 from huton.server.redis.numbers import parse_integer
-from huton.server.redis.resp import Command, ErrorReply, Reply
+from huton.server.redis.resp import Command, Reply
+from huton.server.redis.script_calls import SCRIPTS_SINCE
 from huton.server.redis.scripting import locks, rate_limits
 from huton.server.redis.scripting.held_replies import run_held
 from huton.server.redis.session import RedisSession
 
-__all__ = ["SCRIPTS"]
+__all__ = ["SCRIPTS", "find_known_script"]
 
 Script = Callable[[RedisSession, Sequence[bytes], Sequence[bytes]], Awaitable[Reply]]
 """A function that executes one script, given the script's KEYS and ARGV."""
-
-NO_LUA: Final = (
-    "huton runs no Lua, and this script is not one of its built-in scripts (see "
-    "docs/redis-libraries.md). For an atomic read-modify-write, use WATCH, MULTI and EXEC, or "
-    "node.transact in Python"
-)
 
 CLEAR_NAMESPACE_SCRIPT: Final = re.compile(
     rb"for i, name in ipairs\(redis\.call\('KEYS', '([^'\\]*)'\)\) do redis\.call\('DEL', name\); end"
@@ -44,61 +38,23 @@ The script's text contains the namespace, so the script cannot be recognized by 
 """
 
 
-@SCRIPTING.register(b"EVAL", Dispatch, -3, "Run a supported script", WRITE, in_transaction=False)
-def eval_(command: Command) -> CommandHandler:
-    """Return the handler for ``EVAL script numkeys [key ...] [argument ...]``, if huton implements that script."""
-    found = SCRIPTS.get(sha1(command[1], usedforsecurity=False).hexdigest())
-    if found is not None:
-        return _script_handler(found, command)
-    clear_match = CLEAR_NAMESPACE_SCRIPT.fullmatch(command[1])
-    if clear_match is None:
-        raise InvalidRequest(NO_LUA)
-    return partial(_clear_namespace, pattern=clear_match[1])
+def find_known_script(session: RedisSession, command: Command) -> Callable[[], Awaitable[Reply]] | None:
+    """Return a function that executes the EVAL or EVALSHA *command*, or None if its script is not built in.
 
-
-@SCRIPTING.register(b"EVALSHA", Dispatch, -3, "Run a supported script by its SHA1", WRITE, in_transaction=False)
-def evalsha(command: Command) -> CommandHandler:
-    """Return the handler for ``EVALSHA sha1 numkeys [key ...] [argument ...]``. An unknown SHA1 gets NOSCRIPT."""
-    found = SCRIPTS.get(command[1].decode("latin-1").lower())
-    if found is None:
-        return _reply_noscript
-    return _script_handler(found, command)
-
-
-@SCRIPTING.register(b"SCRIPT", LocalCommand, -2, "LOAD, EXISTS: look up scripts", ADMIN, in_transaction=False)
-def script(_session: RedisSession, command: Command) -> Reply:
-    """Handle ``SCRIPT LOAD script``, ``SCRIPT EXISTS sha1 [sha1 ...]`` and ``SCRIPT FLUSH``.
-
-    The server has only built-in scripts, so it does not store a loaded script.
+    Raises:
+        InvalidRequest: the script is built in, but needs other arguments, and the cluster cannot run Lua.
     """
-    match command[1].upper(), command[2:]:
-        case b"LOAD", [text]:
-            # Accept even scripts that EVALSHA will refuse. Some libraries ignore an error from SCRIPT LOAD, but raise
-            # an error from EVALSHA. After an error here, cashews would silently stop enforcing its rate limit.
-            return sha1(text, usedforsecurity=False).hexdigest().encode()
-        case b"EXISTS", [_, *_] as digests:
-            return [int(digest.decode("latin-1").lower() in SCRIPTS) for digest in digests]
-        case b"FLUSH", _:
-            return "OK"
-    raise InvalidRequest(
-        "unknown subcommand or wrong number of arguments for 'script': SCRIPT supports LOAD, EXISTS and FLUSH"
-    )
-
-
-async def _reply_noscript(_session: RedisSession, _command: Command) -> Reply:
-    # NOSCRIPT makes the client send the full script. If it has already done so, the user sees the explanation.
-    return ErrorReply(f"NOSCRIPT No matching script. Please use EVAL. ({NO_LUA})")
-
-
-def _script_handler(found: tuple[int, int, Script], command: Command) -> CommandHandler:
+    has_text = command[0].upper() == b"EVAL"
+    found = SCRIPTS.get((digest(command[1]) if has_text else command[1]).decode("latin-1").lower())
+    if found is None:
+        clear_match = CLEAR_NAMESPACE_SCRIPT.fullmatch(command[1]) if has_text else None
+        return None if clear_match is None else partial(_clear_namespace, session, clear_match[1])
     key_count, arguments_min, implementation = found
-    if parse_integer(command[2]) != key_count or len(command) < 3 + key_count + arguments_min:
+    if parse_integer(command[2]) == key_count and len(command) >= 3 + key_count + arguments_min:
+        return partial(implementation, session, command[3 : 3 + key_count], command[3 + key_count :])
+    if session.backend.data_version < SCRIPTS_SINCE:
         raise InvalidRequest("wrong number of keys or arguments for this script")
-
-    async def run(session: RedisSession, command: Command) -> Reply:
-        return await implementation(session, command[3 : 3 + key_count], command[3 + key_count :])
-
-    return run
+    return None
 
 
 async def _delete_matching(session: RedisSession, keys: Sequence[bytes], _arguments: Sequence[bytes]) -> Reply:
@@ -111,7 +67,7 @@ async def _delete_matching(session: RedisSession, keys: Sequence[bytes], _argume
     return deleted
 
 
-async def _clear_namespace(session: RedisSession, _command: Command, *, pattern: bytes) -> Reply:
+async def _clear_namespace(session: RedisSession, pattern: bytes) -> Reply:
     await _delete_matching(session, (pattern,), ())
     return None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
+from typing import Final
 
 from huton.api.backend import WriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
 from huton.errors import Overloaded, RemoteError
@@ -25,6 +26,7 @@ from huton.server.redis.commands.expiry import MILLISECOND_NS, SECOND_NS, parse_
 from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX, read_entry
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import Reply
+from huton.server.redis.script_calls import SCRIPTS_SINCE, evaluate_script
 from huton.server.redis.session import RedisSession
 from huton.server.redis.watched_key import WatchedKey, read_watched_key
 
@@ -155,6 +157,27 @@ def _incremented_value(operation_result: object) -> int:
 # Two keys hold the counts of the previous and the current window. A window's key lives for two window lengths. Once the
 # current key is one window old, it counts as the previous window, and the next accepted hit moves it to the other key.
 
+_ACQUIRE_SLIDING_WINDOW: Final = b"""
+local limit, window, hits = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+local stored, left = redis.call('GET', KEYS[2]) or 0, redis.call('PTTL', KEYS[2])
+local has_ended = left > 0 and left < window
+local previous, overlap, current = stored, left, 0
+if not has_ended then
+  previous, overlap, current = redis.call('GET', KEYS[1]) or 0, math.max(redis.call('PTTL', KEYS[1]), 0), stored
+end
+if math.floor(previous * overlap / window) + current + hits > limit then return false end
+if has_ended then
+  redis.call('SET', KEYS[1], stored, 'PX', left)
+  redis.call('SET', KEYS[2], hits, 'PX', left + window)
+elseif left == -2 then
+  redis.call('SET', KEYS[2], hits, 'PX', 2 * window)
+else
+  redis.call('INCRBY', KEYS[2], hits)
+end
+return 1
+"""
+"""``acquire_sliding_window`` as one log command, which needs no retries when many clients share the key."""
+
 
 async def acquire_sliding_window(session: RedisSession, keys: Sequence[bytes], arguments: Sequence[bytes]) -> Reply:
     """Add hits to a sliding-window rate limiter and return 1, or return None if the hits would exceed its limit."""
@@ -164,6 +187,9 @@ async def acquire_sliding_window(session: RedisSession, keys: Sequence[bytes], a
         parse_integer(arguments[2]),
     )
     previous_key, current_key = map(check_key, keys)
+    if session.backend.data_version >= SCRIPTS_SINCE:
+        numbers = [b"%d" % number for number in (limit, window_ns // MILLISECOND_NS, hits)]
+        return await evaluate_script(session, [b"EVAL", _ACQUIRE_SLIDING_WINDOW, b"2", *keys, *numbers])
     for _ in range(ATTEMPTS_MAX):
         windows = await _read_windows(session, keys)
         previous, current = _shift_windows(windows, window_ns)

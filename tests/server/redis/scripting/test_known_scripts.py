@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from hashlib import sha1
 from pathlib import Path
@@ -278,27 +277,6 @@ async def test_scripts_handle_extreme_arguments(tmp_path: Path) -> None:
                             if isinstance(answer, redis.ResponseError):
                                 assert "internal" not in str(answer)
                 assert client.ping()
-
-        await in_thread(ask)
-
-
-async def test_unsupported_scripts_and_commands_get_explanatory_errors(tmp_path: Path) -> None:
-    """A library must not mistake these errors for transient ones."""
-    async with open_servers(tmp_path) as servers:
-
-        def ask() -> None:
-            with servers.redis() as client:
-                refused: list[tuple[Callable[[], object], str]] = [
-                    (lambda: client.eval("return 1", 0), "huton runs no Lua"),
-                    (lambda: client.evalsha(client.script_load("return 1"), 0), "huton runs no Lua"),
-                    (lambda: client.register_script("return 1")(), "huton runs no Lua"),
-                    (lambda: client.setbit("a", 0, 1), "huton has no bitmaps"),
-                    (lambda: client.eval(INCR, 0, 1), "number of keys"),
-                ]
-                for call, words in refused:
-                    with pytest.raises(redis.ResponseError, match=words):
-                        call()
-                assert client.script_exists(sha1(INCR.encode()).hexdigest(), "0" * 40) == [True, False]
 
         await in_thread(ask)
 

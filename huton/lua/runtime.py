@@ -1,0 +1,176 @@
+"""The state of one run, and its limits on fuel, memory and depth.
+
+*Fuel* measures work. One unit is roughly one evaluated node of the syntax tree. Everything that allocates memory costs
+at least one unit for each ``BYTES_PER_FUEL`` bytes, so the fuel also limits the memory.
+
+*Depth* is an upper bound on the number of Python frames, computed from the syntax of the functions that are running.
+The runtime makes sure that Python allows that many frames, so the depth of the host's own stack never matters.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from types import FrameType
+from typing import Any, Final
+
+from huton.lua.values import CHUNK_NAME, LimitExceeded, LuaError, Table, Value, type_name
+
+__all__ = [
+    "BYTES_PER_FUEL",
+    "DEPTH_MAX",
+    "STRING_BYTES_MAX",
+    "TABLE_FUEL",
+    "Function",
+    "Runtime",
+    "metamethod",
+    "reserve_stack",
+]
+
+BYTES_PER_FUEL: Final = 64
+TABLE_FUEL: Final = 10
+"""The fuel for a new table or function."""
+
+STRING_BYTES_MAX: Final = 16 << 20
+
+DEPTH_MAX: Final = 3000
+"""The limit on the depth. A small recursive function can call itself about 300 times."""
+
+_DEPTH_STEP: Final = 500
+"""The runtime reserves stack in steps, so that only a deep recursion needs more than Python's default limit."""
+
+_SPARE_FRAMES: Final = 150
+"""Frames beyond the counted depth: for the host's functions, and for C calls, which Python 3.11 counts too."""
+
+
+def reserve_stack(frames: int) -> None:
+    """Raise Python's recursion limit if that is necessary for *frames* more frames.
+
+    The limit is never lowered again, because a run on another thread may rely on it.
+    """
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        frames, frame = frames + 1, frame.f_back
+    if sys.getrecursionlimit() < frames + _SPARE_FRAMES:
+        sys.setrecursionlimit(frames + _SPARE_FRAMES)
+
+
+class Function:
+    """A function that Lua code can call."""
+
+    __slots__ = ()
+
+    def call(self, runtime: Runtime, arguments: list[Value]) -> list[Value]:
+        """Return the results as a new list. The function may change the list of *arguments*."""
+        raise NotImplementedError
+
+
+def metamethod(value: Value, name: bytes) -> Value:
+    """Return the field *name* of the metatable of *value*, or None."""
+    return value.metatable.get(name) if type(value) is Table and value.metatable is not None else None
+
+
+class Runtime:
+    """One run of a chunk.
+
+    Attributes:
+        globals: the global variables, which Lua code cannot change.
+        fuel: the remaining fuel.
+        host: an object for the functions that the host adds to *globals*.
+        random_state: the state of ``math.random``, which starts as *seed*.
+        depth: the current depth.
+        line: the line of the latest operation that can fail.
+        caller_line: the line that called the running Lua function, or 0 if no Lua code did.
+        has_position: whether errors start with ``line``. False while a library function calls another one.
+    """
+
+    def __init__(self, globals: Mapping[bytes, Value], fuel: int, *, seed: int = 0, host: Any = None) -> None:
+        self.globals = globals
+        self.fuel = fuel
+        self.host = host
+        self.random_state = seed
+        self.depth = 0
+        self.line = 0
+        self.caller_line = 0
+        self.has_position = True
+        self._reserved_depth = 0
+        self._addresses: dict[Value, int] = {}
+
+    def run(self, function: Function) -> list[Value]:
+        """Call the main *function* of a chunk, and return its results.
+
+        Raises:
+            LuaError: the chunk raised an error and did not catch it.
+            LimitExceeded: the chunk exceeded a limit.
+        """
+        return function.call(self, [])
+
+    def spend(self, fuel: int) -> None:
+        """Use up *fuel*, or raise ``LimitExceeded``."""
+        self.fuel -= fuel
+        if self.fuel < 0:
+            raise self.out_of_fuel()
+
+    def out_of_fuel(self) -> LimitExceeded:
+        """Return the exception for a run whose fuel is negative."""
+        return LimitExceeded("the script used too much time or memory")
+
+    def allocate(self, size: int) -> None:
+        """Pay for a string of *size* bytes before creating it, or raise ``LimitExceeded``."""
+        if size > STRING_BYTES_MAX:
+            raise LimitExceeded(f"the script built a string of more than {STRING_BYTES_MAX} bytes")
+        self.spend(1 + size // BYTES_PER_FUEL)
+
+    def descend(self, frames: int) -> None:
+        """Add *frames* to the depth, or raise ``LimitExceeded``.
+
+        The caller subtracts them again when it returns. After an error, ``pcall`` restores the depth.
+        """
+        self.depth += frames
+        if self.depth > self._reserved_depth:
+            if self.depth > DEPTH_MAX:
+                raise LimitExceeded("the script nested calls or tables too deeply (stack overflow)")
+            self._reserved_depth = min(self.depth + _DEPTH_STEP, DEPTH_MAX)
+            reserve_stack(self._reserved_depth)
+
+    def error(self, message: str) -> LuaError:
+        """Return an error with *message*, preceded by the current position."""
+        self.spend(30)
+        return LuaError(self.position(self.line if self.has_position else 0) + message.encode(), self.line)
+
+    def type_error(self, action: str, value: Value, name: str = "") -> LuaError:
+        """Return the error for an *action* that *value* does not support. *name* is, for example, ``local 'x'``."""
+        kind = f"a {type_name(value)} value"
+        return self.error(f"attempt to {action} {name} ({kind})" if name else f"attempt to {action} {kind}")
+
+    def position(self, line: int) -> bytes:
+        """Return the prefix of an error message for *line*. It is empty for the line 0."""
+        return f"{CHUNK_NAME}:{line}: ".encode() if line else b""
+
+    def callable(self, value: Value, arguments: list[Value], name: str = "") -> Function:
+        """Return the function that a call of *value* runs. For ``__call``, insert *value* before the *arguments*."""
+        if isinstance(value, Function):
+            return value
+        handler = metamethod(value, b"__call")
+        if not isinstance(handler, Function):
+            raise self.type_error("call", value, name)
+        arguments.insert(0, value)
+        return handler
+
+    def call(self, value: Value, arguments: list[Value]) -> list[Value]:
+        """Call *value* from a library function or for a metamethod, and return its results."""
+        line, has_position = self.line, self.has_position
+        self.has_position = False
+        try:
+            return self.callable(value, arguments).call(self, arguments)
+        finally:
+            self.line, self.has_position = line, has_position
+
+    def call_for_value(self, value: Value, *arguments: Value) -> Value:
+        """Like ``call``, but return only the first result."""
+        results = self.call(value, list(arguments))
+        return results[0] if results else None
+
+    def address(self, value: Value) -> int:
+        """Return the number that ``tostring`` shows for a table or a function: the order of first use."""
+        return self._addresses.setdefault(value, len(self._addresses) + 1)
