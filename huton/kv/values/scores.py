@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable
 from math import inf
 from struct import Struct
@@ -107,7 +108,10 @@ def parse_score_span(low: bytes, high: bytes) -> Span:
 
 
 def parse_lex_span(low: bytes, high: bytes) -> Span:
-    """Parse a range of members: ``-``, ``+``, ``[member`` or ``(member``. As in Redis, all scores must be equal."""
+    """Parse a range of members: ``-``, ``+``, ``[member`` or ``(member``.
+
+    As in Redis, the result is meaningful only if the members are in byte order, as they are if all scores are equal.
+    """
     if not all(text in (b"-", b"+") or text[:1] in (b"(", b"[") for text in (low, high)):
         raise command_error("min or max not valid string range item")
 
@@ -117,7 +121,8 @@ def parse_lex_span(low: bytes, high: bytes) -> Span:
         if text == b"+":
             return len(members)
         is_after = is_high != text.startswith(b"(")
-        return members.rank(members.at(0)[0][:SCORE_BYTES] + text[1:] + b"\0" * is_after)
+        bound = text[1:] + b"\0" * is_after
+        return bisect_left(range(len(members)), bound, key=lambda index: members.at(index)[0][SCORE_BYTES:])
 
     def span(members: ScoredTree) -> tuple[int, int]:
         start = rank(members, low, is_high=False)

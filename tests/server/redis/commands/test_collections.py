@@ -63,6 +63,7 @@ SORTED_SETS = [
     ("ZUNIONSTORE lex 1 z WEIGHTS 0", ":3"),
     ("ZRANGEBYLEX lex (a [c", "*2 $1 b $1 c"),
     ("ZREMRANGEBYRANK z 0 0", ":1"),
+    ("ZRANGE z [b + BYLEX", "*1 $1 b"),
     ("ZMPOP 1 z MAX", "*2 $1 z *1 *2 $1 b $1 3"),
     ("ZPOPMIN z", "*2 $1 a $1 1"),
     ("ZCARD s", WRONG_TYPE),
