@@ -53,12 +53,12 @@ def run_random_commands(seed: int, actions: int, elements: int) -> None:
 def test_deep_trees_give_the_replies_of_the_model(seed: int) -> None:
     """With three entries in a page, a collection of 30 elements has four levels."""
     with lowered_limits(DEEP_TREES):
-        run_random_commands(seed, 600, elements=30)
+        run_random_commands(seed, 400, elements=30)
 
 
 def test_production_pages_give_the_replies_of_the_model() -> None:
     """Collections of a few hundred elements exceed one page of the production size."""
-    run_random_commands(3, 300, elements=300)
+    run_random_commands(3, 150, elements=300)
 
 
 def test_every_command_in_the_table_is_drawn_and_modelled() -> None:

@@ -25,7 +25,9 @@ __all__ = ["GROUPS", "Actor"]
 GROUPS: Final = ("hash", "list", "list", "set", "set", *["zset"] * 4, "stream", "stream", "string", "key", "key")
 """The groups of commands, with the larger groups listed more often."""
 
-_SIZE_LIMITS: Final = (None, None, 300, 1_500, 4_000)
+_SIZE_LIMITS: Final = (None, None, None, None, None, 300, 4_000, 8_000)
+
+_ADD_COMMANDS: Final = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
 
 
 class Actor:
@@ -39,7 +41,7 @@ class Actor:
         """Read from *state*, which must equal the model *store*, and return the writes to submit."""
         draw = self._draw
         bucket, kind = BUCKETS[draw.below(8) == 0], draw.below(40)
-        writes: list[Command] = []
+        writes: list[Command] = [*self._refill(store, state.cluster_time)] if draw.below(3) == 0 else []
         if kind == 0:
             writes.append(SetSizeLimit(draw.choice(BUCKETS), draw.choice(_SIZE_LIMITS)))
         elif kind == 1:
@@ -74,6 +76,21 @@ class Actor:
 
     def _call(self, bucket: bytes, words: tuple[bytes, ...]) -> Call:
         return Call(bucket, words, UNIX_TIME_NS, self._draw.below(1 << 32))
+
+    def _refill(self, store: Store, time: int) -> Iterator[Call]:
+        """Fill a collection that has become short or has another type. Random commands alone keep most keys empty."""
+        draw, type = self._draw, self._draw.choice(tuple(_ADD_COMMANDS))
+        key = draw.choice(KEYS[type])
+        value = store.find(BUCKETS[0], key, time)
+        if value is not None and value.type != type:
+            yield self._call(BUCKETS[0], (b"DEL", key))
+        elif value is not None and len(value.data) >= draw.elements // 3:
+            return
+        words = [_ADD_COMMANDS[type], key]
+        for _ in range(draw.elements):
+            number, element = draw.number(-4, 8), draw.element()
+            words += {"hash": (element, number), "zset": (number, element)}.get(type, (element,))
+        yield self._call(BUCKETS[0], tuple(words))
 
     def _transaction(self, bucket: bytes, store: Store, time: int) -> TransactionCommand:
         """Return what the Redis server submits for WATCH, MULTI and EXEC."""

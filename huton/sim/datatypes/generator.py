@@ -162,7 +162,7 @@ _FREQUENT: Final[Mapping[str, tuple[str, ...]]] = {
     "list": ("LPUSH", "RPUSH", "LPUSH", "RPUSH", "LTRIM", "LMOVE"),
     "set": ("SADD", "SADD", "SADD", "SADD", "SREM", "SPOP", "SUNIONSTORE"),
     "zset": ("ZADD", "ZADD", "ZADD", "ZADD", "ZREMRANGEBYRANK", "ZUNIONSTORE"),
-    "stream": ("XADD",),
+    "stream": ("XADD", "XADD", "XADD", "XTRIM"),
     "string": ("SET",),
     "key": ("PEXPIRE", "PEXPIRE", "RENAME", "COPY"),
 }
@@ -294,7 +294,7 @@ ARGUMENTS: Final[Mapping[str, Callable[[CommandGenerator], bytes]]] = {
     "id": CommandGenerator.id,
     "open_id": lambda draw: draw.id().partition(b"-")[0] + b"-*",
     "id_bound": lambda draw: draw.choice((b"", b"(")) + draw.id(),
-    "length": lambda draw: draw.number(1, draw.elements // 2, 0, -1),
+    "length": lambda draw: draw.number(-1, draw.choice((2, draw.elements // 2))),
     "cursor": lambda draw: b"0",
     "pattern": lambda draw: draw.choice((b"*", b"e1*", b"*1", b"?2", b"[el]?", b"[^e]*", b"[a-h]*1*", b"e\\1", b"x*")),
     "type": lambda draw: draw.choice(tuple(KEYS)).encode(),
