@@ -88,7 +88,7 @@ class Actor:
             return
         words = [_ADD_COMMANDS[type], key]
         for _ in range(draw.elements):
-            number, element = draw.number(-4, 8), draw.element()
+            number, element = draw.score() if type == "zset" else draw.number(-4, 8), draw.element()
             words += {"hash": (element, number), "zset": (number, element)}.get(type, (element,))
         yield self._call(BUCKETS[0], tuple(words))
 

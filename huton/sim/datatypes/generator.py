@@ -40,7 +40,7 @@ _ANY_KEYS: Final = tuple(key for keys in KEYS.values() for key in keys)
 
 _SCAN: Final = "key cursor [MATCH pattern] [COUNT count]"
 _LIMIT: Final = "[LIMIT offset offset]"
-_COMBINE: Final = "keys [WEIGHTS weights] [AGGREGATE (SUM | MIN | MAX)]"
+_COMBINE: Final = "keys (WEIGHTS weights | [WEIGHTS weights]) [AGGREGATE (SUM | MIN | MAX)]"
 _RANGE: Final = (
     f"(key index index [REV] [LIMIT 0 1] | key index index [REV] | key bound bound BYSCORE [REV] {_LIMIT}"
     f" | lexkey lex lex BYLEX [REV] {_LIMIT})"
@@ -158,7 +158,7 @@ Apart from ``ARGUMENTS``, a command may have ``more_keys``; ``keys``, which begi
 """
 
 _FREQUENT: Final[Mapping[str, tuple[str, ...]]] = {
-    "hash": ("HSET", "HSET", "HSET", "HDEL", "HINCRBYFLOAT"),
+    "hash": ("HSET", "HSET", "HSET", "HDEL", "HINCRBYFLOAT", "HINCRBYFLOAT"),
     "list": ("LPUSH", "RPUSH", "LPUSH", "RPUSH", "LTRIM", "LMOVE"),
     "set": ("SADD", "SADD", "SADD", "SADD", "SREM", "SPOP", "SUNIONSTORE"),
     "zset": ("ZADD", "ZADD", "ZADD", "ZADD", "ZREMRANGEBYRANK", "ZUNIONSTORE"),
@@ -284,7 +284,7 @@ ARGUMENTS: Final[Mapping[str, Callable[[CommandGenerator], bytes]]] = {
     "score": CommandGenerator.score,
     "value": lambda draw: draw.number(-3, 100, _INTEGER_MAX) if draw.below(3) else draw.element(),
     "integer": lambda draw: draw.number(-5, 10, _INTEGER_MAX, -_INTEGER_MAX - 1),
-    "decimal": lambda draw: draw.choice((b"0.5", b"-1.25", b"3", b"2e2", b"%d" % (2**54 + 1), b"inf")),
+    "decimal": lambda draw: draw.choice((b"0.5", b"-1.25", b"3", b"2e2", *[b"%d" % (2**54 + 1)] * 3, b"inf")),
     "count": lambda draw: draw.number(1, 5, 0, -1, -3, draw.elements // 2, 5 * draw.elements),
     "offset": lambda draw: draw.number(0, 4, -1, 100),
     "position": lambda draw: draw.number(0, 4),
