@@ -327,7 +327,7 @@ class RedisClient:
         for _ in commands:
             self._add_pending("get", key, expected=RespReply(b"+", b"QUEUED"))
         if is_broken:
-            commands.append((b"EVALSHA", b"0" * 40, b"0"))
+            commands.append((b"GET",))  # The key is missing.
             self._add_pending("get", key, expected=RespReply(b"-", b"ERR"))
             self._add_pending("get", key, expected=RespReply(b"-", b"EXECABORT"))
         else:
