@@ -45,6 +45,7 @@ __all__ = [
     "LimitedBucket",
     "SizeAccount",
     "account_key",
+    "account_limit",
     "all_fit",
     "entry_size",
     "has_backlog",
@@ -271,6 +272,12 @@ class SizeAccount:
 def account_key(bucket: bytes) -> bytes:
     """Return the storage key of the record that holds the size limit and the size of *bucket*."""
     return b"m" + bucket
+
+
+def account_limit(record: bytes) -> int:
+    """Return the size limit in a bucket's "m" *record*."""
+    fields: _Fields = _decode(record)
+    return fields[0]
 
 
 def new_account(limit: int, generation: int) -> bytes:

@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from huton.bootstrap.force_new_cluster import apply_all_entries, inherited_state_records, next_cluster_info
-from huton.bootstrap.salvage import complete_salvaged_state
+from huton.bootstrap.salvage import complete_salvaged_state, repair_collections
 from huton.errors import StorageError
+from huton.kv.scratch import ScratchState
 from huton.peers import AddressBook
 from huton.raft.quorum import majority
 from huton.raft.types import Member, NodeId, RaftConfig
@@ -38,6 +39,8 @@ def open_salvaged_directories(paths: Sequence[Path], map_size_bytes: int) -> lis
     try:
         for path in paths:
             found.append(SalvagedDirectory(path, map_size_bytes, complete_salvaged_state))
+            if found[-1].losses:
+                found[-1].losses += repair_collections(ScratchState(found[-1].state()))
         ids = {salvaged.cluster_info.cluster_id.hex(): salvaged.directory.path for salvaged in found}
         if len(ids) > 1:
             raise StorageError(
@@ -92,7 +95,9 @@ def force_new_cluster(
         StorageError, OSError: the directory could not be replaced, and is unchanged.
     """
     config = ReplicaConfig(raft=RaftConfig(id=salvaged.identity.node_id))
-    applied = apply_all_entries(config, salvaged.checkpoint, salvaged.state(), salvaged.entries())
+    applied = apply_all_entries(
+        config, salvaged.checkpoint, salvaged.state(), salvaged.entries(), is_salvaged=bool(salvaged.losses)
+    )
     path = salvaged.directory.prepare_replacement()
     try:
         cluster_info = _create_data_directory(path, salvaged, applied, map_size_bytes, randbytes)

@@ -192,6 +192,24 @@ async def test_readable_part_of_corrupt_state_is_recovered(
     assert share * len(before) < len(found) < len(before)
 
 
+async def test_collection_with_a_lost_page_is_dropped_and_reported(tmp_path: Path) -> None:
+    """The other collections of the bucket are recovered."""
+    path, names = tmp_path / "data", [b"%05d" % number for number in range(300)]
+    async with open_node(single_node_config(path, checkpoint_bytes=1_000)) as node:
+        await node.wait_ready()
+        await node.bucket("app").as_deque("damaged").extend([b"element-" + name for name in names])
+        await node.bucket("app").as_deque("intact").extend(names)
+        file = path / "state.0" / "data.mdb"
+        await until(lambda: b"element-00150" in file.read_bytes(), "a checkpoint")
+    flip_bits(file, b"element-00150")
+
+    assert recover(path)[-1] == "part of the list 'damaged' in the bucket 'app' is unreadable: the whole key is lost"
+    async with open_node(single_node_config(path)) as node:
+        await node.wait_ready()
+        assert [entry.key for entry in await node.bucket("app").scan()] == [b"intact"]
+        assert await node.bucket("app").as_deque("intact").slice() == names
+
+
 async def test_corrupt_log_is_recovered_up_to_the_corrupt_entry(tmp_path: Path) -> None:
     """Later entries are dropped, because they may depend on the missing one."""
     path = tmp_path / "data"
