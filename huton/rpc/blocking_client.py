@@ -164,6 +164,10 @@ class BlockingClient:
                     if time.monotonic() >= deadline:
                         raise NoLeader(f"no reply from {self._describe_target()}") from None
                     time.sleep(CONNECT_RETRY_S)
+                except NotUpgraded:
+                    if not pinned:  # Nothing was sent, so an open view can still use the connection.
+                        self._disconnect()
+                    raise
                 except BaseException:
                     self._disconnect()
                     raise

@@ -187,6 +187,18 @@ def test_older_member_refuses_only_newer_calls(
     assert caplog.records == []  # The client does not release a lock that it never requested.
 
 
+def test_a_view_on_an_older_member_refuses_collections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The view stays open for the reads that the member supports."""
+    monkeypatch.setattr("huton.rpc.server.RPC_VERSION", 2)
+    config = huton.Config(name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1)
+    with huton.sync.open_node(config) as node, huton.sync.connect(str(node.address)) as far:
+        far.wait_ready()
+        with far.view() as view:
+            with pytest.raises(huton.NotUpgraded, match="upgrade"):
+                view.bucket("b").as_set("s").count()
+            assert view.bucket("b").get("k") is None
+
+
 def test_oversized_watch_batch_is_never_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Earlier batches are delivered, and then every call raises."""
     monkeypatch.setattr("huton.api.remote.handlers.BATCH_BYTES_MAX", 1_000)

@@ -58,9 +58,9 @@ class RpcConnection:
         """Call the handler *method* on the node (see ``RpcConnectionState``), and return its reply."""
         return await self.client.call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
 
-    def call_blocking(self, method: str, *arguments: object) -> bytes:
-        """Like ``call``, but block the calling thread."""
-        return self._checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
+    def call_blocking(self, method: str, *arguments: object, min_version: int = HANDLES_MIN_VERSION) -> bytes:
+        """Like ``call``, but block the calling thread. The node must support the RPC version *min_version*."""
+        return self._checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), min_version)
 
     def query_blocking(self, query: bytes, since: int | None, min_version: int) -> bytes:
         """Run the encoded *query* on the node, and block the calling thread; see ``BlockingClient.query``."""

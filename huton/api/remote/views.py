@@ -41,7 +41,8 @@ class RpcSnapshot:
         self._guard.check_process()
         if self._error is not None:
             raise self._error.with_traceback(None)
-        return query.decode_result(self._connection.call_blocking("look", self._handle, encode_query(query)))
+        reply = self._connection.call_blocking("look", self._handle, encode_query(query), min_version=query.since)
+        return query.decode_result(reply)
 
     def close(self, error: Exception | None = None) -> None:
         if self._error is None:
