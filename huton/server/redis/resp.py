@@ -38,8 +38,8 @@ __all__ = [
     "split_inline",
 ]
 
-ARGUMENTS_MAX: Final = 20_001
-"""Maximum number of arguments per command, including the command's name. This allows an MSET with 10,000 keys."""
+ARGUMENTS_MAX: Final = 20_016
+"""Maximum number of arguments per command: 10,000 pairs, as in MSET or ZADD, with a name, a key and options."""
 
 COMMAND_BYTES_MAX: Final = 16 << 20
 """Maximum total size of a command's arguments. A larger command is a protocol error."""

@@ -70,6 +70,21 @@ async def test_pipelined_replies_match_redis(tmp_path: Path) -> None:
         assert replies == " ".join([*[reply for _, reply in EXCHANGES], "$3 end"])
 
 
+async def test_one_command_can_set_ten_thousand_fields(tmp_path: Path) -> None:
+    """The key is one more argument than an MSET of that size has. MSET itself keeps its limit."""
+    async with open_servers(tmp_path) as servers:
+
+        def use() -> None:
+            with servers.redis() as client:
+                assert client.hset("h", mapping=dict.fromkeys(range(10_000), 1)) == 10_000
+                with pytest.raises(redis.ResponseError, match=r"10,?000 keys"):
+                    client.mset(dict.fromkeys(range(10_001), 1))
+                with pytest.raises(redis.ResponseError, match=r"10,?000"):
+                    client.pipeline().mset(dict.fromkeys(range(10_001), 1)).execute()
+
+        await in_thread(use)
+
+
 async def test_hashes_through_client_libraries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers RESP3, cursors in and outside MULTI, the paths that bypass the table, and a cluster that is too old."""
     async with open_servers(tmp_path) as servers:
