@@ -279,7 +279,8 @@ class Permissions:
         Raises:
             PermissionDenied: the request is not allowed.
         """
-        rule, what = declaration_rule(type(request)), type(request).__name__
+        rule = declaration_rule(type(request))
+        what = "a read" if rule is not None and isinstance(request, Query) else type(request).__name__
         if isinstance(request, ScriptCall):
             if not request.scope:
                 self.check(WRITE_ALL, "a script without a list of buckets")

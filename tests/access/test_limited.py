@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from functools import partial
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from huton.kv.queries import ChangesQuery, EntriesQuery, TransactionQuery
 from huton.kv.turns import turn_lock_name
 from huton.replica.sessions.client import ClientSession
 from huton.replica.sessions.table import session_owner
-from tests.access.harness import OTHER, OWN, connect, http, log_in, open_secured, resp, secret
+from tests.access.harness import OTHER, OWN, connect, http, http_request, log_in, open_secured, resp, secret
 from tests.server.harness import in_thread, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -123,6 +124,27 @@ async def test_listings_omit_other_buckets(tmp_path: Path) -> None:
             assert await node.buckets() == [*metrics.keys] == [*metrics.evicted_keys] == [b"own"]
             _, _, changed = await node._backend.query(ChangesQuery(revision, 0, 100))
             assert changed == [(b"own", b"k")]
+
+
+async def test_the_key_browser_shows_only_the_credentials_buckets(tmp_path: Path) -> None:
+    """Elements are refused like other data, and a denied read is not described by the name of an internal class."""
+    async with open_secured(tmp_path) as servers:
+        for name in (OWN, OTHER):
+            await servers.node.bucket(name).as_set("k").add(b"member")
+
+        for path in ("/v1/browse?bucket={}&key=k", "/v1/buckets/{}/keys/k/elements"):
+            assert (await http(servers, secret("read-own"), "GET", path.format(OWN)))[0] == 200
+            assert (await http(servers, secret("read-own"), "GET", path.format(OTHER)))[0] == 403
+            assert (await http(servers, secret("monitor-own"), "GET", path.format(OWN)))[0] == 403
+        async with await servers.connect_http() as stream:
+            await stream.send_all(http_request(secret("read-own"), "GET", "/v1/browse"))
+            page = b""
+            while b"\n\n" not in page:
+                page += await read_until(stream, b"\r\n")
+        assert b'"entries":[{"key":"%b","keys":1}]' % b64encode(OWN.encode()) in page
+        async with connect(servers, "monitor") as node:
+            with pytest.raises(PermissionDenied, match="but a read needs the role read"):
+                await node.bucket(OWN).as_set("k").count()
 
 
 async def test_contended_transactions_work(tmp_path: Path) -> None:
