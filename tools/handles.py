@@ -46,6 +46,9 @@ def __getitem__(self, field: Key) -> V:
     if value is MISSING:
         raise KeyError(field)
     return value
+def __reversed__(self) -> Iterator[K]:
+    # Without this method, ``reversed`` would treat the dict as a sequence.
+    raise TypeError("a stored dict is not reversible: use reversed(list(...))")
 """,
     "Set": f"""{_LENGTH}
 def __contains__(self, member: V) -> bool:

@@ -381,6 +381,11 @@ def test_ranking_iterates_backward_over_a_range() -> None:
     assert result_of(ranking.members(3, 5, reverse=True)) == list(range(23, 11, -1))
 
 
+def test_a_dict_is_not_reversed_as_a_sequence() -> None:
+    with pytest.raises(TypeError, match="not reversible"):
+        reversed(Store().begin().as_dict("d"))
+
+
 def test_deque_iterator_reports_shifted_elements() -> None:
     queue = Store().bucket.as_deque("k")
     run_now(queue.extend(range(9)))
