@@ -3486,6 +3486,9 @@ class StoredDict(Handle[V, K], Generic[V, K]):
             raise KeyError(field)
         return value
 
+    def __reversed__(self) -> Iterator[K]:
+        raise TypeError("a stored dict is not reversible: use reversed(list(...))")
+
     def __setitem__(self, field: Key, value: V) -> None:
         self.set(field, value)
 

@@ -108,6 +108,9 @@ class DictView(Handle[V, K], Generic[V, K]):
             raise KeyError(field)
         return value
 
+    def __reversed__(self) -> Iterator[K]:
+        raise TypeError("a stored dict is not reversible: use reversed(list(...))")
+
 
 class TransactionDict(DictView[V, K]):
     """A ``StoredDict`` in a transaction. It also has the reads of ``DictView``.
