@@ -7,8 +7,8 @@ memory, so the workload runs in both tiers. ``huton.sim.checks.pops`` checks wha
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from huton.errors import OutcomeUnknown
 from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
 __all__ = ["ELEMENT", "POP_BUCKET", "PopClient", "PopLedger", "PopProcess", "make_pop_clients", "newest_state"]
-
-T = TypeVar("T")
 
 POP_BUCKET: Final = b"jobs"
 
@@ -80,11 +78,10 @@ class PopLedger:
 
 
 class PopProcess(SimBackend):
-    """The Redis server in one process of a member. It counts its requests to the replica.
+    """The Redis server in one process of a member.
 
     Attributes:
         blocked: the connections that are in a blocking command, in order of arrival.
-        started, finished: the number of requests that have started, and that have finished.
         unconfirmed: the pops that a broker has delivered, minus those that it has tried to confirm.
         has_lost_outcome: whether the outcome of one of its writes can never be known.
     """
@@ -92,7 +89,7 @@ class PopProcess(SimBackend):
     def __init__(self, world: BaseWorld, member: SimMember, ledger: PopLedger) -> None:
         super().__init__(world, member)
         self.blocked: dict[_Connection, None] = {}
-        self.started = self.finished = self._draws = 0
+        self._reads = self._draws = 0
         self.has_lost_outcome = False
         self._incarnation = member.incarnation
         self._ledger = ledger
@@ -118,20 +115,42 @@ class PopProcess(SimBackend):
             if not self.world.healed and self._random_bits(2) == 0:
                 raise OutcomeUnknown("the simulator has dropped this write")
         try:
-            return await self._count(super().submit(command))
+            return await super().submit(command)
         except OutcomeUnknown:
             self.has_lost_outcome = True
             raise
+        finally:
+            self.check_wakeups()
 
     async def confirm_read(self) -> None:
-        await self._count(super().confirm_read())
-
-    async def _count(self, request: Awaitable[T]) -> T:
-        self.started += 1
+        self._reads += 1
         try:
-            return await request
+            await super().confirm_read()
         finally:
-            self.finished += 1
+            self._reads -= 1
+            self.check_wakeups()
+
+    def check_wakeups(self) -> None:
+        """Check that no element is overlooked. A wake-up takes several events, but no time, so look twice."""
+
+        def look_again(before: list[tuple[bytes, bytes]]) -> None:
+            if self.member.paused_until < self.world.now - 1:
+                for key, _ in [item for item in self._overlooked() if item in before]:
+                    raise Violation("pop-wakeup", f"{self.member.name} has elements in {key!r}, but its clients wait")
+
+        def look() -> None:
+            if before := self._overlooked():
+                self.world.call_later(1, lambda: look_again(before))
+
+        self.world.call_later(1, look)
+
+    def _overlooked(self) -> list[tuple[bytes, bytes]]:
+        """Return the existing keys for which clients wait although none of them has a request, with their records."""
+        if self._reads or not self.is_alive:
+            return []
+        busy = [key for connection in self.blocked if connection.is_attempting for key in connection.keys]
+        keys = dict.fromkeys([key for connection in self.blocked for key in connection.keys if key not in busy])
+        return [(key, record) for key in keys if (record := get_record(self.state(), POP_BUCKET, key)) is not None]
 
 
 class _Connection:
@@ -141,6 +160,7 @@ class _Connection:
         keys: the keys that the last command waits for, if it is a blocking pop.
         deadline: when that command times out.
         replies: the replies that the client has received.
+        is_attempting: whether a write of this connection is in progress.
         is_done: whether the handler has returned.
     """
 
@@ -151,7 +171,7 @@ class _Connection:
         self.is_done = False
         self._process = process
         self._input = [b"".join([b"".join(encode(line.encode().split(), 2)) for line in commands])]
-        self._is_gone = self._is_attempting = False
+        self._is_gone = self.is_attempting = False
         self._attempted_at = -1
         self._disconnected: Callable[[], None] | None = None
 
@@ -184,11 +204,11 @@ class _Connection:
         decoded = decode_command(command if isinstance(command, bytes) else command())
         if self in self._process.blocked and isinstance(decoded, Call):
             self._check_attempt()
-        self._is_attempting = True
+        self.is_attempting = True
         try:
             return await self._process.submit(command)
         finally:
-            self._is_attempting, self._attempted_at = False, self._process.world.now
+            self.is_attempting, self._attempted_at = False, self._process.world.now
 
     def _check_attempt(self) -> None:
         """Check that there is an element to pop, and that no earlier client still waits for it."""
@@ -200,7 +220,7 @@ class _Connection:
             if other is self or now >= self.deadline:
                 return
             # A client needs a few events to rejoin the queue after an attempt.
-            is_idle = not other._is_attempting and max(other._attempted_at, process.member.paused_until) < now
+            is_idle = not other.is_attempting and max(other._attempted_at, process.member.paused_until) < now
             if is_idle and all(key in other.keys for key in found):
                 raise Violation("pop-order", f"{process.member.name} serves {found} to a client that arrived later")
 
@@ -249,8 +269,14 @@ class PopClient(LockClient):
 
     def __init__(self, world: BaseWorld, number: int, ledger: PopLedger) -> None:
         self.ledger = ledger
-        self._is_producer = number % 3 == 1
+        self._is_producer = number % 6 == 1
         super().__init__(world, number)
+
+    def _start_next(self, numbers: Sequence[int]) -> None:
+        # Most clients use the same member in each second, so that several of them wait in one queue.
+        shared = self._world.rng.numbers("pop-member", self._world.now // SECOND)[0]
+        is_shared = not self._is_producer and numbers[0] % 4 > 0
+        super()._start_next((shared, *numbers[1:]) if is_shared else numbers)
 
     async def _use_lock(self, member: SimMember, numbers: Sequence[int]) -> None:
         process = self.ledger.processes.get(member.name)
@@ -310,25 +336,18 @@ class PopClient(LockClient):
         world, member = self._world, process.member
         sleeper = ProcessSleeper(world, member)
         process.defer(lambda: start_coroutine(connection.serve(), lambda _: None), "clients")
-        overlooked: tuple[int, int] | None = None
         try:
             while not connection.is_done:
                 await sleeper.wake_at(sleeper.now() + POLL_NS)
                 if world.now >= world.ends_at and connection.keys:
                     connection.hang_up()
-                found = connection in process.blocked and _existing(process.state(), connection.keys)
-                if not found or process.started != process.finished:
-                    overlooked = None
-                elif overlooked is None or overlooked[0] != process.started or overlooked[1] <= member.paused_until:
-                    overlooked = process.started, world.now
-                elif world.now > overlooked[1]:
-                    raise Violation("pop-wakeup", f"{self.name} waits on the idle {member.name}, which has {found}")
+                process.check_wakeups()
         finally:
             connection.close()
 
 
 def make_pop_clients(world: BaseWorld) -> list[PopClient]:
-    """Return the clients of this workload. Every third one pushes, and the others pop."""
+    """Return the clients of this workload. Every sixth one pushes, and the others pop."""
     ledger = PopLedger()
     return [PopClient(world, number + 1, ledger) for number in range(world.options.workload.poppers)]
 
