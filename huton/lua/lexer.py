@@ -21,12 +21,13 @@ _KEYWORDS: Final = frozenset(
     b"while".split()
 )
 
+# No group is possessive, because Python before 3.11.5 matches such groups differently.
 _TOKEN: Final = re.compile(
-    rb"""(?P<space>(?:\s++|--(?!\[=*\[)[^\r\n]*+)++)
+    rb"""(?P<space>(?:\s+|--(?!\[=*\[)[^\r\n]*)+)
     |(?P<name>[A-Za-z_]\w*)
     |(?P<number>\.?\d[\d.]*(?:[eE][-+]?)?\w*)
     |(?P<long>(?:--)?\[(?P<level>=*)\[)
-    |(?P<quoted>"(?:[^"\\\r\n]++|\\\r\n|\\\n\r|\\.)*+(?P<double>")?|'(?:[^'\\\r\n]++|\\\r\n|\\\n\r|\\.)*+(?P<single>')?)
+    |(?P<quoted>"(?:[^"\\\r\n]+|\\\r\n|\\\n\r|\\.)*(?P<double>")?|'(?:[^'\\\r\n]+|\\\r\n|\\\n\r|\\.)*(?P<single>')?)
     |(?P<symbol>\.\.\.?|[=~<>]=|.)""",
     re.VERBOSE | re.DOTALL,
 )

@@ -39,7 +39,7 @@ _NUMBER: Final = re.compile(
 
 def parse_number(text: bytes) -> float | None:
     """Return the number that *text* denotes, as C's ``strtod`` reads it, or None."""
-    match = _NUMBER.fullmatch(text)
+    match = _NUMBER.fullmatch(text.partition(b"\0")[0])
     if match is None:
         return None
     if match[2] is None:

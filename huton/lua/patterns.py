@@ -96,15 +96,20 @@ class Matcher:
 
     def captures(self, whole: tuple[int, int] | None) -> list[Value]:
         """Return the captures of the latest match. If the pattern has none, return the span *whole*, if given."""
-        if self._unclosed:
+        if whole is None and not self._is_position:
+            return []
+        return [self.capture(number, whole or (0, 0)) for number in range(len(self._is_position) or 1)]
+
+    def capture(self, number: int, whole: tuple[int, int]) -> Value:
+        """Return one capture of the latest match, counted from 0. Without captures, the first is the span *whole*."""
+        if number >= len(self._is_position):
+            if number:
+                raise self._runtime.error("invalid capture index")
+            return self._slice(*whole)
+        if number in self._unclosed:
             raise self._runtime.error("unfinished capture")
-        if not self._is_position:
-            return [] if whole is None else [self._slice(*whole)]
-        marks = self._marks
-        return [
-            marks[2 * number] + 1.0 if is_position else self._slice(marks[2 * number], marks[2 * number + 1])
-            for number, is_position in enumerate(self._is_position)
-        ]
+        start, end = self._marks[2 * number : 2 * number + 2]
+        return start + 1.0 if self._is_position[number] else self._slice(start, end)
 
     def _slice(self, start: int, end: int) -> bytes:
         self._runtime.spend(4)

@@ -28,7 +28,7 @@ NEEDS_SPACE: Final = "needs-space"
 """The error ``code`` of a script that may only free space, and has tried another write."""
 
 COMMAND_FUEL: Final = 100
-"""The fuel for calling a command, apart from the records and elements that the command touches."""
+"""The fuel for a command, apart from the records and elements that it touches. A write costs twice as much."""
 
 _NOT_IN_SCRIPTS: Final = frozenset(
     b"AUTH CLIENT CONFIG DISCARD EVAL EVALSHA EVALSHA_RO EVAL_RO EXEC FLUSHALL HELLO INFO MULTI PSUBSCRIBE PUBSUB "
@@ -127,6 +127,8 @@ class ScriptRun:
             self._check_scope(name, words)
         if self._only_frees and not row.is_read_only and row.flags != DELETE:
             raise CommandFailed(NEEDS_SPACE, "the script may only remove data; nothing was written")
+        if not row.is_read_only:
+            self._environment.meter.spend(COMMAND_FUEL)
         if name in (b"KEYS", b"SCAN", b"FLUSHDB", b"MOVE", b"COPY"):
             self._environment.meter.spend(len(self._state.changes))  # Each scan of the state visits all changes.
         return run_command(self._environment, self._state, self._bucket, words)

@@ -44,7 +44,7 @@ def _tonumber(runtime: Runtime, value: Value, base: int | None) -> list[Value]:
     if not 2 <= base <= 36:
         raise BadArgument(2, "base out of range")
     runtime.spend(10 + len(text) // 4)
-    match = _DIGITS.fullmatch(text)
+    match = _DIGITS.fullmatch(text.partition(b"\0")[0])
     # Unlike C, Python would accept the prefixes 0b and 0o.
     if match is None or (base in (2, 8) and not match[1].lstrip(b"+-").isdigit()):
         return [None]

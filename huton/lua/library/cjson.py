@@ -6,6 +6,7 @@ Python's ``json`` is not used: it works on text instead of bytes, and its limits
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from math import isfinite
 from typing import Final
 
@@ -31,7 +32,7 @@ _TOKEN: Final = re.compile(
     |(?P<number>[-+]?(?i:0x[0-9a-f]+|\d++\.?\d*+(?:e[-+]?\d+)?|inf(?:inity)?|nan))|(?P<end>\Z)|(?P<invalid>))""",
     re.VERBOSE,
 )
-_STRING_REST: Final = re.compile(rb'(?:[^"\\\0]++|\\.)*+', re.DOTALL)
+_STRING_STOP: Final = re.compile(rb'["\0]|\\.|\Z', re.DOTALL)
 _LITERALS: Final = {b"true": True, b"false": False, b"null": NULL}
 _SYMBOLS: Final = {
     b"{": "T_OBJ_BEGIN",
@@ -112,7 +113,7 @@ def _decode(runtime: Runtime, *values: Value) -> list[Value]:
     if len(values) != 1:
         raise BadArgument(1, "expected 1 argument")
     text = convert_argument(runtime, "s", values[0], 1)
-    runtime.spend(10 + len(text) // 8)
+    runtime.spend(10 + len(text) // 4)
     decoder = _Decoder(runtime, text)
     value = decoder.value(1)
     decoder.expect("T_END", "the end")
@@ -187,12 +188,16 @@ class _Decoder:
             self._kind = "T_END" if group == "end" else "invalid token"
 
     def _read_string(self) -> None:
-        match = _STRING_REST.match(self._text, self._end)
-        assert match is not None
-        self._kind, self._end = "T_STRING", match.end() + 1
-        self._value = _ESCAPE.sub(self._unescape, match[0])
-        if self._kind == "T_STRING" and not self._text.startswith(b'"', match.end()):
-            self._kind, self._start = "unexpected end of string", match.end()
+        stop = next(match for match in self._string_stops() if not match[0].startswith(b"\\"))
+        body, self._kind, self._end = self._text[self._end : stop.start()], "T_STRING", stop.end()
+        self._value = _ESCAPE.sub(self._unescape, body)
+        if self._kind == "T_STRING" and stop[0] != b'"':
+            self._kind, self._start = "unexpected end of string", stop.start()
+
+    def _string_stops(self) -> Iterator[re.Match[bytes]]:
+        for match in _STRING_STOP.finditer(self._text, self._end):
+            self._runtime.spend(6)
+            yield match
 
     def _unescape(self, match: re.Match[bytes]) -> bytes:
         self._runtime.spend(12)

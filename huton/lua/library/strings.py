@@ -157,12 +157,12 @@ def _gsub(runtime: Runtime, text: bytes, pattern: bytes, replacement: Value, cou
 def _replace(runtime: Runtime, matcher: Matcher, text: bytes, span: tuple[int, int], replacement: Value) -> Value:
     """Return the string that replaces the match at *span*, or None to keep the match."""
     if type(replacement) is bytes:
+        runtime.allocate(len(replacement))
         return _expand(runtime, matcher, text, span, replacement) if b"%" in replacement else replacement
-    captures = matcher.captures(span)
     if type(replacement) is Table:
-        value = get_index(runtime, replacement, captures[0])
+        value = get_index(runtime, replacement, matcher.capture(0, span))
     else:
-        value = runtime.call_for_value(replacement, *captures)
+        value = runtime.call_for_value(replacement, *matcher.captures(span))
     new = to_string(runtime, value)
     if new is None and is_true(value):
         raise runtime.error(f"invalid replacement value (a {type_name(value)})")
@@ -172,16 +172,12 @@ def _replace(runtime: Runtime, matcher: Matcher, text: bytes, span: tuple[int, i
 def _expand(runtime: Runtime, matcher: Matcher, text: bytes, span: tuple[int, int], template: bytes) -> bytes:
     runtime.spend(10 + 3 * len(template))
     pieces = _REFERENCE.split(template)
-    captures: list[Value] = []
     for at in range(1, len(pieces), 2):
         if pieces[at] == b"0":
             runtime.allocate(span[1] - span[0])
             pieces[at] = text[span[0] : span[1]]
         elif pieces[at].isdigit():
-            captures = captures or matcher.captures(span)
-            if int(pieces[at]) > len(captures):
-                raise runtime.error("invalid capture index")
-            pieces[at] = to_string(runtime, captures[int(pieces[at]) - 1])
+            pieces[at] = to_string(runtime, matcher.capture(int(pieces[at]) - 1, span))
         else:
             pieces[at] = pieces[at] or b"\0"
     return join(runtime, pieces)
