@@ -64,6 +64,9 @@ class LimitOptions:
     # Publish and subscribe
     subscriber_bytes: int = _limit("QUEUED_BYTES_MAX", "replica.subscribers")
     batch_messages: int = _limit("BATCH_MESSAGES", "api.message_cursor")
+    # Scripts
+    entry_work: int = _limit("ENTRY_WORK_MAX", "kv.scripts.operation")
+    stored_scripts: int = _limit("QUEUE_SCRIPTS_MAX", "kv.scripts.store")
     # The replica
     maintenance_commands: int = _limit("COMMANDS_MAX", "replica.maintenance")
     replay_steps: int = _limit("STEPS_MAX", "replica.applier")

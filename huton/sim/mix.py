@@ -50,7 +50,7 @@ SHORT_API: Final = Rotation(
     5 * SECOND,
     (
         *("apps", "leases", "sessions", "apps", "leases", "floods", "sessions"),
-        *("limiters", "messages", "collections", "pops"),
+        *("limiters", "messages", "collections", "scripts", "pops"),
     ),
 )
 SHORT_REMOTE: Final = Rotation("wire", 5 * SECOND, ("remote-clients",))

@@ -133,6 +133,7 @@ class WorkloadOptions:
         cachers: the number of clients that write to a bucket with a size limit.
         collection_users: the number of clients that run commands on collections, such as hashes and lists.
         messengers: the number of clients that publish messages and subscribe to them.
+        scripters: the number of clients that run Lua scripts.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
@@ -154,6 +155,7 @@ class WorkloadOptions:
     cachers: int = count_field(0)
     collection_users: int = count_field(0)
     messengers: int = count_field(0)
+    scripters: int = count_field(0)
     watchers: int = count_field(0)
     silent: bool = False
     plain: bool = False

@@ -46,6 +46,7 @@ from huton.sim.workloads.membership import OperatorClient
 from huton.sim.workloads.messages import MessageClient
 from huton.sim.workloads.pops import make_pop_clients
 from huton.sim.workloads.process import SimWriteBackend
+from huton.sim.workloads.scripts import ScriptClient
 from huton.sim.workloads.value_types import CollectionClient
 from huton.sim.workloads.watch import WatchClient
 from huton.wire import PeerMessage
@@ -127,6 +128,7 @@ class World(BaseWorld):
             *[LockClient(self, number + 1) for number in range(self.options.workload.lockers)],
             *[LimiterClient(self, number + 1) for number in range(self.options.workload.limiters)],
             *make_pop_clients(self),
+            *[ScriptClient(self, number + 1) for number in range(self.options.workload.scripters)],
         ]
         self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
         self.cache_clients: Final = [CacheClient(self, number + 1) for number in range(self.options.workload.cachers)]

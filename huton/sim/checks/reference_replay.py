@@ -40,6 +40,7 @@ class ReferenceReplay:
         """Append *command* to the commands to replay."""
         # Copy the context, so that the replay does not share the member's recorded changes.
         copied = ApplyContext(context.index, context.cluster_time, context.revision, context.version)
+        copied.earlier_work = context.earlier_work
         self._commands.append((copied, command))
 
     def state_at(self, index: int) -> list[tuple[bytes, bytes]]:

@@ -81,6 +81,7 @@ GUARANTEES: Final[Mapping[str, str]] = {
     "stranger-heard": "A member never accepts messages from a non-member.",
     "program-reads": "A remote client reads its own writes, and never reads older data than it has already seen.",
     "messages": "A subscriber gets each message once and in order, or is told that some are missing.",
+    "scripts": "A script takes effect once. It keeps its writes after a Lua error, and loses them at a limit.",
     "replies": "Each reply to a Redis client belongs to the corresponding command.",
     "replies-kept": (
         "The server stops reading from a client that does not read its replies, so that buffers stay bounded."

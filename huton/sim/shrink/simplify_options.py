@@ -175,6 +175,7 @@ OPTIONAL_CLIENTS: Final = (
         ("workload", "lockers"),
         ("workload", "limiters"),
         ("workload", "poppers"),
+        ("workload", "scripters"),
         ("workload", "cachers"),
         ("workload", "messengers"),
         ("workload", "collection_users"),

@@ -1,0 +1,127 @@
+"""The script workload: clients count with Lua scripts that succeed, raise errors or exceed a limit.
+
+Each client has its own counter, so it knows which values a script may return. A difference is a violation with the name
+``scripts``. The general checks compare the members' results and states, which include random numbers from the scripts.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from huton.api.backend import submit
+from huton.errors import CommandFailed, NotUpgraded, RequestError
+from huton.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.kv.commands import TransactionCommand
+from huton.kv.replies import FailureReply, decode_reply
+from huton.kv.results import CallResult, TransactionResult
+from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
+from huton.kv.scripts.store import digest
+from huton.replica import Overtaken
+from huton.sim.violation import Violation
+from huton.sim.workloads.process import ProcessBackend, ProcessDied
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+
+__all__ = ["ScriptClient"]
+
+BUCKET: Final = b"scripts"
+
+COUNT: Final = b"local n = redis.call('INCR', KEYS[1]) redis.call('HSET', 'dice', KEYS[1], math.random(1e6)) "
+ENDINGS: Final = {
+    "returns": b"return n",
+    "raises": b"return redis.call('LPUSH', KEYS[1], n)",
+    "exceeds a limit": b"return pcall(string.rep, 'x', 2^40)",
+}
+"""How a script ends after it has counted. Only a script that exceeds a limit loses its writes."""
+
+LOADED_SCRIPT: Final = COUNT + ENDINGS["returns"]
+
+
+class ScriptClient:
+    """A client that runs one script at a time, on a random member.
+
+    Attributes:
+        name: e1, e2, ...
+        open: the number of the client's writes in progress.
+    """
+
+    def __init__(self, world: BaseWorld, number: int) -> None:
+        self.name: Final = f"e{number}"
+        self.open = 0
+        self._world = world
+        self._draws = 0
+        self._has_loaded = False
+        # The bounds on the counter. They differ after scripts whose outcome is unknown.
+        self._lowest = self._highest = 0
+        start_coroutine(self._run_forever(), lambda _: None)
+
+    def _draw(self, bound: int) -> int:
+        self._draws += 1
+        return self._world.rng.between(0, bound - 1, "scripts", self.name, self._draws)
+
+    async def _pause(self) -> None:
+        delay_ns = 1 + self._draw(self._world.options.workload.think_ns + 1)
+        await CallbackFuture[None](lambda resume: self._world.call_later(delay_ns, lambda: resume(None)))
+
+    async def _run_forever(self) -> None:
+        world = self._world
+        while True:
+            await self._pause()
+            names, called_at = world.serving_members(), world.now
+            if called_at >= world.ends_at:
+                return
+            self.open += 1
+            try:
+                await self._act(ProcessBackend(world, world.members[names[self._draw(len(names))]], self.name))
+            except (ProcessDied, NotUpgraded, Overtaken):
+                pass
+            except RequestError as error:
+                world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)
+            self.open -= 1
+
+    async def _act(self, backend: ProcessBackend) -> None:
+        if not self._has_loaded:
+            await self._submit(backend, b"SCRIPT", b"LOAD", LOADED_SCRIPT)
+            self._has_loaded = True
+            return
+        ending = list(ENDINGS)[self._draw(len(ENDINGS))]
+        # A new text for each EVAL fills the store, which must keep the loaded script nevertheless.
+        words = b"EVAL", b"%b%b -- %d" % (COUNT, ENDINGS[ending], self._draws)
+        if self._draw(3) == 0:
+            ending, words = "returns", (b"EVALSHA", digest(LOADED_SCRIPT))
+        counts = ending != "exceeds a limit"
+        self._highest += counts
+        try:
+            reply = await self._submit(backend, *words, b"1", self.name.encode())
+        except Overtaken:
+            self._highest -= counts
+            raise
+        self._lowest += counts
+        if ending == "returns":
+            is_valid = isinstance(reply, int) and self._lowest <= reply <= self._highest
+        else:
+            is_valid = isinstance(reply, FailureReply) and reply != NO_SCRIPT if counts else reply is None
+        if not is_valid:
+            raise Violation(
+                "scripts",
+                f"a script of {self.name} that {ending} replied {reply!r}; "
+                f"the counter must be from {self._lowest} to {self._highest}",
+            )
+        if ending == "returns":
+            self._lowest = reply
+
+    async def _submit(self, backend: ProcessBackend, *words: bytes) -> Any:
+        """Run a command alone or in a transaction. Return its reply, or None if the command has failed."""
+        # The seed and the time make the command unique, as the checks require.
+        call = ScriptCall(BUCKET, words, unix_time=self._draws, seed=int(self.name[1:]))
+        result: object
+        try:
+            if self._draw(2):
+                result = await submit(backend, call, CallResult)
+            else:
+                transaction = TransactionCommand((), (call,), continue_on_error=True)
+                result = (await submit(backend, transaction, TransactionResult)).results[0]
+        except CommandFailed:
+            return None
+        return decode_reply(result.reply) if isinstance(result, CallResult) else None
