@@ -128,7 +128,6 @@ class World(BaseWorld):
             *[LockClient(self, number + 1) for number in range(self.options.workload.lockers)],
             *[LimiterClient(self, number + 1) for number in range(self.options.workload.limiters)],
             *make_pop_clients(self),
-            *[ScriptClient(self, number + 1) for number in range(self.options.workload.scripters)],
         ]
         self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
         self.cache_clients: Final = [CacheClient(self, number + 1) for number in range(self.options.workload.cachers)]
@@ -137,6 +136,9 @@ class World(BaseWorld):
         ]
         self.message_clients: Final = [
             MessageClient(self, number + 1) for number in range(self.options.workload.messengers)
+        ]
+        self.script_clients: Final = [
+            ScriptClient(self, number + 1) for number in range(self.options.workload.scripters)
         ]
         self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]
@@ -149,6 +151,7 @@ class World(BaseWorld):
                 *self.cache_clients,
                 *self.collection_clients,
                 *self.message_clients,
+                *self.script_clients,
                 *self.watch_clients,
                 *self.operators,
             ]
@@ -287,7 +290,9 @@ class World(BaseWorld):
 
     def open_operations(self) -> int:
         clients = (*self.clients, *self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators)
-        return sum(client.open for client in (*clients, *self.message_clients, *self.cache_clients))
+        return sum(
+            client.open for client in (*clients, *self.message_clients, *self.script_clients, *self.cache_clients)
+        )
 
 
 def collect_history(world: World) -> list[Operation]:

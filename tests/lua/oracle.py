@@ -69,6 +69,8 @@ def lua_differences(kind: str, seeds: range) -> Iterator[str]:
         ]
     for seed, source, expected in zip(seeds, sources, run_in_lua(sources, execute=kind != "syntax"), strict=True):
         found = run_here(source, execute=kind != "syntax")
+        if b"nesting of [[...]] is deprecated" in expected:
+            continue  # Later versions of Lua allow this again.
         if kind == "syntax":
             # Only compare whether the source is valid, and the line of the error: the wording differs in rare cases.
             found, expected = (text.split(b":")[:2] for text in (found, expected))

@@ -78,6 +78,7 @@ class WatchCompleteness(Check):
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         if self._enabled and (not self._commands or context.revision > self._commands[-1][0].revision):
             copied = ApplyContext(context.index, context.cluster_time, context.revision, context.version)
+            copied.earlier_work = context.earlier_work
             self._commands.append((copied, command))
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:

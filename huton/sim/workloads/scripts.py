@@ -13,7 +13,7 @@ from huton.errors import CommandFailed, NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.commands import TransactionCommand
 from huton.kv.replies import FailureReply, decode_reply
-from huton.kv.results import CallResult, TransactionResult
+from huton.kv.results import RESULT_TOO_LONG, CallResult, TransactionResult
 from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
 from huton.kv.scripts.store import digest
 from huton.replica import Overtaken
@@ -122,6 +122,8 @@ class ScriptClient:
             else:
                 transaction = TransactionCommand((), (call,), continue_on_error=True)
                 result = (await submit(backend, transaction, TransactionResult)).results[0]
-        except CommandFailed:
+        except CommandFailed as error:
+            if error.code == RESULT_TOO_LONG:  # A run can lower that limit to less than an error message.
+                raise Overtaken("nothing was written") from None
             return None
         return decode_reply(result.reply) if isinstance(result, CallResult) else None

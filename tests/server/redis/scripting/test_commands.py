@@ -9,6 +9,7 @@ import redis
 import trio
 
 from huton.kv.scripts import operation
+from tests.access.harness import open_secured, resp
 from tests.server.harness import in_thread, open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -60,3 +61,18 @@ async def test_scripts_that_do_not_fit_into_an_entry_run_once_in_a_later_one(
                 nursery.start_soon(send, stream, key)
         for stream in streams:
             await stream.aclose()
+
+
+async def test_scripts_have_the_role_and_the_buckets_of_their_credential(tmp_path: Path) -> None:
+    leave, stay = (f"EVAL \"return redis.pcall('SELECT', '{name}')\" 0" for name in ("0", "own"))
+    async with open_secured(tmp_path) as servers:
+
+        async def words(user: str, *commands: str) -> str:
+            return " ".join(line.split()[0].decode() for line in await resp(servers, user, "SELECT own", *commands))
+
+        assert await words("write-own", leave, stay, "SCRIPT FLUSH") == "+OK -NOPERM +OK -NOPERM"
+        assert await words("write-own", "MULTI", leave, stay, "EXEC") == "+OK +OK +QUEUED +QUEUED *2 -NOPERM +OK"
+        assert await words("read-own", stay, "SCRIPT LOAD x") == "+OK -NOPERM -NOPERM"
+        assert (
+            await words("read-own", *[text.replace("EVAL", "EVAL_RO") for text in (leave, stay)]) == "+OK -NOPERM +OK"
+        )
