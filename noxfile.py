@@ -420,6 +420,13 @@ def redis_differential(session: nox.Session) -> None:
     session.run("python", "-m", "tests.conformance.differential", *session.posargs)
 
 
+@nox.session
+def lua(session: nox.Session) -> None:
+    """Compare random scripts with lua5.1, and with the Redis 7.2 that ``REDIS_SERVER`` names."""
+    session.install("-e", ".", "redis", "pytest", "hypothesis")
+    session.run("python", "-m", "tests.lua.oracle", *session.posargs)
+
+
 @nox.session(name="redis-suite")
 def redis_suite(session: nox.Session) -> None:
     """Run Redis' own tests of collections and pub/sub. Pass a source tree of Redis 7.2, or set ``REDIS_SOURCE``."""
