@@ -108,10 +108,12 @@ VALID_ARGUMENTS: dict[str, object] = {
     "channel": "c",
     "default": b"1",
     "field": "k",
+    "fields": ["k"],
     "high": 1,
     "index": 0,
     "low": 0,
     "member": b"1",
+    "members": [b"1"],
     "n_bytes": None,
     "score": 1,
     "scores": {b"1": 1},
@@ -217,6 +219,8 @@ def call(node: huton.sync.Node, kind: str, method: str, odd: dict[str, object]) 
         name = parameter.name
         if parameter.kind is parameter.VAR_POSITIONAL:
             args.append(odd.get(name, "k"))
+        elif parameter.kind is parameter.VAR_KEYWORD:
+            kwargs |= {"k": odd[name]} if name in odd else {}
         elif parameter.kind is not parameter.KEYWORD_ONLY:
             args.append(
                 odd.get(name, VALID_ARGUMENTS[name] if parameter.default is parameter.empty else parameter.default)
