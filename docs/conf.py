@@ -13,18 +13,18 @@ from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
 SECTIONS = {
-    "Tutorials": "tutorial tutorial-cluster testing",
-    "How-to guides": "buckets runtimes workers"
-    " django fastapi flask diskcache processes remote-clients collections transactions locks watch expiry"
-    " rate-limits memoize"
-    " redis-libraries import-export project testing-elsewhere ../examples/README",
-    "Operations": "operating deploying membership backup disaster-recovery upgrading security monitoring"
-    " troubleshooting scaling",
-    "Reference": "reference reference-testing cli metrics redis http limits formats raft-reference glossary"
+    "Tutorials": "tutorial tutorial-cluster testing testing-web-apps ../examples/README",
+    "How-to guides": "buckets runtimes workers django fastapi flask diskcache processes remote-clients collections"
+    " transactions locks rate-limits blocking-pops scripting pubsub watch expiry caching memoize"
+    " redis-libraries import-export project testing-elsewhere",
+    "Operations": "operating command-line deploying membership backup disaster-recovery upgrading security monitoring"
+    " scaling troubleshooting",
+    "Reference": "reference reference-testing cli redis http metrics limits formats raft-reference glossary"
     " ../CHANGELOG README",
-    "Explanation": "guarantees architecture decisions raft disk direct-reads driver members verification"
-    " ../specs/README exhaustive-search performance",
-    "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-workloads simulator-inside ../SECURITY",
+    "Explanation": "guarantees architecture decisions raft direct-reads disk driver members verification performance"
+    " ../specs/README",
+    "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-workloads simulator-inside"
+    " exhaustive-search ../SECURITY",
 }
 """The table of contents: the pages of each section, relative to ``docs/``. A page that is not listed is an error."""
 

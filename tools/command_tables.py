@@ -74,7 +74,7 @@ def allowed_on_full_disk(command: type[LogCommand]) -> str:
     return "yes" if command.frees_space is True else "if it only frees space"
 
 
-def describe(kind: inspect.Type) -> str:
+def describe(kind: inspect.Type) -> str:  # noqa: PLR0911  # one case for each kind of type
     """Return the name of a field's MessagePack type."""
     match kind:
         case inspect.LiteralType(values):

@@ -154,7 +154,7 @@ def export(
             lines = json_lines(expand_collections(patient, bucket, pairs, warn), encoding=encoding)
         else:
             delimiter = delimiter or ("\t" if format == "tsv" else ",")
-            if _may_have_collections(patient, bucket):
+            if _has_collections(patient, bucket, os.fsencode(prefix)):
                 pairs, header = expand_collections(patient, bucket, pairs, warn), COLLECTIONS_HEADER
             else:  # A collection can only be one that was written during the export.
                 pairs, header = (pair for pair in pairs if not isinstance(pair, CollectionPair)), HEADER
@@ -171,9 +171,12 @@ def _probe(client: NodeClient, bucket: str) -> None:
         client.get(bucket, PROBE_KEY)
 
 
-def _may_have_collections(client: NodeClient, bucket: str) -> bool:
+def _has_collections(client: NodeClient, bucket: str, prefix: bytes) -> bool:
+    """Return whether the export needs the columns for collections. In a cluster that uses any, this scans the keys."""
     try:
-        return client.may_have_collections(bucket)
+        return client.may_have_collections(bucket) and any(
+            isinstance(pair, CollectionPair) for pair in client.scan(bucket, prefix)
+        )
     except NotUpgraded:
         return False
 

@@ -131,3 +131,11 @@ def test_a_change_between_pages_is_reported(agent: AgentProcess) -> None:
     next(rows)
     client.lpop("list")
     assert (len(list(rows)), len(warnings)) == (999, 1)
+
+
+def test_an_export_of_strings_has_no_columns_for_collections(agent: AgentProcess) -> None:
+    client = connect(agent, 14)
+    client.hset("hash", "field", "value")
+    client.set("text", "value")
+    exported = run(agent, "export", "--bucket", 14, "text").stdout
+    assert exported == "key,value,ttl,key_base64,value_base64\ntext,value,,,\n"

@@ -193,9 +193,7 @@ def _contrast(found: str, expected: str) -> str:
 def run_seed(huton: Connection, redis: Connection, seed: int, commands: int) -> Iterator[str]:
     """Run about this many *commands* from *seed*, then compare the stored values. Yield each difference."""
     # Seeds alternate between the protocols. Collections of 300 elements have several pages, and other Redis encodings.
-    generator = CommandGenerator(
-        Random(seed).randrange, GROUPS, (6, 20, 300)[seed % 3]
-    )
+    generator = CommandGenerator(Random(seed).randrange, GROUPS, (6, 20, 300)[seed % 3])
     for connection in (huton, redis):
         connection.send((b"HELLO", b"%d" % (2 + seed % 2)), (b"FLUSHDB",))
     while commands > 0:
