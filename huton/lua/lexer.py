@@ -53,7 +53,7 @@ class Token(NamedTuple):
 
 
 def tokenize(source: bytes) -> Iterator[Token]:
-    """Yield the tokens of *source*, and then ``END`` for ever.
+    """Yield the tokens of *source*, and then ``END`` forever.
 
     Raises:
         LuaSyntaxError: a string, a comment or a number is malformed.

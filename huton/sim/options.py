@@ -290,7 +290,7 @@ class Options:
         """Return how long a follower waits without hearing from its leader before it starts an election.
 
         The wait is normally the fraction ``patience`` of the election timeout. If *build_version* is
-        ``FAST_FAILOVER_SINCE - 1``, the follower simulates an older huton release, and waits for a full election
+        ``FAST_FAILOVER_SINCE - 1``, the follower simulates an older release, and waits for a full election
         timeout.
         """
         return round((1 if build_version == FAST_FAILOVER_SINCE - 1 else self.patience) * self.election_timeout_ns)

@@ -122,7 +122,11 @@ def read_schedule(text: str) -> Schedule:
         ScheduleError: the schedule is invalid. The message names the line.
     """
     numbered = enumerate(text.split("\n"), start=1)
-    lines = [(number, line) for number, line in numbered if line.strip() and not line.lstrip().startswith(("#", "//"))]
+    lines = [
+        (number, record)
+        for number, record in numbered
+        if record.strip() and not record.lstrip().startswith(("#", "//"))
+    ]
     if not lines:
         raise ScheduleError("empty")
     number = lines[0][0]
@@ -133,18 +137,18 @@ def read_schedule(text: str) -> Schedule:
         calls: list[ScriptedCall] = []
         deliveries: list[Delivery] = []
         for number, content in lines[1:]:  # noqa: B007  # the error handlers below use `number`
-            line = _parse_object(content)
-            if "client" in line:
+            record = _parse_object(content)
+            if "client" in record:
                 if schedule.calls is None:
                     raise ScheduleError("client operations require the option `scripted` in the schedule's first line")
-                calls.append(call_from_json(line, schedule.options))
+                calls.append(call_from_json(record, schedule.options))
                 if calls[-1].is_remote and not schedule.all_scripted:
                     raise ScheduleError('operations of Redis and remote clients require `scripted` to be "all"')
                 continue
-            if "message" in line:
-                deliveries.append(delivery_from_json(line, schedule.options))
+            if "message" in record:
+                deliveries.append(delivery_from_json(record, schedule.options))
                 continue
-            fault = _fault_from_json(line, members)
+            fault = _fault_from_json(record, members)
             if fault.id in faults:
                 raise ScheduleError(f"duplicate fault id {fault.id!r}")
             faults[fault.id] = fault
@@ -168,8 +172,8 @@ def change_schedule(schedule: Schedule, *, without: Iterable[str] = (), changes:
         ScheduleError: a fault does not exist, or a change is invalid.
     """
     lines = [json.loads(line) for line in write_schedule(schedule).splitlines()]
-    header, faults = lines[0], {line["id"]: line for line in lines[1:] if "id" in line}
-    script = [line for line in lines[1:] if "id" not in line]
+    header, faults = lines[0], {record["id"]: record for record in lines[1:] if "id" in record}
+    script = [record for record in lines[1:] if "id" not in record]
     for id in without:
         if faults.pop(id, None) is None:
             raise ScheduleError(f"no fault has the id {id!r}")
@@ -218,11 +222,11 @@ def _reject_constant(name: str) -> None:
     raise ScheduleError(f"expected a finite number, got {name}")
 
 
-def _header_from_json(line: dict[str, Any]) -> Schedule:
-    if line["v"] != SCHEDULE_VERSION:
-        raise ScheduleError(f"expected schedule version {SCHEDULE_VERSION}, got {line['v']!r}")
-    rest = {key: value for key, value in line.items() if key not in HEADER_KEYS}
-    seed = coerce_int(line["seed"])
+def _header_from_json(record: dict[str, Any]) -> Schedule:
+    if record["v"] != SCHEDULE_VERSION:
+        raise ScheduleError(f"expected schedule version {SCHEDULE_VERSION}, got {record['v']!r}")
+    rest = {key: value for key, value in record.items() if key not in HEADER_KEYS}
+    seed = coerce_int(record["seed"])
     if type(seed) is not int:
         raise ScheduleError(f"seed must be an integer, got {seed!r}")
     options = options_from_json(Options, rest)
@@ -234,10 +238,10 @@ def _header_from_json(line: dict[str, Any]) -> Schedule:
     return Schedule(
         seed=seed,
         options=options,
-        profile=str(line.get("profile", "")),
-        found=str(line.get("found", "")),
-        calls=() if line.get("scripted") else None,
-        all_scripted=line.get("scripted") == "all",
+        profile=str(record.get("profile", "")),
+        found=str(record.get("found", "")),
+        calls=() if record.get("scripted") else None,
+        all_scripted=record.get("scripted") == "all",
     )
 
 
@@ -271,24 +275,24 @@ def _fault_to_json(fault: Fault) -> dict[str, Any]:
     return line
 
 
-def _fault_from_json(line: dict[str, Any], members: tuple[str, ...]) -> Fault:
-    unknown = sorted(line.keys() - {"when", "until", *FAULT_KEY_TYPES, *DURATION_FIELDS})
+def _fault_from_json(record: dict[str, Any], members: tuple[str, ...]) -> Fault:
+    unknown = sorted(record.keys() - {"when", "until", *FAULT_KEY_TYPES, *DURATION_FIELDS})
     if unknown:
         raise ScheduleError(f"unknown key {unknown[0]!r}")
     for key, kind in FAULT_KEY_TYPES.items():
-        if key in line and not isinstance(line[key], kind):
-            raise ScheduleError(f"invalid value {line[key]!r} for {key!r}")
-    if not all(isinstance(group, list) for group in line.get("groups", ())):
+        if key in record and not isinstance(record[key], kind):
+            raise ScheduleError(f"invalid value {record[key]!r} for {key!r}")
+    if not all(isinstance(group, list) for group in record.get("groups", ())):
         raise ScheduleError("`groups` must be a list of lists of names")
     fault = Fault(
-        id=line["id"],
-        do=line["do"],
-        when=options_from_json(Trigger, line["when"]) if "when" in line else None,
-        until=options_from_json(Trigger, line["until"]) if "until" in line else None,
-        node=line.get("node"),
-        groups=tuple(tuple(group) for group in line.get("groups", ())),
-        amount=float(line.get("amount", 0)),
-        **{name: parse_duration(line[key]) for key, name in DURATION_FIELDS.items() if key in line},
+        id=record["id"],
+        do=record["do"],
+        when=options_from_json(Trigger, record["when"]) if "when" in record else None,
+        until=options_from_json(Trigger, record["until"]) if "until" in record else None,
+        node=record.get("node"),
+        groups=tuple(tuple(group) for group in record.get("groups", ())),
+        amount=float(record.get("amount", 0)),
+        **{name: parse_duration(record[key]) for key, name in DURATION_FIELDS.items() if key in record},
     )
     if problem := validate_fault(fault):
         raise ScheduleError(problem)

@@ -151,7 +151,7 @@ class DataDirectory:
             ) from None
 
     def _inherit_access(self) -> None:
-        """Copy the data directory's owner and permissions to its files, including those from older huton versions."""
+        """Copy the data directory's owner and permissions to its files, including those from older releases."""
         for part in self.path.iterdir():
             if CONTENT_NAMES.fullmatch(part.name) or part.name in (FORMAT_FILE, PREVIOUS_DIRECTORY):
                 inherit_access_recursively(part)

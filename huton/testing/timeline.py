@@ -65,10 +65,10 @@ def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
 
     If *log* has a ``Recording``, the rows also show which unanswered writes were applied, and which keys expired.
     """
-    recording, fates = log.recording, None
+    recording, commit_notes = log.recording, None
     rows: list[TimelineRow] = []
     if recording is not None:
-        fates = {
+        commit_notes = {
             recording.requests[number]: _describe_commit(commit.at, log.outcomes.get((commit.session, commit.sequence)))
             for number, commit in find_commits(recording).items()
         }
@@ -77,7 +77,9 @@ def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
     for at, kind, actor, detail in log.entries:
         if isinstance(detail, Call):
             if kind == "call" or detail in split_calls:
-                rows.append(_call_row(at, detail, fates, is_start=kind == "call", is_split=detail in split_calls))
+                rows.append(
+                    _call_row(at, detail, commit_notes, is_start=kind == "call", is_split=detail in split_calls)
+                )
         elif isinstance(detail, Fault):
             rows += _fault_rows(at, detail, log, end_ns)
         elif kind in ("crashed", "restarted"):
@@ -108,7 +110,7 @@ def _split_calls(log: ProgramEventLog) -> set[Call]:
 
 
 def _call_row(
-    at: int, call: Call, fates: dict[RecordedRequest, str] | None, *, is_start: bool, is_split: bool
+    at: int, call: Call, commit_notes: dict[RecordedRequest, str] | None, *, is_start: bool, is_split: bool
 ) -> TimelineRow:
     row = TimelineRow(at, "call", call.text, call.actor, call.member, call.stack)
     if call.outcome is None:
@@ -123,8 +125,8 @@ def _call_row(
     row.remarks += call.remarks
     if call.request_errors and not any(name in row.outcome for name in call.request_errors):
         row.remarks.append(f"huton retried after {', '.join(dict.fromkeys(call.request_errors))}")
-    if fates is not None and _missed_reply(call):
-        row.remarks.append(fates.get(call.writes[-1], "the write was NOT applied before the run ended"))
+    if commit_notes is not None and _missed_reply(call):
+        row.remarks.append(commit_notes.get(call.writes[-1], "the write was NOT applied before the run ended"))
     if call.is_disturbed or call.remarks:
         row.kind = "problem"
     return row

@@ -61,7 +61,7 @@ def filler(size: int, tag: int = 0) -> dict[bytes, bytes]:
 
 @scenario
 def deposed_leader(stage: Stage) -> None:
-    """Two voters join, and elect another leader while the first node's event loop stands still."""
+    """Two voters join, and elect another leader while the first node's event loop is stalled."""
     stage.allow_members()
     node, worker = start_node_and_worker(stage)
     second = stage.member("n2")

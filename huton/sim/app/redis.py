@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 __all__ = ["REDIS_COMMANDS", "RedisCall", "comparable", "draw_redis_calls", "execute_redis"]
 
 UNIX_TIME_NS: Final = 1_700_000_000 * SECOND
-"""The server's wall clock, which stands still."""
+"""The server's wall clock, which does not advance."""
 
 Model = Callable[[BucketModel], object]
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 __all__ = ["RemoteWriter"]
 
-PATIENCE_NS: Final = (2 * MS, 10 * MS, 40 * MS, 300 * MS, SECOND, 1_500 * MS)
+REPLY_TIMEOUTS_NS: Final = (2 * MS, 10 * MS, 40 * MS, 300 * MS, SECOND, 1_500 * MS)
 """How long the client waits for a reply before it retries at another member."""
 
 DELAYS_NS: Final = (0, 0, 0, 0, 0, 20 * MS, 700 * MS, 2_500 * MS)
@@ -65,7 +65,7 @@ class RemoteWriter:
                     finish(OutcomeUnknown("the call was cancelled"))
                     return
                 self._connect(draw, world.members[draw.choice(world.serving_members())])
-                world.call_later(draw.choice(PATIENCE_NS), retry)
+                world.call_later(draw.choice(REPLY_TIMEOUTS_NS), retry)
 
             if draw.below(8) == 0:
                 self._restart(clean=draw.below(2) == 0)
@@ -74,7 +74,7 @@ class RemoteWriter:
             calls = self._calls
             id = calls.write(world.now, command, finish)
             self._flush()
-            world.call_later(draw.choice(PATIENCE_NS), retry)
+            world.call_later(draw.choice(REPLY_TIMEOUTS_NS), retry)
 
         return CallbackFuture(start)
 

@@ -104,8 +104,8 @@ class SemaphoreModel:
         """Return the permit that is held with the fencing token *fence*, if any."""
         return {holder.fence: holder for holder in self.holders}.get(fence)
 
-    def _count_free(self, newcomers: list[AcquirePermit]) -> int:
-        requests = [holder.request for holder in self.holders] + self.queue + newcomers
+    def _count_free(self, new_requests: list[AcquirePermit]) -> int:
+        requests = [holder.request for holder in self.holders] + self.queue + new_requests
         return min([request.permits for request in requests], default=1) - len(self.holders)
 
     def _have_missed_turn(self, waiters: list[AcquirePermit]) -> bool:

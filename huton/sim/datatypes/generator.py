@@ -21,7 +21,7 @@ T = TypeVar("T")
 BUCKETS: Final = (b"types1", b"types2")
 
 UNIX_TIME_NS: Final = 1_700_000_000 * 10**9
-"""The wall clock that commands such as EXPIREAT refer to. It stands still."""
+"""The wall clock that commands such as EXPIREAT refer to. It does not advance."""
 
 JUNK: Final = b"?!"
 """An invalid argument. The generator puts it only where the command must fail."""

@@ -53,7 +53,7 @@ POPS: Final = (
 """The blocking commands, each with the keys that it waits for."""
 
 TIMEOUTS_NS: Final = (0, 5 * MS, 30 * MS, 200 * MS, SECOND)
-PATIENCE_NS: Final = (3 * MS, 20 * MS, 200 * MS, SECOND)
+HANG_UP_DELAYS_NS: Final = (3 * MS, 20 * MS, 200 * MS, SECOND)
 """A client that hangs up does so after a random part of one of these times."""
 
 POLL_NS: Final = 25 * MS
@@ -305,7 +305,7 @@ class PopClient(LockClient):
 
     async def _pop(self, process: PopProcess, numbers: Sequence[int]) -> None:
         world, called_at = self._world, self._world.now
-        choice, timeout, leaves, patience, plain = numbers[:5]
+        choice, timeout, leaves, delay_part, plain = numbers[:5]
         (template, names), timeout_ns = POPS[choice % len(POPS)], TIMEOUTS_NS[timeout % len(TIMEOUTS_NS)]
         keys = names.encode().split()
         if process.server.is_broker and plain % 6 == 0:
@@ -313,7 +313,7 @@ class PopClient(LockClient):
         deadline = called_at + timeout_ns if timeout_ns else 1 << 62
         connection = _Connection(process, [template.format(timeout=timeout_ns / SECOND)], keys, deadline)
         if leaves % 3 == 0 or not timeout_ns:
-            world.call_later(PATIENCE_NS[leaves // 3 % 4] * patience // UINT32_RANGE, connection.hang_up)
+            world.call_later(HANG_UP_DELAYS_NS[leaves // 3 % 4] * delay_part // UINT32_RANGE, connection.hang_up)
         at_deadline: list[tuple[bytes, int]] = []
         if timeout_ns:
             world.call_later(timeout_ns - 1, lambda: at_deadline.extend(_existing(newest_state(world), keys)))
