@@ -9,8 +9,9 @@ import attrs
 
 from huton.kv.command_table import Words, arity_error
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX
-from huton.kv.patterns import GlobPattern, compile_pattern
+from huton.kv.patterns import GlobPattern, MeteredPattern, compile_pattern
 from huton.kv.replies import command_error
+from huton.kv.work import WorkMeter
 
 __all__ = [
     "NOT_AN_INTEGER",
@@ -124,7 +125,7 @@ class ScanOptions:
         type: the lower-case argument of the TYPE option, if any.
     """
 
-    pattern: GlobPattern
+    pattern: GlobPattern | MeteredPattern
     count: int
     type: bytes | None
 
@@ -133,8 +134,11 @@ class ScanOptions:
         return self.type in (None, type.encode()) and self.pattern.matches(key)
 
 
-def parse_scan_options(options: Words, *, allows_type: bool = False) -> ScanOptions:
-    """Parse the words that follow the cursor of a scan command, or raise ``CommandFailed``."""
+def parse_scan_options(options: Words, meter: WorkMeter | None = None, *, allows_type: bool = False) -> ScanOptions:
+    """Parse the words that follow the cursor of a scan command, or raise ``CommandFailed``.
+
+    If there is a *meter*, it counts the work of the pattern.
+    """
     pattern, count, type = b"*", SCAN_COUNT_DEFAULT, None
     for position in range(0, len(options), 2):
         name = options[position].upper() if position + 1 < len(options) else b""
@@ -151,4 +155,5 @@ def parse_scan_options(options: Words, *, allows_type: bool = False) -> ScanOpti
     if not allows_type and len(pattern) > KEY_BYTES_MAX:
         # ``compile_pattern`` assumes that no longer text exists, but an element may be longer than a key.
         raise command_error(f"expected a pattern of at most {KEY_BYTES_MAX} bytes, got {len(pattern)}")
-    return ScanOptions(compile_pattern(pattern), min(count, SCAN_COUNT_MAX), type)
+    compiled = compile_pattern(pattern) if meter is None else MeteredPattern(pattern, meter)
+    return ScanOptions(compiled, min(count, SCAN_COUNT_MAX), type)

@@ -15,8 +15,13 @@ from typing import Final
 import attrs
 
 from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.work import WorkMeter
 
-__all__ = ["GlobPattern", "compile_pattern"]
+__all__ = ["GlobPattern", "MeteredPattern", "compile_pattern"]
+
+COMPILE_WORK_PER_BYTE: Final = 50
+COMPARISONS_PER_UNIT: Final = 32
+"""The units of work for each byte of a pattern, and the byte comparisons that a search makes for one unit."""
 
 _ANY_BYTE: Final = b"[\\x00-\\xff]"
 
@@ -28,6 +33,8 @@ class GlobPattern:
     Attributes:
         prefix: the literal prefix of every match.
         exact: whether ``prefix`` is the only match.
+        search_count: the number of parts between two stars. A match has to search for each one.
+        search_width: the most comparisons that those searches make for each byte of a key.
     """
 
     prefix: bytes
@@ -37,6 +44,8 @@ class GlobPattern:
     # forever.
     _pieces: tuple[re.Pattern[bytes], ...]
     _lengths: tuple[int, ...]
+    search_count: int = 0
+    search_width: int = 0
 
     def matches(self, key: bytes) -> bool:
         """Return whether the whole of *key* matches."""
@@ -90,7 +99,35 @@ def compile_pattern(pattern: bytes) -> GlobPattern:
         literal_so_far,
         tuple(re.compile(b"".join(atoms)) for atoms in pieces),
         tuple(len(atoms) for atoms in pieces),
+        len(pieces[1:-1]),
+        max([_search_width(atoms) for atoms in pieces[1:-1]], default=0),
     )
+
+
+def _search_width(atoms: list[bytes]) -> int:
+    """Return the comparisons for each byte that is searched for *atoms*. ``re`` finds a literal in linear time."""
+    return len(atoms) if any(atom.startswith((b"[", b"(")) for atom in atoms) else 1
+
+
+class MeteredPattern:
+    """A glob *pattern* whose compilation and matches count as work. Both raise as ``WorkMeter.spend`` does.
+
+    Attributes:
+        prefix: the literal prefix of every match.
+    """
+
+    def __init__(self, pattern: bytes, meter: WorkMeter) -> None:
+        meter.spend(COMPILE_WORK_PER_BYTE * len(pattern))
+        self._glob = compile_pattern(pattern)
+        self._meter = meter
+        self.prefix = self._glob.prefix
+
+    def matches(self, key: bytes) -> bool:
+        """Return whether the whole of *key* matches."""
+        glob = self._glob
+        if glob.search_count:
+            self._meter.spend(min(glob.search_count, len(key)) + len(key) * glob.search_width // COMPARISONS_PER_UNIT)
+        return glob.matches(key)
 
 
 def _atoms(pattern: bytes) -> Iterator[tuple[bytes | None, bytes | None]]:

@@ -9,9 +9,12 @@ import msgspec
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv.calls import Call
 from huton.kv.declarations import Operation
-from huton.kv.limits import INTEGER_MAX, KEYS_MAX
-from huton.kv.results import CallResult, CommandResult, FailureResult, check_result_size
+from huton.kv.limits import COMMAND_BYTES_MAX, INTEGER_MAX, KEYS_MAX
+from huton.kv.results import CallResult, CommandResult, FailureResult, GetResult, check_result_size
 from huton.kv.scratch import ScratchState
+from huton.kv.scripts.operation import ScriptCall
+from huton.kv.transactions import result_size
+from huton.kv.values.strings import Overwrite
 from huton.kv.work import WorkMeter
 from huton.statemachine import ApplyContext
 
@@ -42,15 +45,21 @@ def try_operations(
     If an operation fails, return only its ``FailureResult``.
 
     Raises:
-        InvalidRequest: an operation names a bucket other than *bucket*, or the operations have too many keys.
+        InvalidRequest: an operation is a script or names a bucket other than *bucket*, or the operations are too large.
     """
-    # The access policy checks only the bucket of the query.
+    # The access policy checks only the bucket of the query, and a script can select any other bucket.
+    if any(isinstance(operation, ScriptCall) for operation in operations):
+        raise InvalidRequest("a script cannot be previewed")
     if any(name != bucket for operation in operations for name in operation.buckets):
         raise InvalidRequest("expected operations on a single bucket")
+    if any(isinstance(operation, Overwrite) and operation.offset > COMMAND_BYTES_MAX for operation in operations):
+        raise InvalidRequest(f"expected an offset of at most {COMMAND_BYTES_MAX} bytes")
     if sum([operation.key_count for operation in operations]) > KEYS_MAX:
         raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys")
     # The commit checks that the cluster supports the operations, so any data version is allowed here.
     context, meter = ApplyContext(0, state.cluster_time, 0, INTEGER_MAX), WorkMeter()
+    # Other operations do not count their own work, and even a client that may only read can make them fill memory.
+    record_meter = WorkMeter()
     results: list[CommandResult] = []
     size = 0
     try:
@@ -59,9 +68,11 @@ def try_operations(
             if isinstance(operation, Call):
                 result = operation.execute(context, state, meter)
             else:
-                result = operation.execute(context, state)
+                metered = ScratchState(state, record_meter)
+                result = operation.execute(context, metered)
+                metered.write_to(state)
             if position >= len(operations) - result_count:
-                size += len(result.reply) if isinstance(result, CallResult) else 0
+                size += result_size(result) if isinstance(result, GetResult | CallResult) else 0
                 check_result_size(size)
                 results.append(result)
     except CommandFailed as error:

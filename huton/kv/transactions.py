@@ -46,6 +46,7 @@ __all__ = [
     "first_unmet",
     "is_read_only",
     "is_too_large",
+    "result_size",
 ]
 
 EXPIRED_KEYS_MAX: int = KEYS_MAX
@@ -101,7 +102,7 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
         for operation in operations:
             result = _try_operation(context, operation, state, meter, continue_on_error=self.continue_on_error)
             if isinstance(result, GetResult | CallResult):
-                size += _result_size(result)
+                size += result_size(result)
                 check_result_size(size)
             results.append(result)
         evict_after(context, operations, state)
@@ -177,7 +178,8 @@ def _count_keys(operations: Sequence[Operation]) -> int:
     return sum([operation.key_count for operation in operations])
 
 
-def _result_size(result: GetResult | CallResult) -> int:
+def result_size(result: GetResult | CallResult) -> int:
+    """Return the size that *result* counts towards ``RESULT_BYTES_MAX``."""
     if isinstance(result, CallResult):
         return len(result.reply)
     return sum([len(found.value) for found in result.found if found is not None and found.value is not None])

@@ -10,7 +10,7 @@ from typing import Final
 
 from huton.errors import CommandFailed
 
-__all__ = ["BYTES_PER_UNIT", "TOO_MUCH_WORK", "WORK_MAX", "WorkMeter"]
+__all__ = ["BYTES_PER_UNIT", "KEY_SCAN_WORK", "TOO_MUCH_WORK", "WORK_MAX", "WorkMeter"]
 
 WORK_MAX: Final = 2_000_000
 """The most units of work that one command may do."""
@@ -18,6 +18,9 @@ WORK_MAX: Final = 2_000_000
 RECORD_WORK: Final = 10
 BYTES_PER_UNIT: Final = 256
 """Reading or writing a record costs ``RECORD_WORK`` units, plus one unit for each ``BYTES_PER_UNIT`` of its value."""
+
+KEY_SCAN_WORK: Final = 2_000
+"""The work of starting a scan over records, which must first sort the earlier changes of its transaction."""
 
 TOO_MUCH_WORK: Final = "too-much-work"
 """The error ``code`` of a command that would exceed a limit on its work or on the length of its reply."""

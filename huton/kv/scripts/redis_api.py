@@ -129,7 +129,7 @@ class ScriptRun:
             raise CommandFailed(NEEDS_SPACE, "the script may only remove data; nothing was written")
         if not row.is_read_only:
             self._environment.meter.spend(COMMAND_FUEL)
-        if name in (b"KEYS", b"SCAN", b"FLUSHDB", b"MOVE", b"COPY"):
+        if name in (b"KEYS", b"SCAN", b"ZSCAN", b"FLUSHDB", b"MOVE", b"COPY"):
             self._environment.meter.spend(len(self._state.changes))  # Each scan of the state visits all changes.
         return run_command(self._environment, self._state, self._bucket, words)
 

@@ -162,5 +162,6 @@ def scan_fields(call: CallContext, words: Words) -> Reply:
     """``HSCAN key cursor [MATCH pattern] [COUNT count]``: reply with the next cursor, and fields and values in turn."""
     position, fields = parse_cursor(words[2]), call.open(words[1], HASH)
     # Redis does not parse the options if the key is absent.
-    cursor, entries = scan_tree(fields, position, parse_scan_options(words[3:] if fields else ()))
+    options = parse_scan_options(words[3:] if fields else (), call.environment.meter)
+    cursor, entries = scan_tree(fields, position, options)
     return [cursor, [part for entry in entries for part in entry]]

@@ -20,20 +20,17 @@ from huton.kv.keyspace import (
     value_size,
 )
 from huton.kv.limits import COMMAND_BYTES_MAX, KEY_BYTES_MAX, KEYS_MAX
-from huton.kv.patterns import compile_pattern
+from huton.kv.patterns import MeteredPattern
 from huton.kv.replies import Reply, command_error
 from huton.kv.trees.collection import Collection
 from huton.kv.values.elements import SCAN_BYTES_MAX, make_cursor, parse_cursor
 from huton.kv.values.keys import Delete
-from huton.kv.work import TOO_MUCH_WORK
+from huton.kv.work import KEY_SCAN_WORK, TOO_MUCH_WORK
 
 __all__ = ["NO_SUCH_KEY", "SAME_OBJECT", "check_flush_mode", "parse_copy_options"]
 
 NO_SUCH_KEY: Final = "no such key"
 SAME_OBJECT: Final = "source and destination objects are the same"
-
-KEY_SCAN_WORK: Final = 2_000
-"""The work of starting a scan over keys, which must first sort the earlier changes of its transaction."""
 
 
 @command("generic", b"EXISTS", -2, "Count existing keys", READ, ALL_KEYS)
@@ -86,7 +83,7 @@ def check_flush_mode(words: Words) -> None:
 @command("generic", b"KEYS", 2, "List the keys that match a pattern", SLOW_READ, NO_KEYS)
 def list_keys(call: CallContext, words: Words) -> Reply:
     """``KEYS pattern``. The limit on work bounds the number of keys that it examines."""
-    pattern, now = compile_pattern(words[1]), call.bucket.cluster_time
+    pattern, now = MeteredPattern(words[1], call.environment.meter), call.bucket.cluster_time
     call.environment.meter.spend(KEY_SCAN_WORK)
     records = scan_with_expired(call.state, call.bucket.name, pattern.prefix)
     keys = [key for key, record in records if not is_expired(record, now) and pattern.matches(key)]
@@ -97,7 +94,8 @@ def list_keys(call: CallContext, words: Words) -> Reply:
 @command("generic", b"SCAN", -2, "Iterate over keys", SLOW_READ, NO_KEYS, cursor=1)
 def scan(call: CallContext, words: Words) -> Reply:
     """``SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]``: reply with the next cursor and some keys."""
-    position, options = parse_cursor(words[1])[: KEY_BYTES_MAX + 1], parse_scan_options(words[2:], allows_type=True)
+    position = parse_cursor(words[1])[: KEY_BYTES_MAX + 1]
+    options = parse_scan_options(words[2:], call.environment.meter, allows_type=True)
     call.environment.meter.spend(KEY_SCAN_WORK)
     keys: list[bytes] = []
     size = 0

@@ -104,7 +104,8 @@ def get_members(call: CallContext, words: Words) -> Reply:
 def scan_members(call: CallContext, words: Words) -> Reply:
     """``SSCAN key cursor [MATCH pattern] [COUNT count]``: reply with the next cursor and the members."""
     position, members = parse_cursor(words[2]), call.open(words[1], SET)
-    cursor, entries = scan_tree(members, position, parse_scan_options(words[3:] if members else ()))
+    options = parse_scan_options(words[3:] if members else (), call.environment.meter)
+    cursor, entries = scan_tree(members, position, options)
     return [cursor, [member for member, _ in entries]]
 
 

@@ -32,6 +32,7 @@ from huton.kv.values.scores import (
     split_entry,
     unpack_score,
 )
+from huton.kv.work import KEY_SCAN_WORK
 
 __all__ = ["ENDS", "members_reply"]
 
@@ -168,7 +169,8 @@ def random_members(call: CallContext, words: Words) -> Reply:
 def scan_members(call: CallContext, words: Words) -> Reply:
     """``ZSCAN key cursor [MATCH pattern] [COUNT count]``: reply with the next cursor, and members and scores."""
     position, members = parse_cursor(words[2]), call.open(words[1], SORTED_SET)
-    options = parse_scan_options(words[3:] if members else ())
+    options = parse_scan_options(words[3:] if members else (), call.environment.meter)
+    call.environment.meter.spend(KEY_SCAN_WORK)  # The member index is a range of records.
     next_position, entries = members.scan_members(position, options.count)
     matching = [(member, score) for member, score in entries if options.pattern.matches(member)]
     parts = [part for member, score in matching for part in (member, format_double(unpack_score(score)))]

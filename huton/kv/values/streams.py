@@ -28,6 +28,9 @@ ID_BYTES: Final = 16
 PART_MAX: Final = (1 << 64) - 1
 ID_MAX: Final = (1 << 128) - 1
 
+FIELDS_PER_UNIT: Final = 2
+"""The names and values that one unit of work decodes. A short one needs far more memory than its stored form."""
+
 INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 
 _ID: Final = re.compile(rb"\+?(\d{1,20})(?:-\+?(\d{1,20}))?")
@@ -74,7 +77,12 @@ def _rank(entries: Tree, id: int) -> int:
 def _read(call: CallContext, entries: Tree, start: int, stop: int, *, reverse: bool = False) -> list[Reply]:
     values = collect(call, entries.values(start, stop, reverse=reverse), stop - start)
     keys = entries.keys(start, stop, reverse=reverse)
-    return [[format_id(key), decode_fields(value)] for key, value in zip(keys, values, strict=True)]
+    found: list[Reply] = []
+    for key, value in zip(keys, values, strict=True):
+        fields = decode_fields(value)
+        call.environment.meter.spend(len(fields) // FIELDS_PER_UNIT)
+        found.append([format_id(key), fields])
+    return found
 
 
 # ---------------------------------------------------------------------- adding and removing
@@ -247,16 +255,16 @@ def parse_read(words: Words) -> ReadRequest:
     """Parse the *words* of XREAD, or raise ``CommandFailed``."""
     count, timeout_ms = 0, None
     for position in range(1, len(words) - 1, 2):
-        option, rest = words[position].upper(), words[position + 1 :]
+        option, argument = words[position].upper(), words[position + 1]
         if option == b"COUNT":
-            count = max(0, parse_integer(rest[0]))
+            count = max(0, parse_integer(argument))
         elif option == b"BLOCK":
-            timeout_ms = parse_integer(rest[0], "timeout is not an integer or out of range")
+            timeout_ms = parse_integer(argument, "timeout is not an integer or out of range")
             if timeout_ms < 0:
                 raise command_error("timeout is negative")
         elif option != b"STREAMS":
             break
-        elif len(rest) % 2:
+        elif len(rest := words[position + 1 :]) % 2:
             raise command_error(
                 "Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified."
             )
