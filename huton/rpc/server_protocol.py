@@ -10,6 +10,7 @@ from typing import Protocol
 
 from huton.access.policy import FULL_ACCESS, Permissions, rpc_rule
 from huton.errors import CommandFailed, FrameError, InvalidRequest, NotUpgraded, PermissionDenied, RequestError
+from huton.kv.calls import Call
 from huton.kv.commands import (
     VALUE_BYTES_MAX,
     Append,
@@ -24,7 +25,9 @@ from huton.kv.commands import (
     check_value,
     decode_command,
 )
+from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.queries import ReadContext, decode_query
+from huton.kv.scripts.operation import ScriptCall
 from huton.replica import ClientWrite, Replica, SessionOver, WriteSource
 from huton.replica.changed_keys import changed_keys
 from huton.replica.sessions.client import ClientSession
@@ -254,6 +257,11 @@ def _check_values(command: Command, bytes_max: int) -> None:
             check_value(value, bytes_max)
     elif isinstance(command, Append | Overwrite) and command.bytes_max > bytes_max:
         raise InvalidRequest(f"expected a value limit of at most {bytes_max} bytes, got {command.bytes_max}")
+    elif isinstance(command, Call) and command.bytes_max > bytes_max:
+        # The client may have taken its limit from another node, so accept a call that stays within this node's limit.
+        builds_values = isinstance(command, ScriptCall) or command.words[0].upper() in (b"APPEND", b"SETRANGE")
+        if builds_values or max(map(len, command.words)) > max(bytes_max, KEY_BYTES_MAX):
+            raise InvalidRequest(f"expected a value limit of at most {bytes_max} bytes, got {command.bytes_max}")
     elif isinstance(command, TransactionCommand):
         for operation in (*command.then, *command.otherwise):
             _check_values(operation, bytes_max)
