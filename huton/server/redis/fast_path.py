@@ -14,7 +14,7 @@ from typing import Any, Final
 from huton.api.connection_stats import RequestKind
 from huton.errors import RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
-from huton.kv.command_table import CALLS_SINCE, TABLE
+from huton.kv.command_table import TABLE
 from huton.kv.commands import Set, encode_command_unchecked
 from huton.kv.keyspace import get_value
 from huton.kv.limits import KEY_BYTES_MAX
@@ -160,11 +160,10 @@ class FastPath:
 
     def _try_addition(self, data: bytes) -> bool:
         command = parse_single_command(data)
-        if (
-            command is None
-            or len(command) < -TABLE[command[0].upper()].arity
-            or self._backend.data_version < CALLS_SINCE
-        ):
+        if command is None:
+            return False
+        row = TABLE[command[0].upper()]
+        if len(command) < -row.arity or self._backend.data_version < row.since:
             return False
         call_when_done(self._backend.submit(encode_command_unchecked(make_call(self._session, command))), self._on_call)
         return True
