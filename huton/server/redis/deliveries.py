@@ -1,19 +1,23 @@
 """Track popped elements until their reply is sent, and put back the elements that do not reach their client.
 
 A broker also gives each pop a receipt (``huton.kv.receipts``), so that the elements return even if this node fails.
+It holds the receipt for a moment after the reply, because Celery records a popped job with a further write, and drops
+the job if that write fails.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
 import msgspec
 
-from huton.api.backend import WriteBackend
-from huton.errors import NoLeader, Overloaded, StorageFull
+from huton.api.backend import ReadWriteBackend
+from huton.errors import NoLeader, Overloaded, RequestError, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
+from huton.kv import receipts
 from huton.kv.calls import Call
 from huton.kv.commands import KEYS_MAX, Command, encode_command
 from huton.kv.receipts import PopWithReceipt, SettleReceipts
@@ -24,6 +28,9 @@ __all__ = ["CallLater", "Deliveries", "Delivery"]
 
 CONFIRM_DELAY_NS: Final = 20_000_000
 """How long confirmations are collected, so that one write confirms many pops and does not delay a worker's next one."""
+
+HOLDS_PER_TTL: Final = 10
+"""A receipt is held for one to two tenths of its TTL (1 to 2 s), unless its connection pops again earlier."""
 
 RETRY_NS: Final = 250_000_000
 """The delay before a write that the cluster has refused for now is submitted again."""
@@ -49,27 +56,48 @@ class Delivery:
 
 
 class Deliveries:
-    """Settles the pops of one server's clients in the background. A pop is settled even if its connection has ended."""
+    """Settles the pops of one server's clients in the background. A pop is settled even if its connection has ended.
 
-    def __init__(self, backend: WriteBackend, call_later: CallLater, random_bits: Callable[[int], int]) -> None:
+    Attributes:
+        abandoned_count: the number of receipts that ``abandon_held`` has left to expire.
+    """
+
+    def __init__(self, backend: ReadWriteBackend, call_later: CallLater, random_bits: Callable[[int], int]) -> None:
         self._backend = backend
         self._call_later = call_later
         self._random_bits = random_bits
         # A receipt id is 8 random bytes that identify this server, and then a counter.
         self._last_receipt = 0
+        self._held: dict[bytes, None] = {}
+        self._is_timing_holds = False
         self._unconfirmed: list[bytes] = []
+        self.abandoned_count = 0
 
     def add_receipt(self, call: Call) -> PopWithReceipt:
         """Return the command that runs the pop *call* with a new receipt."""
         self._last_receipt = (self._last_receipt or self._random_bits(64) << 64) + 1
         return PopWithReceipt(**msgspec.structs.asdict(call), receipt=self._last_receipt.to_bytes(16, "big"))
 
-    def confirm(self, delivery: Delivery) -> None:
-        """Record that the reply with the elements has been sent."""
-        if delivery.receipt is not None:
-            self._unconfirmed.append(delivery.receipt)
-            if len(self._unconfirmed) == 1:
-                self._call_later(CONFIRM_DELAY_NS, self._send_confirmations)
+    def hold(self, receipt: bytes) -> None:
+        """Record that the reply to the pop with *receipt* has been sent."""
+        self._held[receipt] = None
+        if not self._is_timing_holds:
+            self._is_timing_holds = True
+            call_when_done(self._confirm_after_hold(), _ignore)
+
+    def confirm(self, sent: Iterable[bytes]) -> None:
+        """Delete the receipts in *sent* that are still held, so that their elements never return."""
+        for receipt in sent:
+            if receipt in self._held:
+                del self._held[receipt]
+                self._unconfirmed.append(receipt)
+                if len(self._unconfirmed) == 1:
+                    self._call_later(CONFIRM_DELAY_NS, self._send_confirmations)
+
+    def abandon_held(self) -> None:
+        """Let the held receipts expire, because a client has seen an outage and may have dropped its elements."""
+        self.abandoned_count += len(self._held)
+        self._held.clear()
 
     def put_back(self, delivery: Delivery) -> None:
         """Return the elements to their key, because the reply cannot be sent."""
@@ -78,9 +106,19 @@ class Deliveries:
         else:
             self._start_writes([PutBack(delivery.bucket, part) for part in delivery.popped.split()])
 
+    async def _confirm_after_hold(self) -> None:
+        while self._held:
+            waiting = list(self._held)
+            await self._sleep(receipts.RECEIPT_TTL_NS // HOLDS_PER_TTL)
+            # Without a quorum, a client's write may still be pending, and fail later.
+            with suppress(RequestError):
+                await self._backend.confirm_read()
+                self.confirm(waiting)
+        self._is_timing_holds = False
+
     def _send_confirmations(self) -> None:
-        receipts, self._unconfirmed = tuple(self._unconfirmed), []
-        self._start_writes([SettleReceipts(receipts[at : at + KEYS_MAX]) for at in range(0, len(receipts), KEYS_MAX)])
+        batch, self._unconfirmed = tuple(self._unconfirmed), []
+        self._start_writes([SettleReceipts(batch[at : at + KEYS_MAX]) for at in range(0, len(batch), KEYS_MAX)])
 
     def _start_writes(self, commands: list[Command]) -> None:
         async def write_all() -> None:
@@ -95,9 +133,12 @@ class Deliveries:
             try:
                 await self._backend.submit(RetriedCommand(encode_command(command)))
             except (NoLeader, Overloaded, StorageFull):
-                await CallbackFuture[None](lambda resume: self._call_later(RETRY_NS, lambda: resume(None)))
+                await self._sleep(RETRY_NS)
             else:
                 return
+
+    async def _sleep(self, delay_ns: int) -> None:
+        await CallbackFuture[None](lambda resume: self._call_later(delay_ns, lambda: resume(None)))
 
 
 def _ignore(_outcome: object) -> None:

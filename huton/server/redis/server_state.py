@@ -185,9 +185,10 @@ class ServerState:
     def error_reply(self, error: RequestError) -> ErrorReply:
         """Convert *error* to a Redis error reply, and clear its traceback."""
         clear_tracebacks(error)
-        if self.is_broker and isinstance(error, OutcomeUnknown):
-            return DISCONNECT
-        if self.is_broker and isinstance(error, NoLeader | Overloaded | StorageFull):
+        if self.is_broker and isinstance(error, OutcomeUnknown | NoLeader | Overloaded | StorageFull):
+            self.deliveries.abandon_held()
+            if isinstance(error, OutcomeUnknown):
+                return DISCONNECT
             # Celery and RQ exit after any other error. Nothing was written, so a retry is safe.
             return ErrorReply(f"LOADING {error}")
         if isinstance(error, NoLeader) and self._election_in_progress():

@@ -48,6 +48,7 @@ class RedisSession:
         messages: encoded push messages that have not been sent yet.
         wake: wakes the connection handler so that it sends the push messages.
         unsent_pops: the popped elements whose replies have not been sent yet.
+        sent_receipts: the receipts of the pops whose replies were sent since the last pop began.
         transport: the connection's transport, while its handler is running.
         queue: the (implementation, command) pairs queued since MULTI, or None outside a transaction. This and the next
             three attributes are managed by ``huton.server.redis.commands.transactions``.
@@ -71,6 +72,7 @@ class RedisSession:
         self.messages: list[bytes] = []
         self.wake: Callable[[], None] = _noop
         self.unsent_pops: list[Delivery] = []
+        self.sent_receipts: list[bytes] = []
         self.transport: RedisTransport | None = None
         self.watched: dict[tuple[bytes, bytes], KeyWatch] = {}
         self.subscriptions: Subscriptions | None = None
@@ -114,7 +116,14 @@ class RedisSession:
     def confirm_sent(self) -> None:
         """Record that the replies to all pops so far have been sent."""
         while self.unsent_pops:
-            self.server.deliveries.confirm(self.unsent_pops.pop())
+            if (receipt := self.unsent_pops.pop().receipt) is not None:
+                self.server.deliveries.hold(receipt)
+                self.sent_receipts.append(receipt)
+
+    def confirm_earlier_pops(self) -> None:
+        """Record that the client pops again, which shows that it has accepted the earlier elements."""
+        self.server.deliveries.confirm(self.sent_receipts)
+        self.sent_receipts.clear()
 
     def put_back_unsent(self) -> None:
         """Undo the pops whose replies have not been sent, the latest first."""

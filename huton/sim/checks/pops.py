@@ -63,8 +63,9 @@ class PopConservation(Check):
             return
         ledger = world.workloads_of(PopClient)[0].ledger
         for name, server in ledger.processes.items():
-            if server.unconfirmed > 0 and not server.has_ended:
-                yield f"{name} has not confirmed {server.unconfirmed} pops that it has delivered"
+            unconfirmed = server.unconfirmed - server.server.deliveries.abandoned_count
+            if unconfirmed > 0 and not server.has_ended:
+                yield f"{name} has not confirmed {unconfirmed} pops that it has delivered"
         stored: Counter[bytes] = Counter()
         for entry in scan(state, POP_BUCKET, b""):
             words = (b"ZRANGE" if entry.key == b"z" else b"LRANGE", entry.key, b"0", b"-1")

@@ -28,8 +28,33 @@ async def test_delivered_pops_are_confirmed_and_others_return(tmp_path: Path, mo
         assert await clients.ask("EXISTS l z") == ":0"
 
         monkeypatch.setattr(receipts, "RECEIPT_TTL_NS", 50_000_000)
-        monkeypatch.setattr(deliveries.Deliveries, "confirm", lambda *_: None)
+        monkeypatch.setattr(deliveries.Deliveries, "hold", lambda *_: None)
         assert await clients.ask("RPUSH q a\r\nLPOP q\r\nBLPOP q 0") == ":1 $1 a *2 $1 q $1 a"
+
+
+async def test_outage_returns_the_last_element_of_each_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Celery drops a popped job if its next write fails. A client that has popped again has kept the earlier job."""
+    monkeypatch.setattr(deliveries, "HOLDS_PER_TTL", 2)
+    monkeypatch.setattr(receipts, "RECEIPT_TTL_NS", 2_000_000_000)
+    async with open_clients(tmp_path, resp=(address := free_address()), broker=True) as clients:
+        clients.servers.resp["n1"] = address
+        worker = await clients.start("RPUSH q a b\r\nBLPOP q 0")
+        await read_until(worker, b"end\r\n")
+        await worker.send_all(b"BLPOP q 0\r\n")
+        await read_until(worker, b"b\r\n")
+
+        async def fail(*_: object) -> None:
+            raise NoLeader("no quorum")
+
+        with monkeypatch.context() as outage:
+            outage.setattr(pops, "require_version", fail)
+            assert await clients.ask("BLPOP other 0") == "-LOADING no quorum"
+        state = clients.servers.node._backend.replica.state
+        await until(lambda: not any(receipts.scan_receipts(state())), "the receipts to be settled")
+
+        assert await clients.ask("LRANGE q 0 -1") == "*1 $1 b"
 
 
 @pytest.mark.parametrize("is_broker", [False, True])

@@ -36,6 +36,7 @@ async def plain_pop(session: RedisSession, command: Command) -> Reply:
     """Handle a pop that does not wait."""
     if not session.server.is_broker:
         return await submit_call(session, command)
+    session.confirm_earlier_pops()
     call = _make_pop(session, command)
     reply: Reply = decode_reply((await submit(session.backend, call, CallResult)).reply)
     if (delivery := Delivery.of(call, reply)) is not None:
@@ -51,6 +52,7 @@ def _make_pop(session: RedisSession, command: Command) -> Call:
 async def blocking_pop(session: RedisSession, command: Command) -> Reply:
     """Handle a blocking pop: reply with the first element that arrives, or with a null on timeout."""
     pop = parse_blocking_pop(command)
+    session.confirm_earlier_pops()
     await require_version(session.backend, TABLE[command[0].upper()].since)
     waiter = Waiter(session.server.backend, session.bucket, pop.keys, pop.kind)
     return await BlockedClient(session, waiter).run(_pop_in_turn(session, waiter, command), pop.timeout_ns)
