@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 import logging
 import os
+import signal
+import subprocess
+import sys
 import threading
+import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -17,6 +21,9 @@ from strike import leader_dies
 PORT: Final = int(os.environ["REDIS_PORT"])
 DATABASE: Final = int(os.environ["REDIS_DATABASE"])
 URL: Final = f"redis://127.0.0.1:{PORT}/{DATABASE}"
+
+TIMEOUT_S: Final = 90
+"""How long a program waits for a worker, in seconds."""
 
 
 def begin(package: str) -> None:
@@ -84,3 +91,21 @@ def together(act: Callable[[], object], *, threads: int = 4, times: int = 10) ->
     if errors:
         raise errors[0]
     return results
+
+
+def eventually(condition: Callable[[], object]) -> None:
+    """Poll *condition* until it is true. Fail after ``TIMEOUT_S``."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out in line {condition.__code__.co_firstlineno}"
+        time.sleep(0.1)
+
+
+@contextmanager
+def background(*arguments: str) -> Iterator[None]:
+    """Run Python with *arguments* during the block, and then kill it and its child processes."""
+    with subprocess.Popen((sys.executable, "-P", *arguments), stdout=sys.stderr, start_new_session=True) as process:
+        try:
+            yield
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
