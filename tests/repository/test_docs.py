@@ -99,6 +99,23 @@ NOT_RUN: Final = {
     ("docs/simulator.md", "$ python -m huton.sim shrink failures/2-ack-durable.jsonl"): "that failure needs a mutant",
     ("docs/simulator.md", DASK): "it needs Dask; tests/sim/dask_check.py starts such a cluster",
     ("docs/deploying.md", "defaults"): "tests/deploying/test_haproxy.py runs it in front of agents",
+    **dict.fromkeys(
+        (
+            ("docs/celery.md", "from celery import Celery"),
+            ("docs/celery.md", "celery --app tasks worker --concurrency 2"),
+            ("docs/celery.md", "from tasks import greet"),
+            ("docs/rq.md", "import redis"),
+            ("docs/rq.md", "python tasks.py"),
+            ("docs/rq.md", "import rq"),
+            ("docs/dramatiq.md", "import uuid"),
+            ("docs/dramatiq.md", "dramatiq tasks --processes 1 --threads 2"),
+            ("docs/dramatiq.md", "from tasks import greet"),
+            ("docs/huey.md", "from huey import RedisHuey"),
+            ("docs/huey.md", "huey_consumer tasks.huey --workers 2"),
+            ("docs/huey.md", "from tasks import greet"),
+        ),
+        "it needs a task queue library; tests/queues reads these blocks from the page and runs them",
+    ),
 }
 """The blocks that are not run, keyed by page and first line, with the reason."""
 
@@ -537,7 +554,9 @@ def test_the_page_on_new_commands_has_all_places() -> None:
     assert sorted(named) == sorted(
         path
         for path in places
-        if not path.startswith(("huton/sim/", "huton/api/transaction_buffer.py", "huton/kv/values/key_commands.py"))
+        if not path.startswith(
+            ("huton/sim/", "huton/kv/scripts/", "huton/api/transaction_buffer.py", "huton/kv/values/key_commands.py")
+        )
     )
     for path, example in zip(named, re.findall(r"(?s)```py\n(.*?)```", page), strict=True):
         assert example in (ROOT / path).read_text()

@@ -1,0 +1,188 @@
+"""Run the applications of the how-to pages for Celery, RQ, Dramatiq and Huey under faults, or measure their speed."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from statistics import median
+from typing import Final
+
+import attrs
+import click
+
+from huton.bench.clusters import cpu_seconds, redis_server
+from huton.cli.agent_process import wait_for
+from huton.config import parse_address
+from tests.queues.applications import LIBRARIES, Application
+from tests.queues.brokers import Broker, Place, open_huton, open_sentinel
+
+TIMEOUT_S: Final = 600.0
+"""How long the applications may take to make the expected progress, in seconds."""
+
+FAULT_S: Final = 5.0
+"""How long each fault lasts, in seconds."""
+
+PAUSE_S: Final = 0.01
+"""The producers' pause after each job, which keeps them busy until the fault begins."""
+
+
+@attrs.frozen
+class Fault:
+    """A fault that strikes the server at *place* while the leader is at *leader*."""
+
+    description: str
+    place: Place
+    leader: Place
+    is_kill: bool
+
+
+FAULTS: Final = (
+    Fault("kill the leader", "other", leader="other", is_kill=True),
+    Fault("kill the workers' node", "workers", leader="other", is_kill=True),
+    Fault("cut off the leader with the producers", "producers", leader="producers", is_kill=False),
+    Fault("cut off the workers' node", "workers", leader="other", is_kill=False),
+    Fault("kill the leader, which is the workers' node", "workers", leader="workers", is_kill=True),
+)
+
+keep_option = click.option("--keep", type=click.Path(path_type=Path), help="Keep data and logs in this new directory.")
+
+
+@click.group()
+def main() -> None:
+    """Test task queues with real workers."""
+    # Run the cleanup after SIGTERM too, because the workers would otherwise try to reconnect forever.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+@main.command()
+@click.option("--jobs", default=2000, type=click.IntRange(min=10 * len(FAULTS)), help="Jobs for each library.")
+@click.option("--redis", "on_redis", is_flag=True, help="Use Redis with a replica and three Sentinels instead.")
+@click.option("--patience", default=180.0, help="Seconds without progress after which the missing jobs count as lost.")
+@keep_option
+@click.argument("libraries", nargs=-1, type=click.Choice(LIBRARIES))
+def faults(jobs: int, patience: float, keep: Path | None, libraries: Sequence[str], *, on_redis: bool) -> None:
+    """Run LIBRARIES (default: all) on one broker while it fails. Exit with code 1 if huton loses a job."""
+    with _directory(keep) as directory, ExitStack() as stack:
+        broker = stack.enter_context(open_sentinel(directory) if on_redis else open_huton(directory, with_proxies=True))
+        ports = {"producer_port": broker.port("producers"), "worker_port": broker.port("workers")}
+        applications = [
+            stack.enter_context(Application(library, directory / library, **ports))
+            for library in libraries or LIBRARIES
+        ]
+        for number, fault in enumerate(FAULTS, start=1):
+            _inject(fault, broker, applications, jobs * number // len(FAULTS) - applications[0].requested)
+        broker.prepare("other")
+        _wait_until_idle(applications, patience)
+        tallies = {application.library: application.tally() for application in applications}
+    click.echo("| library | acknowledged | finished | lost | duplicated | worker exits |\n|---|---|---|---|---|---|")
+    for library, tally in tallies.items():
+        counts = (tally.acknowledged, tally.finished, tally.lost, tally.duplicated, tally.worker_exits)
+        click.echo(f"| {library} | {' | '.join(map(str, counts))} |")
+    if not on_redis and any(tally.finished != jobs for tally in tallies.values()):
+        sys.exit(1)
+
+
+def _inject(fault: Fault, broker: Broker, applications: Sequence[Application], jobs: int) -> None:
+    """Enqueue *jobs* jobs in each application, and inject *fault* while the producers and the workers are busy."""
+    broker.prepare(fault.leader)
+    # A few jobs show that every producer and every worker has recovered from the previous fault.
+    first = jobs // 10
+    before = {application: application.tally().finished for application in applications}
+    for application in applications:
+        application.enqueue(first)
+    _wait_for_all(applications, lambda each: each.tally().acknowledged == each.requested)
+    _wait_for_all(applications, lambda each: each.tally().finished > before[each])
+    broker.prepare(fault.leader)
+    for application in applications:
+        application.enqueue(jobs - first, pause_s=PAUSE_S)
+    _wait_for_all(applications, lambda each: each.tally().acknowledged >= each.requested - jobs + 2 * first)
+    finished = ", ".join(f"{each.library} {each.tally().finished}" for each in applications)
+    click.echo(f"{fault.description} (finished so far: {finished})", err=True)
+    with broker.killed(fault.place) if fault.is_kill else broker.cut_off(fault.place):
+        time.sleep(FAULT_S)
+
+
+def _wait_for_all(applications: Sequence[Application], condition: Callable[[Application], bool]) -> None:
+    if not wait_for(lambda: all(map(condition, applications)), TIMEOUT_S, interval=0.1):
+        stuck = [f"{each.library}: {each.tally()}" for each in applications if not condition(each)]
+        raise click.ClickException(f"not enough progress within {TIMEOUT_S:g} s: {', '.join(stuck)}")
+
+
+def _wait_until_idle(applications: Sequence[Application], patience: float) -> None:
+    """Wait until nothing has changed for *patience* seconds, or for 45 s if all jobs have finished.
+
+    The shorter wait exceeds the pages' visibility timeouts, so that late duplicates are counted.
+    """
+    while True:
+        before = [application.tally() for application in applications]
+        timeout = min(patience, 45) if all(application.is_done() for application in applications) else patience
+        if not wait_for(lambda old=before: [each.tally() for each in applications] != old, timeout, interval=1):
+            return
+
+
+@main.command()
+@click.option("--jobs", default=200, type=click.IntRange(min=1), help="Jobs in each round.")
+@click.option("--rounds", default=5, type=click.IntRange(min=1))
+@keep_option
+@click.argument("libraries", nargs=-1, type=click.Choice(LIBRARIES))
+def speed(jobs: int, rounds: int, keep: Path | None, libraries: Sequence[str]) -> None:
+    """Compare the jobs per second of LIBRARIES (default: Celery and RQ) on three agents and on one Redis."""
+    with (
+        _directory(keep) as directory,
+        open_huton(directory, with_proxies=False) as huton,
+        redis_server(directory) as redis,
+    ):
+        redis_port = parse_address(redis.endpoints[0]).port
+        redis_pids, huton_pids = [redis.servers[0].pid], [agent.pid for agent in huton.agents.values()]
+        click.echo("| library | broker | jobs/s | ratio to Redis (range) | broker CPU per job |\n|---|---|---|---|---|")
+        for library in libraries or ("celery", "rq"):
+            results: dict[str, list[tuple[float, float]]] = {"Redis": [], "huton, leader": [], "huton, follower": []}
+            with (
+                _warmed_up(library, directory / f"{library}-redis", redis_port) as on_redis,
+                _warmed_up(library, directory / f"{library}-huton", huton.port("workers")) as on_huton,
+            ):
+                for _ in range(rounds):
+                    results["Redis"].append(_measure(on_redis, jobs, redis_pids))
+                    huton.prepare("workers")
+                    results["huton, leader"].append(_measure(on_huton, jobs, huton_pids))
+                    huton.prepare("other")
+                    results["huton, follower"].append(_measure(on_huton, jobs, huton_pids))
+            for name, measured in results.items():
+                rates, costs = zip(*measured, strict=True)
+                ratios = [rate / reference for rate, (reference, _) in zip(rates, results["Redis"], strict=True)]
+                ratio = f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+                click.echo(f"| {library} | {name} | {median(rates):.0f} | {ratio} | {1000 * median(costs):.1f} ms |")
+
+
+@contextmanager
+def _warmed_up(library: str, directory: Path, port: int) -> Iterator[Application]:
+    with Application(library, directory, producer_port=port, worker_port=port) as application:
+        _measure(application, 10, ())
+        yield application
+
+
+def _measure(application: Application, jobs: int, pids: Sequence[int]) -> tuple[float, float]:
+    """Enqueue and finish *jobs* jobs. Return the jobs per second, and the CPU seconds per job of the *pids*."""
+    started, cpu_before = time.monotonic(), sum(map(cpu_seconds, pids))
+    application.enqueue(jobs)
+    _wait_for_all([application], Application.is_done)
+    return jobs / (time.monotonic() - started), (sum(map(cpu_seconds, pids)) - cpu_before) / jobs
+
+
+@contextmanager
+def _directory(keep: Path | None) -> Iterator[Path]:
+    if keep is None:
+        with tempfile.TemporaryDirectory(prefix="huton-queues-") as directory:
+            yield Path(directory)
+    else:
+        keep.mkdir(parents=True)
+        yield keep.absolute()
+
+
+if __name__ == "__main__":
+    main(prog_name="python -m tests.queues")
