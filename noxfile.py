@@ -153,7 +153,7 @@ def tests(session: nox.Session) -> None:
 @nox.session
 def slow(session: nox.Session) -> None:
     """Run the slow tests, such as those of whole clusters under load."""
-    session.install("-e", ".", *group("tests"))
+    session.install("-e", ".", *group("tests"), *group("queues"))
     run_tests(session, "-m", "slow and not long")
 
 
@@ -411,6 +411,13 @@ def libraries_killed(session: nox.Session) -> None:
     """Run the Python libraries once for each of their steps, and kill the leader during that step."""
     session.install("-e", ".", "uv")
     session.run("python", "-m", "tests.libraries", "--kill", session.create_tmp(), *session.posargs)
+
+
+@nox.session(name="task-queues")
+def task_queues(session: nox.Session) -> None:
+    """Run Celery, RQ, Dramatiq and Huey under faults. ``-- faults --redis`` and ``-- speed`` need ``redis-server``."""
+    session.install("-e", ".", *group("queues"))
+    session.run("python", "-m", "tests.queues", *(session.posargs or ["faults"]))
 
 
 @nox.session(name="redis-differential")

@@ -13,18 +13,19 @@ from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
 SECTIONS = {
-    "Tutorials": "tutorial tutorial-cluster testing testing-web-apps ../examples/README",
-    "How-to guides": "buckets runtimes workers django fastapi flask diskcache processes remote-clients collections"
-    " transactions locks rate-limits blocking-pops scripting pubsub watch expiry caching memoize"
-    " redis-libraries import-export project testing-elsewhere",
-    "Operations": "operating command-line deploying membership backup disaster-recovery upgrading security monitoring"
+    "Tutorials": "tutorial tutorial-cluster testing ../examples/README",
+    "Store data": "buckets collections expiry caching memoize import-export",
+    "Coordinate processes": "transactions locks rate-limits watch pubsub",
+    "Use huton in your program": "project runtimes workers processes remote-clients django fastapi flask diskcache",
+    "Use Redis clients": "redis-libraries task-queues celery rq dramatiq huey blocking-pops scripting",
+    "Test your code": "testing-web-apps testing-elsewhere",
+    "Operations": "operating deploying command-line security monitoring membership backup disaster-recovery upgrading"
     " scaling troubleshooting",
     "Reference": "reference reference-testing cli redis http metrics limits formats raft-reference glossary"
     " ../CHANGELOG README",
-    "Explanation": "guarantees architecture decisions raft direct-reads disk driver members verification performance"
-    " ../specs/README",
-    "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-workloads simulator-inside"
-    " exhaustive-search ../SECURITY",
+    "Explanation": "guarantees architecture decisions raft direct-reads disk driver members verification"
+    " exhaustive-search performance ../specs/README",
+    "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-workloads simulator-inside ../SECURITY",
 }
 """The table of contents: the pages of each section, relative to ``docs/``. A page that is not listed is an error."""
 
