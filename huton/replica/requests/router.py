@@ -19,6 +19,7 @@ from huton.replica.requests.read_your_writes import ReadYourWrites
 from huton.replica.requests.reads import PendingReads
 from huton.replica.requests.writes import UNLIMITED_BYTES, Leadership, PendingWrites
 from huton.replica.sessions.encoding import REGISTER_SESSION, pack_outcomes
+from huton.replica.sessions.table import ALREADY_ACKED
 from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers, WriteOutcome
 
 __all__ = ["FORWARDING_MESSAGES", "RequestRouter"]
@@ -252,6 +253,7 @@ class RequestRouter:
         if is_forwarded(id):
             # The sender can look up an omitted result only in a session, so it must receive the id of a new session.
             send_all = self._applied.revisions.version < OMITTED_RESULTS_SINCE or entry.data == REGISTER_SESSION
+            send_all = send_all or not _has_cached_outcome(outcomes)
             self.forwarded.reply_applied(
                 id, pack_outcomes(entry.data, outcomes), (index, entry.term), send_all=send_all
             )
@@ -303,6 +305,11 @@ class RequestRouter:
         if reads.results:
             out.extend(reads.results)
             reads.results.clear()
+
+
+def _has_cached_outcome(outcomes: list[WriteOutcome]) -> bool:
+    """Return whether a session stores any of *outcomes*. The other outcomes are short, and cannot be looked up."""
+    return any(outcome.status in EXECUTED_STATUSES and outcome.code != ALREADY_ACKED for outcome in outcomes)
 
 
 def _size(requests: Sequence[tuple[RequestId, bytes]]) -> int:

@@ -566,7 +566,11 @@ class PendingWrites:
         for id in attempt.ids:
             write = self._writes.get(id)
             session = None if write is None or attempt_id not in write.attempts else write.session
-            outcomes.append(find(session.id, write.sequence) if write and session else _IGNORED_OUTCOME)
+            outcome = find(session.id, write.sequence) if write and session else _IGNORED_OUTCOME
+            if outcome.status is OutcomeStatus.UNKNOWN and write is not None and write.attempt_id == attempt_id:
+                # The write may not have been applied. The leader is working, so the retry need not wait for another.
+                self.queue.requeue(id, write)
+            outcomes.append(outcome)
         self.finish_writes(attempt_id, outcomes)
 
     def finish_locally_applied(self, find: Callable[[int], Session | None]) -> None:

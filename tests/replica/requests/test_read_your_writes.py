@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from huton.errors import NoLeader, command_failed
+from huton.errors import NoLeader, SessionExpired, command_failed
 from huton.raft.events import Persisted
 from huton.raft.messages import AppendEntriesReply
 from huton.raft.types import Index, NodeId, RequestId
-from huton.replica import Answer, Submit
+from huton.replica import Answer, ClientWrite, Submit
 from huton.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS, ReadYourWrites
 from huton.replica.requests.router import FOLLOWER_COMMIT_WRITES_MAX
+from huton.replica.sessions.client import ClientSession
+from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE
 from huton.wire import OutcomeStatus, WriteAnswers
 from tests.replica.cluster import Cluster
 
@@ -171,6 +173,38 @@ def test_omitted_results_are_read_from_the_local_state() -> None:
     assert cluster.result(follower, 2) == b"did short"
     sent = [effect.message for _, effect in cluster.sent if isinstance(effect.message, WriteAnswers)]
     assert all(len(outcome.data) <= 100 for message in sent for _, outcome in message.answers)
+
+
+def test_outcome_of_a_write_that_was_not_applied_is_never_omitted() -> None:
+    """No session stores that outcome. The sender needs it to repeat the write safely in a new session."""
+    cluster = Cluster(3, versions=(5, 5), results_bytes_max=0)
+    leader = cluster.elect()
+    cluster.open_sessions()
+    follower = next(name for name in cluster.names if name != leader)
+    for node in cluster.nodes.values():
+        node.sessions.member_sessions.clear()
+
+    cluster.submit(follower, 1, b"own")
+    cluster.deliver()
+
+    assert cluster.result(follower, 1) == b"did own"
+
+
+def test_write_whose_omitted_outcome_is_not_stored_is_retried_promptly() -> None:
+    """The write shares an entry with one that was applied. Its retry must not wait for an election timeout."""
+    cluster = Cluster(3, versions=(5, 5), results_bytes_max=0)
+    leader = cluster.elect()
+    cluster.open_sessions()
+    follower = next(name for name in cluster.names if name != leader)
+    expired = ClientWrite(ClientSession(CLIENT_SESSION_ID_BASE + 1, 0, remote=True), 1, b"late")
+
+    cluster.step(follower, Submit(((RequestId(1), b"own"), (RequestId(2), expired))))
+    cluster.deliver()
+    cluster.tick(100)
+    cluster.deliver()
+
+    assert cluster.result(follower, 1) == b"did own"
+    assert isinstance(cluster.result(follower, 2), SessionExpired)
 
 
 def test_results_are_not_omitted_for_older_versions() -> None:
