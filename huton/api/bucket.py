@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from huton.api.arguments import (
     ExpireWhen,
@@ -581,7 +581,10 @@ class Bucket:
         holding: FencingToken | None = None,
     ) -> Awaitable[int]:
         duration_ns, keep_ttl = parse_write_ttl(ttl)
-        return put(
+        write: Callable[..., Awaitable[int]] = put
+        if keep_ttl and self._backend.data_version == 1:
+            write = self._put_after_catching_up
+        return write(
             self._backend,
             self._name,
             items,
@@ -591,3 +594,13 @@ class Bucket:
             expected_revision=expected_revision,
             holding=holding,
         )
+
+    async def _put_after_catching_up(self, *args: Any, **options: Any) -> int:
+        """Call ``put`` once the backend knows the cluster's current data version.
+
+        In version 1, which has no TTLs, ``put`` ignores *keep_ttl*. A backend that has missed the upgrade from that
+        version would therefore remove a TTL that another client has set since.
+        """
+        await self._backend.query(CountQuery(self._name))
+        await self._backend.wait_for_cluster()
+        return await put(*args, **options)

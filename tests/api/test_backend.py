@@ -62,6 +62,22 @@ def test_put_uses_the_oldest_command_that_supports_its_options(
         run_now(put(backend, b"b", items, only_if="absent"))
 
 
+@pytest.mark.parametrize("refresh", ["confirm_read", "wait_for_cluster"])
+def test_ttl_is_kept_by_a_backend_that_has_missed_the_upgrade_from_version_1(refresh: str) -> None:
+    """A lagging member learns the version from a read, and a remote client by asking its node."""
+    backend = FakeBackend()
+    run_now(put(backend, b"b", ONE, 10**10))
+
+    async def learn_version() -> None:
+        backend.data_version = 2
+
+    backend.data_version = 1
+    setattr(backend, refresh, learn_version)
+    run_now(Bucket(ReplicaBackend(backend), b"b").set("a", b"2", ttl="keep"))
+
+    assert run_now(remaining_ttl_ns(backend, b"b", b"a")) == 10**10
+
+
 def test_invalid_or_unsupported_commands_are_not_submitted() -> None:
     backend = FakeBackend(data_version=1)
     for items in ({}, {b"": b""}, {b"a": bytes(VALUE_BYTES_MAX + 1)}):
