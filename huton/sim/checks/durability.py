@@ -332,7 +332,14 @@ class CommitDurable(Check):
             # This member is the first to commit the entry. By Log Matching, checking the last entry also covers the
             # earlier entries.
             term = state.log.term_at(state.commit_index)
-            self._check(member.name, state.commit_index, term, [state.configuration], "commits")
+            self._check(member.name, state.commit_index, term, [self._configuration_at_commit(state)], "commits")
+
+    def _configuration_at_commit(self, state: RaftState) -> Configuration:
+        """Return the configuration in effect for this step's commit. A leader may append a new one after the commit."""
+        for effect in self.run_state.effects if state.role is LEADER else ():
+            if isinstance(effect, Persist) and any(entry.kind is EntryKind.CONFIGURATION for entry in effect.entries):
+                return self.run_state.configuration_at(state, Index(effect.first_index - 1))
+        return state.configuration
 
     def on_write_acknowledged(self, member: SimMember, command: bytes) -> None:
         index = self.run_state.index_of.get(command, 0)

@@ -178,7 +178,15 @@ class LockClient:
         if abandon % 8 == 0 and not world.healed:
             self.abandoned_tokens[token] = None
         else:
+            await self._release(lease, token)
+
+    async def _release(self, lease: LockLease, token: bytes) -> None:
+        """Release *lease*. If the process crashes meanwhile, the lock may stay held until it expires."""
+        try:
             await lease.release()
+        except ProcessDied:
+            self.abandoned_tokens[token] = None
+            raise
 
     async def _keep_alive(self, lease: LockLease) -> None:
         """Keep renewing *lease*. Fail the simulation run if the renewals stop before the lease has ended."""

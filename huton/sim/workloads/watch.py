@@ -20,6 +20,7 @@ from huton.sim.app.model import BUCKETS
 from huton.sim.options import MS
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.workloads.bank import BANKS
+from huton.sim.workloads.cache import CACHE_BUCKET
 from huton.sim.workloads.kv import BUCKET
 from huton.sim.workloads.process import ProcessBackend, ProcessDied
 from huton.sim.workloads.ttl import TTL_BUCKET
@@ -38,6 +39,9 @@ BANK_PREFIXES: Final = ((BANKS[0], b""),)
 
 APP_PREFIXES: Final = ((BUCKETS[0], b""), (BUCKETS[0], b""), (BUCKETS[0], b"a"), (BUCKETS[1], b"b\xff"))
 """Additional (bucket, key prefix) pairs for runs with app clients, whose commands change several keys at once."""
+
+CACHE_PREFIXES: Final = ((CACHE_BUCKET, b""),) * 4
+"""Additional (bucket, key prefix) pairs for runs with a cache, whose writes evict keys or fail within a batch."""
 
 POLL_TIMEOUT_NS: Final = 500 * MS
 """How long a watcher waits before it checks that its member's process is still running."""
@@ -71,6 +75,7 @@ class WatchClient:
         prefixes += TTL_PREFIXES if workload.ttl_ns else ()
         prefixes += BANK_PREFIXES if workload.traders else ()
         prefixes += APP_PREFIXES if workload.apps else ()
+        prefixes += CACHE_PREFIXES if workload.cachers else ()
         self._world = world
         self.name: Final = f"w{number}"
         self.model: Final = WatchModel(self.name, *world.rng.choice(prefixes, "watched", self.name))
@@ -169,7 +174,9 @@ class _SimWatchBackend(ProcessBackend):
                     resume(None)
 
             # More keys may change before the watcher runs.
-            busy = world.rng.between(0, WAKE_DELAY_MAX_NS, "busy", self._member.name, world.now)
+            # After healing it runs at once, because with a tiny scan limit it needs many wakeups to catch up.
+            delay_max_ns = 0 if world.healed else WAKE_DELAY_MAX_NS
+            busy = world.rng.between(0, delay_max_ns, "busy", self._member.name, world.now)
             watcher.wait(lambda: world.call_later(busy, wake))
             world.call_later(POLL_TIMEOUT_NS, wake)
 
