@@ -147,7 +147,7 @@ class _Operation:
         world, called_at, limits = self._world, self._world.now, self._world.options.limits
         kinds = (
             *(self._write, self._write, self._write, self._read, self._read, self._view, self._redis, self._redis),
-            *(self._transaction, self._transaction, self._command, self._command, self._command, self._lock_command),
+            *(self._transaction, self._transaction, self._command, self._command, self._command, self._lock_commands),
         )
         try:
             await (self._draw.choice(kinds) if self._draw.below(20) else self._invalid_call)()
@@ -281,14 +281,21 @@ class _Operation:
         lock = get_lock(ProcessBackend.state(self._process), name) if self._draw.below(4) == 0 else None
         return None if lock is None else LockHeld(name, lock.fence)
 
-    async def _lock_command(self) -> None:
-        """Submit a lock command, which ``LockSafety`` checks.
+    async def _lock_commands(self) -> None:
+        """Submit several commands for one lock, so that a queue forms."""
+        name = self._draw.choice(LOCKS)
+        for _ in range(self._draw.choice((1, 3, 8))):
+            if self._world.now < self._world.ends_at:
+                await self._lock_command(name)
+
+    async def _lock_command(self, name: bytes) -> None:
+        """Submit a command for the lock *name*, which ``LockSafety`` checks.
 
         All clients share a few tokens. Many commands therefore repeat a request whose lock has ended, or overlap with
         another attempt of the same request.
         """
         draw = self._draw
-        name, token = draw.choice(LOCKS), b"app%d" % draw.below(4)
+        token = b"app%d" % draw.below(4)
         lock = get_lock(self._process.state(), name)
         fence = 1 if lock is None else lock.fence - (draw.below(4) == 0)
         holder = token if lock is None or draw.below(4) == 0 else lock.holder.token

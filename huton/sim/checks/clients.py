@@ -78,7 +78,8 @@ class StaleEpochIgnored(Check):
 class ReadYourWritesCheck(Check):
     """A member applies a write to its own state before it acknowledges the write to the client.
 
-    A member that has fallen far behind the leader is exempt, because it waits only a limited time to catch up.
+    A member that has fallen far behind the leader is exempt, because it waits only a limited time to catch up. It
+    must then report that it is lagging, so that its clients do not read their own writes from its local state.
     """
 
     name = "own-writes"
@@ -109,13 +110,14 @@ class ReadYourWritesCheck(Check):
     def on_write_acknowledged(self, member: SimMember, command: bytes) -> None:
         assert member.replica is not None, "a member that acknowledges a write is running"
         state, now, index = member.replica.raft.state, self.world.now, self.run_state.index_of.get(command, 0)
+        exempt = state.halted or now <= self._exempt_until.get(member.name, -1)
+        if index > state.applied and not exempt and not member.replica.lags_acknowledged_writes:
+            raise self.violation(
+                f"{member.name} acknowledges the write at index {index} and has applied only up to {state.applied}, "
+                "but does not report that it is lagging"
+            )
         # A forward clock jump can make any timeout expire early.
-        if (
-            index <= state.applied
-            or state.halted
-            or member.clock.jumps
-            or now <= self._exempt_until.get(member.name, -1)
-        ):
+        if index <= state.applied or exempt or member.clock.jumps:
             return
         behind_ns = now - self._committed_at[state.applied]
         if behind_ns < APPLY_TIMEOUT_NS // CLOCK_RATE_MAX:

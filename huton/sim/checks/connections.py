@@ -1,6 +1,6 @@
-"""Check that a process counts the queued bytes of its connections correctly, and leaks no connection.
+"""Check what a process knows about its connections and its peers' disks.
 
-The check runs only in the simulator's "wire" tier, the mode that simulates TCP connections.
+The checks run only in the simulator's "wire" tier, the mode that simulates TCP connections.
 """
 
 from __future__ import annotations
@@ -10,16 +10,19 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, cast
 
 from huton.peers import PeerConnection
+from huton.raft.state import RaftState
+from huton.raft.types import HardState
 from huton.sim.checks.base import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
+from huton.wire import DurableState, Hello, ProcessId
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.member import TcpNetwork
 
-__all__ = ["ConnectionAccounting"]
+__all__ = ["ConnectionAccounting", "RestartWouldBeAdmitted"]
 
 CONNECTIONS_PER_SENDER_MAX: Final = 8
 """Maximum number of open incoming connections from one peer. All but the newest are about to be closed.
@@ -72,3 +75,43 @@ class ConnectionAccounting(Check):
                         raise self.violation(f"{host} no longer uses the connection {origin}, but has not closed it")
                     orphaned[connection] = None
         self._orphaned = orphaned
+
+
+class RestartWouldBeAdmitted(Check):
+    """If a member crashed now and restarted from its own disk, no peer would refuse it as an outdated copy."""
+
+    name = "honest-refused"
+    source = "huton/peers/clone_detection.py"
+
+    @classmethod
+    def applies_to(cls, options: Options) -> bool:
+        return options.tier == "wire"
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        self._rolled_back: dict[str, None] = {}
+
+    def on_disk_rollback(self, member: SimMember, hard_state: HardState) -> None:
+        self._rolled_back[member.name] = None
+
+    def on_elected(self, member: SimMember, state: RaftState) -> None:
+        self.on_full_check(list(self.world.members.values()))
+
+    def on_full_check(self, members: Sequence[SimMember]) -> None:
+        for member in members:
+            storage = member.storage
+            if member.name in self._rolled_back or member.lost_reason or storage.is_damaged:
+                continue
+            hard_state = storage.durable_hard_state
+            hello = Hello(
+                cluster_id=None,
+                node=storage.identity.node_id,
+                expected=None,
+                address="",
+                run=ProcessId(0, b"new"),
+                standing=DurableState(hard_state.term, hard_state.voted_for, storage.durable_last_index),
+            )
+            for host, process in cast("TcpNetwork", self.world.network).processes.items():
+                lost = process.find_lost_state(hello)
+                if lost is not None:
+                    raise self.violation(f"{host} would refuse {member.name} after a restart: {lost}")

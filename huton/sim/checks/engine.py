@@ -209,7 +209,11 @@ class CheckEngine:
             for hook in self._apply_hooks:
                 hook(member, context, command, result)
         except Violation as violation:
-            self._deferred_violation = self._deferred_violation or violation
+            self.defer(violation)
+
+    def defer(self, violation: Violation) -> None:
+        """Raise *violation* once the member has finished handling the current event."""
+        self._deferred_violation = self._deferred_violation or violation
 
     def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
         """Notify the checks that *member* has replaced its state with *state* from a snapshot."""

@@ -23,13 +23,15 @@ from huton.kv.commands import (
     decode_command,
 )
 from huton.kv.conditions import LockHeld
+from huton.kv.locks import get_lock, is_abandoned
 from huton.kv.results import ChangeResult, LockResult, TransactionResult, decode_result
 from huton.raft.effects import Persist
 from huton.raft.state import RaftState
+from huton.replica import Event
 from huton.sim.checks.base import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND
-from huton.sim.run_state import RunState
+from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.locks import LOCK_NAMES, LockClient
 from huton.statemachine import ApplyContext
 
@@ -125,6 +127,8 @@ class LockSafety(Check):
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         self._locks: dict[bytes, LockModel] = {}
+        # The locks that commands have used since the model was last compared with a member's state.
+        self._uncompared: dict[bytes, None] = {}
         self._last_revision = 0
         self._enabled = world.options.workload.lockers + world.options.workload.apps > 0
 
@@ -143,6 +147,7 @@ class LockSafety(Check):
             return
         assert isinstance(decoded, Acquire | Renew | Release | Withdraw | ForceRelease)
         lock = self._locks.setdefault(decoded.name, LockModel())
+        self._uncompared[decoded.name] = None
         if now >= lock.available_at(b""):
             # The grace periods of all waiters have passed.
             lock.queue.clear()
@@ -181,6 +186,20 @@ class LockSafety(Check):
                 lock.queue.append((decoded.token, decoded.node))
         if expected:
             lock.token, lock.fence, lock.expires_at, lock.ttl = decoded.token, expected, now + ttl, ttl
+
+    def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
+        """Compare the stored queues with the model's. A lost waiter would change a result only when its turn comes."""
+        replica = member.replica
+        if not self._uncompared or replica is None or replica.revision < self._last_revision:
+            return
+        now = replica.state.cluster_time
+        for name in self._uncompared:
+            model, stored = self._locks[name], get_lock(replica.state, name)
+            found = () if stored is None or is_abandoned(stored, now) else stored.queue
+            queue = [(waiter.token, waiter.node) for waiter in found]
+            if queue != (model.queue if now < model.available_at(b"") else []):
+                raise self.violation(f"{member.name} has the waiters {queue} for {name!r}, but the model has {model!r}")
+        self._uncompared.clear()
 
     def _finds_queue_full(self, acquire: Acquire, lock: LockModel, now: int) -> bool:
         """Return whether *acquire* would join a queue that has reached a lowered limit."""

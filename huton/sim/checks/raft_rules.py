@@ -30,7 +30,15 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["AckOnlyMatched", "NewerTermAdopted", "OnlyCandidatesRequestVotes", "PreVoteWon", "StaleTermRejected"]
+__all__ = [
+    "AckOnlyMatched",
+    "NewerTermAdopted",
+    "OnlyCandidatesRequestVotes",
+    "PreVoteWon",
+    "RejectionHintHelps",
+    "StaleTermRejected",
+    "VoterCampaigns",
+]
 
 
 class OnlyCandidatesRequestVotes(Check):
@@ -49,12 +57,29 @@ class OnlyCandidatesRequestVotes(Check):
                 f"{member.name} requests votes for term {term}, but is a {state.role.value} in term "
                 f"{state.current_term}"
             )
-        if not any(
-            state.id in voters
-            for configuration in self.run_state.active_configurations(state)
-            for voters in voter_sets(configuration)
-        ):
+        if not _may_be_elected(self.run_state, state):
             raise self.violation(f"{member.name} requests votes, but is not a voter")
+
+
+class VoterCampaigns(Check):
+    """A member whose election timer expires campaigns if it is a voter, or was one before an uncommitted change."""
+
+    name = "candidate-asks"
+    source = "Raft thesis §4.2.2"
+    sent_types = (PreVote,)
+
+    def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
+        assert member.replica is not None
+        state = member.replica.raft.state
+        # A non-voter sends PreVotes too, but stays a follower.
+        if state.role is Role.FOLLOWER and _may_be_elected(self.run_state, state):
+            raise self.violation(f"{member.name} does not campaign, although it may be the only electable member")
+
+
+def _may_be_elected(run_state: RunState, state: RaftState) -> bool:
+    """Return whether a member is a voter in its committed configuration or in a later one."""
+    configurations = run_state.active_configurations(state)
+    return any(state.id in voters for configuration in configurations for voters in voter_sets(configuration))
 
 
 class PreVoteWon(Check):
@@ -128,6 +153,23 @@ class StaleTermRejected(Check):
             raise self.violation(
                 f"{member.name} is in term {state.current_term}, but does not reject {sender}'s request from "
                 f"term {term}"
+            )
+
+
+class RejectionHintHelps(Check):
+    """A follower that rejects entries names an index at which the logs may still match, so that the leader backs up."""
+
+    name = "tail-replaced"
+    source = "Raft paper §5.3"
+    sent_types = (AppendEntriesReply,)
+
+    def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
+        assert member.replica is not None
+        reply = send.message
+        assert isinstance(reply, AppendEntriesReply)
+        if not reply.success and reply.hint_index > max(reply.index, member.replica.raft.state.log.base_index):
+            raise self.violation(
+                f"{member.name} rejects the entries after {reply.index}, but suggests index {reply.hint_index}"
             )
 
 

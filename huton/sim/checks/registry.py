@@ -17,7 +17,7 @@ from huton.sim.checks.clients import (
     StaleEpochIgnored,
 )
 from huton.sim.checks.cluster_time import ClusterTimeCheck
-from huton.sim.checks.connections import ConnectionAccounting
+from huton.sim.checks.connections import ConnectionAccounting, RestartWouldBeAdmitted
 from huton.sim.checks.counters import CounterAccuracy
 from huton.sim.checks.coverage import CoverageProbes
 from huton.sim.checks.direct_reads import ReadAloneFreshness
@@ -35,6 +35,7 @@ from huton.sim.checks.durability import (
     TermDurable,
 )
 from huton.sim.checks.expiry import ExpiredKeysSwept, ExpiryConsistency, SweptUnderLoad
+from huton.sim.checks.follower_commit import FollowerCommitCheck
 from huton.sim.checks.legacy_prevote import LegacyPreVote
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
 from huton.sim.checks.locks import LockLossDetected, LockSafety
@@ -59,7 +60,9 @@ from huton.sim.checks.raft_rules import (
     NewerTermAdopted,
     OnlyCandidatesRequestVotes,
     PreVoteWon,
+    RejectionHintHelps,
     StaleTermRejected,
+    VoterCampaigns,
 )
 from huton.sim.checks.raft_safety import (
     CommitsCurrentTerm,
@@ -84,7 +87,7 @@ from huton.sim.checks.transactions import Serializability, TransactionConditionC
 from huton.sim.checks.value_model import ValueModelCheck
 from huton.sim.checks.versions import DataVersionReadable, RevisionAgreement
 from huton.sim.checks.votes import ElectedByQuorum, VoteDecision, VoteDurable, VoteOnce
-from huton.sim.checks.watching import WatchCompleteness
+from huton.sim.checks.watching import HistoryStartKnown, WatchCompleteness
 from huton.sim.checks.whole_state import IndexesMatchData, WholeStateEqualsReplay
 
 __all__ = ["CHECKS"]
@@ -110,6 +113,8 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     VoteDecision,
     NewerTermAdopted,
     StaleTermRejected,
+    VoterCampaigns,
+    RejectionHintHelps,
     ValidMessagesAccepted,
     LeaderAppendOnly,
     LeaderCompleteness,
@@ -124,6 +129,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     RoundEcho,
     ReadConfirmed,
     MatchDurable,
+    FollowerCommitCheck,
     LeaderStepsDown,
     MonotonicTerm,
     MonotonicCommit,
@@ -171,7 +177,9 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     QueueBounds,
     CounterAccuracy,
     ConnectionAccounting,
+    RestartWouldBeAdmitted,
     CoverageProbes,
+    HistoryStartKnown,
     WatchCompleteness,
     # Client-level checks come last, because an internal violation is more informative than the wrong result that it
     # causes.

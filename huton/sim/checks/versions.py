@@ -13,11 +13,11 @@ from huton.raft.effects import Persist
 from huton.raft.messages import AppendEntriesReply
 from huton.raft.state import RaftState
 from huton.raft.types import Configuration, EntryKind, Index, RecoveredState, Term
-from huton.replica import Event, Receive
+from huton.replica import Event, Receive, Send
 from huton.replica.sessions.encoding import decode_commands, is_client_session_command
 from huton.sim.checks.base import Check
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.wire import PeerMessage
+from huton.wire import ForwardWrites, PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -41,6 +41,7 @@ class DataVersionReadable(Check):
 
     name = "readable"
     source = "huton/raft/data_version.py"
+    sent_types = (ForwardWrites,)
     received_types = (AppendEntriesReply,)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
@@ -53,6 +54,14 @@ class DataVersionReadable(Check):
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         self._last_contact[event.sender] = self._last_contact[member.name] = self.world.now
+
+    def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
+        """Check that a member forwards batches only once no leader can lack the entry that allows them."""
+        assert isinstance(send.message, ForwardWrites)
+        if self.world.options.data_version > 1 or all(data[:1] != b"\3" for _, data in send.message.requests):
+            return
+        if self.run_state.possible_configurations()[0].version < 2:
+            raise self.violation(f"{member.name} forwards a batch before the data version for batches is committed")
 
     def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
         version = 0

@@ -7,17 +7,21 @@ cannot use the change events of the state machine, because those are under test.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import deque
 from operator import itemgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from huton.api.changes import Batch
 from huton.errors import CommandFailed
 from huton.kv.commands import ENCODED_SWEEP
 from huton.kv.keyspace import record_revisions, record_value, scan_with_expired
 from huton.kv.machine import KeyValueMachine
+from huton.raft.state import RaftState
 from huton.raft.types import RecoveredState, Snapshot
+from huton.replica import Event
 from huton.sim.checks.base import Check
-from huton.sim.run_state import RunState
+from huton.sim.options import Options
+from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.watch import WatchClient
 from huton.sim.workloads.watch_model import WatchModel
 from huton.statemachine import ApplyContext, StateReader
@@ -28,7 +32,7 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["WatchCompleteness"]
+__all__ = ["HistoryStartKnown", "WatchCompleteness"]
 
 Records = dict[bytes, bytes]
 
@@ -41,6 +45,9 @@ RevisionChanges = list[tuple[int, dict[bytes, bytes | None]]]
 _revision = itemgetter(0)
 
 REVISION_MAX: int = 1 << 62
+
+FULL_HISTORY_BYTES: Final = 1 << 20
+"""A size of the change history that no run fills."""
 
 
 class WatchCompleteness(Check):
@@ -57,7 +64,9 @@ class WatchCompleteness(Check):
         super().__init__(world, run_state)
         self._enabled = world.options.workload.watchers > 0
         options = world.options
-        self._keeps_full_history = options.recent_bytes_max >= 1 << 20 and not options.limits.command_changes_bytes
+        self._keeps_full_history = (
+            options.recent_bytes_max >= FULL_HISTORY_BYTES and not options.limits.command_changes_bytes
+        )
         self._commands: list[tuple[ApplyContext, bytes]] = []
         self._applied_count = 0
         self._machine = KeyValueMachine()
@@ -218,3 +227,39 @@ class WatchCompleteness(Check):
                 is_right = old is not None and content.get(change.key) == (old if change.kind == "ttl" else None)
             if not is_right or change.previous != (old[0] if old is not None and with_previous else None):
                 raise self.violation(f"{label}: revision {batch.revision} delivers {change}, but the key was {old}")
+
+
+class HistoryStartKnown(Check):
+    """A member's change history reports every revision as compacted of which it has dropped a change.
+
+    A watch that resumed before such a revision would otherwise miss the change, and would not be reset.
+    """
+
+    name = "watched-whole"
+    source = "huton/replica/change_history.py"
+
+    @classmethod
+    def applies_to(cls, options: Options) -> bool:
+        return options.recent_bytes_max < FULL_HISTORY_BYTES
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        # Per member, the number and the revision of some changes that its history held earlier, oldest first.
+        self._held: dict[str, deque[tuple[int, int]]] = {}
+
+    def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
+        self._held[member.name] = deque()
+
+    def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
+        if member.replica is None or state.applied == previous.applied:
+            return
+        history, held = member.replica.history, self._held[member.name]
+        while held and held[0][0] < history.first:
+            revision = held.popleft()[1]
+            if revision > history.compacted_revision:
+                raise self.violation(
+                    f"{member.name} has dropped a change of revision {revision}, but claims to have all changes after "
+                    f"revision {history.compacted_revision}"
+                )
+        if history.end > history.first:
+            held.append((history.end - 1, history.get(history.end - 1).revision))

@@ -1,8 +1,8 @@
 """The ``bootstrap`` fault: a separate simulation in which empty nodes form a cluster, and the remaining nodes join it.
 
-The nodes run the production state machines of ``huton/bootstrap/``. Messages are lost, duplicated and delayed, nodes
-are isolated, and processes crash, often during a write. Each write is checked against the disks of all nodes. After the
-faults end, a cluster must form, and every node that has promised must learn the outcome.
+The nodes run the production state machines of ``huton/bootstrap/``. Messages are lost, duplicated, delayed and
+replayed, nodes are isolated, and processes crash, often during a write. Each write is checked against the disks of all
+nodes. After the faults end, a cluster must form, and every node that has promised must learn the outcome.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ class BootstrapNode:
         write: the write that has started but is not synced.
         incarnation: the number of processes that have ended.
         joins: whether the node is started with ``--join``, because a cluster has formed without it.
+        addressed: the distinct messages that were sent to the node so far, including lost ones.
     """
 
     member: Member
@@ -85,6 +86,7 @@ class BootstrapNode:
     incarnation: int = 0
     joins: bool = False
     isolated_until: int = 0
+    addressed: list[MessageReceived] = attr.Factory(list)
 
     @property
     def proposal(self) -> ClusterInfo | None:
@@ -116,10 +118,12 @@ class BootstrapRun:
             identity.node_id: BootstrapNode(Member(identity.node_id, f"{identity.name}:7420"))
             for identity in identities
         }
-        self._heal_at = self._rng.choice((2, 3, 5, 12), "heal at") * SECOND
-        self._loss, self._double, self._straggle, self._crash, self._isolate = (
-            self._rng.choice((0.0, 0.1, 0.3), name) for name in ("loss", "double", "straggle", "crash", "isolate")
+        self._heal_at = self._rng.choice((3, 5, 5, 12), "heal at") * SECOND
+        self._loss, self._double, self._straggle, self._isolate = (
+            self._rng.choice((0.0, 0.1, 0.3), name) for name in ("loss", "double", "straggle", "isolate")
         )
+        self._crash = self._rng.choice((0.1, 0.3, 0.6), "crash")
+        self._echo = self._rng.choice((0.0, 1.0, 1.0), "echo")
 
     def run(self) -> None:
         """Run until no further node can become a member.
@@ -194,7 +198,7 @@ class BootstrapRun:
             self._store(node, node.write)
         node.process = node.write = None
         node.incarnation += 1
-        self._call_later(self._draw_ns(2 * SECOND), partial(self._start, node))
+        self._call_later(self._draw_ns(SECOND), partial(self._start, node))
 
     def _dial(self, node: BootstrapNode) -> None:
         if not isinstance(node.process, BootstrapResponder):
@@ -242,10 +246,11 @@ class BootstrapRun:
         return other.process is not None and not isolated
 
     def _send(self, node: BootstrapNode, target: BootstrapNode, message: BootstrapMessage) -> None:
+        event = MessageReceived(node.member.id, decode_bootstrap(encode_bootstrap(message)))
+        if self._now < self._heal_at and event not in target.addressed:
+            target.addressed.append(event)
         if self._is_connected(node, target) and not self._fails(self._loss):
-            arrive = partial(
-                self._step, target, MessageReceived(node.member.id, decode_bootstrap(encode_bootstrap(message)))
-            )
+            arrive = partial(self._step, target, event)
             self._call_later(self._draw_ns(3 * SECOND if self._fails(self._straggle) else 20 * MS), arrive)
             if self._fails(self._double):
                 self._call_later(self._draw_ns(3 * SECOND), arrive)
@@ -269,6 +274,10 @@ class BootstrapRun:
         write, node.write = node.write, None
         self._store(node, write)
         self._step(node, Saved())
+        if node.promise is not None and self._fails(self._echo):
+            # Messages about earlier proposals arrive again, just after the node has promised to a new one.
+            for event in node.addressed:
+                self._call_later(self._draw_ns(10 * MS), partial(self._step, node, event))
 
     def _store(self, node: BootstrapNode, write: SavePromise | SaveClusterInfo) -> None:
         if isinstance(write, SavePromise):

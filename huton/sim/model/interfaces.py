@@ -14,6 +14,7 @@ from huton.raft.types import Configuration, Index, NodeId, RecoveredState, Reque
 from huton.replica import Effect, Event, Replica
 from huton.sim.options import Options
 from huton.sim.rng import KeyedRandom
+from huton.sim.violation import Violation
 from huton.statemachine import ApplyContext, StateReader
 from huton.storage.memory import MemoryStorage
 from huton.wire import PeerMessage
@@ -63,6 +64,8 @@ class MemberObserver(Protocol[MemberT_contra]):
     def on_snapshot_send(self, member: MemberT_contra, peer: MemberT_contra, term: Term, /) -> None: ...
 
     def on_snapshot_overlap(self, member: MemberT_contra, peer: str, term: Term, previous_term: Term, /) -> None: ...
+
+    def defer(self, violation: Violation, /) -> None: ...
 
     def on_apply(self, member: MemberT_contra, context: ApplyContext, command: bytes, result: bytes, /) -> None: ...
 

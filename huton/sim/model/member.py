@@ -8,7 +8,7 @@ without waiting for them to finish. All pending writes go to disk as one batch w
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -311,6 +311,12 @@ class SimMember:
     def submit(self, command: WriteSource, on_done: OutcomeCallback) -> None:
         """Submit *command*, and call *on_done* once with the outcome."""
         self.receive(Submit(((self.new_request(on_done), command),)), CLIENT_SOURCE)
+
+    def submit_batch(self, writes: Sequence[tuple[WriteSource, OutcomeCallback]]) -> None:
+        """Submit all *writes* in one step, so that they can share a log entry."""
+        self.receive(
+            Submit(tuple([(self.new_request(on_done), command) for command, on_done in writes])), CLIENT_SOURCE
+        )
 
     def read(self, on_done: OutcomeCallback) -> None:
         """Request a linearizable read, and call *on_done* once with the outcome."""

@@ -10,6 +10,7 @@ from huton.raft.types import RaftConfig, RecoveredState
 from huton.replica import Replica, ReplicaConfig
 from huton.sim.model.interfaces import Environment, MemberT
 from huton.sim.options import MS
+from huton.sim.violation import Violation
 from huton.statemachine import ApplyContext, StateWriter
 
 __all__ = ["ObservedMachine", "make_replica"]
@@ -20,6 +21,7 @@ class ObservedMachine(Generic[MemberT]):
 
     def __init__(self, world: Environment[MemberT], member: MemberT) -> None:
         self._on_applied = world.checks.on_apply
+        self._defer = world.checks.defer
         self._member = member
         machine = KeyValueMachine()
         self._apply = machine.apply
@@ -27,6 +29,10 @@ class ObservedMachine(Generic[MemberT]):
         self.next_maintenance = machine.next_maintenance
 
     def apply(self, context: ApplyContext, command: bytes, state: StateWriter) -> bytes:
+        changes = context.changes
+        if len(changes) and changes.get(len(changes) - 1).revision >= context.revision:
+            evidence = f"{self._member.name} keeps changes for watchers from a failed attempt at revision"
+            self._defer(Violation("watched-whole", f"{evidence} {context.revision}"))
         try:
             result = self._apply(context, command, state)
         except Exception as error:

@@ -211,6 +211,10 @@ class MemberProcess:
         """Return the protocol version that this process uses with *peer*."""
         return self._process.peers.protocol_version(self._world.ids[peer])
 
+    def find_lost_state(self, hello: Hello) -> str | None:
+        """Return why this process would take the sender of *hello* for an outdated copy, or None."""
+        return self._process.peers._clone_detector.find_lost_state(hello)
+
     @property
     def connections(self) -> ConnectionTable:
         """The connections that ``huton.peers`` keeps track of in this process."""

@@ -25,7 +25,7 @@ from huton.sim.rng import UINT32_RANGE
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
-    from huton.sim.model.member import RequestOutcome, SimMember
+    from huton.sim.model.member import OutcomeCallback, RequestOutcome, SimMember
 
 __all__ = ["CACHE_BUCKET", "CacheClient", "draw_cache_commands"]
 
@@ -42,7 +42,7 @@ KEY_COUNTS: Final = (4, 16, 200)
 """A command draws its keys from one of these ranges, so that some keys are overwritten often."""
 
 FOLLOW_UP_NS: Final = 2 * MS
-"""The pause after the first command of an operation. The other commands then get a later log entry and timestamp."""
+"""The pause after the first command of an operation. The other commands then share a later log entry."""
 
 
 def draw_cache_commands(numbers: Sequence[int], unique: int, *, has_limit: bool) -> list[Command]:
@@ -138,14 +138,14 @@ class CacheClient:
             has_limit=read_account(replica.state, CACHE_BUCKET) is not None,
         )
         self.open += len(commands)
-        self._submit(member, commands[0])
+        member.submit(*self._prepare(member, commands[0]))
 
         def follow_up() -> None:
-            for command in commands[1:]:
-                if member.replica is replica:
-                    self._submit(member, command)
-                else:
+            if member.replica is not replica:
+                for _ in commands[1:]:
                     self._on_done()
+            elif commands[1:]:
+                member.submit_batch([self._prepare(member, command) for command in commands[1:]])
 
         world.call_later(FOLLOW_UP_NS, follow_up)
 
@@ -154,7 +154,8 @@ class CacheClient:
         if not self.open:
             self._schedule_next()
 
-    def _submit(self, member: SimMember, command: Command) -> None:
+    def _prepare(self, member: SimMember, command: Command) -> tuple[bytes, OutcomeCallback]:
+        """Return the encoded *command*, and the function that handles its outcome."""
         data, called_at = encode_command(command), self._world.now
 
         def finish(outcome: RequestOutcome) -> None:
@@ -167,4 +168,4 @@ class CacheClient:
                 self._world.report_unserved(self.name, called_at, type(result).__name__, is_write=True)
             self._on_done()
 
-        member.submit(data, finish)
+        return data, finish
