@@ -845,6 +845,10 @@ def test_member_applies_a_write_before_acknowledging_it(world: World) -> None:
     world.checks.on_write_acknowledged(follower, command)
 
     raft_state(follower).applied = Index(index - 1)
+    with raises_violation("own-writes", "does not report that it is lagging"):
+        world.checks.on_write_acknowledged(follower, command)
+
+    follower.replica._requests._read_your_writes.observe_leader_applied(None)
     (own_writes,) = (one for one in world.checks.checks if isinstance(one, ReadYourWritesCheck))
     world.now = own_writes._committed_at[index - 1]
     with raises_violation("own-writes", f"index {index}, but has applied only up to {index - 1}"):
