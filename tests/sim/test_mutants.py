@@ -32,7 +32,7 @@ ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen"),
     "messages",
     *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "replies", "replies-kept", "client-gone"),
-    *("program-reads", "bootstrap-once"),
+    *("program-reads", "bootstrap-once", "pop-wakeup"),
 )
 """Failure names that have no check class: assertions, exceptions, corruption, peer admission and client errors."""
 
