@@ -32,7 +32,7 @@ ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen"),
     "messages",
     *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "replies", "replies-kept", "client-gone"),
-    *("program-reads", "bootstrap-once", "pop-wakeup"),
+    *("program-reads", "bootstrap-once", "pop-wakeup", "pop-idle", "pop-order", "pop-timeout", "scripts"),
 )
 """Failure names that have no check class: assertions, exceptions, corruption, peer admission and client errors."""
 
