@@ -49,7 +49,7 @@ IO_MODULES: Final = (
 SIMULATED: Final = sorted(
     path
     for place in (
-        *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access"),
+        *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access", "lua"),
         *("server/redis", "server/common", "rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/errors.py"),
         *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "api/read_set.py"),
         *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),

@@ -128,6 +128,7 @@ SETUP: Final = dict.fromkeys(
         "docs/import-export.md",
         "docs/locks.md",
         "docs/redis.md",
+        "docs/scripting.md",
         "docs/transactions.md",
     ),
     AGENT,

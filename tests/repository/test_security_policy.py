@@ -31,7 +31,8 @@ TESTS_BY_CLAIM: Final = {
         "server/redis/test_resp.py::test_random_bytes_never_crash_the_parser",
         "server/http/test_server.py::test_bad_request_gets_an_error_and_affects_no_other_connection",
     ],
-    "Processing time is linear": [
+    "Parsing time is linear": [
+        "kv/test_work.py::test_expensive_arguments_count_as_work",
         "server/common/test_linear_cost.py::test_parsing_long_input_takes_linear_time",
         "server/redis/test_resp.py::test_the_longest_command_in_small_pieces_takes_linear_time",
     ],
@@ -46,7 +47,17 @@ TESTS_BY_CLAIM: Final = {
         "server/common/test_unauthenticated.py::test_oldest_unauthenticated_connection_is_evicted",
     ],
     "Data on disk is not encrypted": ["repository/test_security_policy.py::test_data_on_disk_is_not_encrypted"],
+    # Named credentials
+    "The node limits a [named credential]": [
+        "access/test_every_request.py::test_everything_has_a_rule",
+        "access/test_every_request.py::test_every_client_call",
+        "access/test_limited.py::test_redis_commands_cannot_reach_another_bucket",
+    ],
+    "Roles do not bind members": ["access/test_credentials.py::test_member_san_keeps_clients_from_joining"],
+    "Roles do not limit resources": [],  # A warning, with no protection to test.
+    "A limited credential may use only": ["access/test_limited.py::test_the_session_of_another_credential_is_not_used"],
     # The peer port
+    "With `--member-san`": ["access/test_credentials.py::test_member_san_keeps_clients_from_joining"],
     "With TLS, members prove their names": [
         "node/test_tls.py::test_member_without_valid_certificate_is_refused",
         "node/test_tls.py::test_expired_certificate_is_refused",
@@ -91,7 +102,7 @@ TESTS_BY_CLAIM: Final = {
     ],
     # The Redis port
     "If a password is set": ["server/test_authentication.py::test_commands_before_auth_get_noauth"],
-    "There is one password": ["server/test_authentication.py::test_redis_py_authenticates"],
+    "A client with the password": ["server/test_authentication.py::test_redis_py_authenticates"],
     "Unauthenticated Redis": [
         "repository/test_security_policy.py::test_documented_limits_match_the_code",
         "server/common/test_unauthenticated.py::test_oldest_unauthenticated_connection_is_evicted",

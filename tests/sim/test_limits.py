@@ -25,6 +25,9 @@ NOT_LOWERED: Final = {
     *("KEYS_MAX", "COMMAND_BYTES_MAX", "INTEGER_MAX", "FLOAT_BYTES_MAX", "EXPONENT_MAX", "PERMITS_MAX"),
     *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX"),
     *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
+    *("REASON_CHARACTERS_MAX", "PART_MAX", "ID_MAX", "SCRIPT_BYTES_MAX", "REPLY_NESTING_MAX", "MESSAGE_BYTES_MAX"),
+    # The cache of compiled scripts belongs to the process, and does not affect results.
+    "CACHE_TOKENS_MAX",
     # Limits that change replies, which the models do not predict. tests/kv/test_calls.py checks the refusals.
     *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX"),
     # tests/kv/test_receipts.py checks these limits on pops and on undoing them.
@@ -73,6 +76,11 @@ def test_every_size_limit_can_be_lowered() -> None:
 
 def test_profile_lowers_every_limit() -> None:
     """An option that no profile sets tests nothing."""
-    [feature] = load_profile("tiny-limits").features
+    options = [
+        name
+        for profile in ("tiny-limits", "scripts")
+        for feature in load_profile(profile).features
+        for name in feature.options
+    ]
 
-    assert [field.name for field in attrs.fields(LimitOptions) if ("limits", field.name) not in feature.options] == []
+    assert [field.name for field in attrs.fields(LimitOptions) if ("limits", field.name) not in options] == []

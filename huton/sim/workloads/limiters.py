@@ -121,7 +121,7 @@ class LimiterClient(LockClient):
         backend, sleeper = ProcessBackend(self._world, member, self.name), ProcessSleeper(self._world, member)
         await sleeper.wake_at(sleeper.now() + draw % PAUSE_MAX_NS)
         with suppress(RequestError):
-            if draw % 8 == 0:
+            if draw % 4 == 0:
                 await submit(backend, ForceReleasePermit(renewal.name, renewal.fence), ChangeResult)
             elif draw % 2:
                 await submit(backend, renewal, LockResult)

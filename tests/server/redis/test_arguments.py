@@ -7,13 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from huton.kv.values.pops import BLOCKING_POPS
 from huton.server.redis.command_table import COMMANDS, listed_commands
 from tests.server.harness import open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 OTHERS = (COMMANDS.keys() - listed_commands()) | {b"QUIT", b"MULTI", b"EXEC", b"HELLO", b"SELECT"}
-"""Commands to skip, because they close the connection or affect later commands."""
+OTHERS |= {b"SUBSCRIBE", b"PSUBSCRIBE", *BLOCKING_POPS}
+"""Commands to skip, because they close the connection, affect later commands, or wait for ever."""
 
 NUMBERS = (b"0", b"-1", b"1", b"%d" % (2**63 - 1), b"%d" % -(2**63), b"", b"x")
 OPTIONS = ((), (b"0", b"0"), *product((b"EX", b"PX", b"EXAT", b"PXAT", b"COUNT", b"DB"), (b"1", b"%d" % (2**63 - 1))))
