@@ -76,11 +76,7 @@ def test_every_size_limit_can_be_lowered() -> None:
 
 def test_profile_lowers_every_limit() -> None:
     """An option that no profile sets tests nothing."""
-    options = [
-        name
-        for profile in ("tiny-limits", "scripts")
-        for feature in load_profile(profile).features
-        for name in feature.options
-    ]
+    [feature] = load_profile("tiny-limits").features
+    options = [*feature.options, *load_profile("scripts").options]
 
     assert [field.name for field in attrs.fields(LimitOptions) if ("limits", field.name) not in options] == []
