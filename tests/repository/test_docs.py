@@ -45,23 +45,8 @@ ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md"))]
 """The pages whose examples are run."""
 
-SLOW: Final = {
-    f"docs/{name}.md"
-    for name in (
-        "backup",
-        "command-line",
-        "disaster-recovery",
-        "exhaustive-search",
-        "membership",
-        "processes",
-        "simulator-inside",
-        "testing-web-apps",
-        "tutorial",
-        "tutorial-cluster",
-        "workers",
-    )
-}
-"""The pages whose examples are slow."""
+QUICK: Final = {"README.md", "docs/adding-a-command.md", "docs/buckets.md", "docs/collections.md"}
+"""The pages whose examples run with the default tests. The others start so many processes that they count as slow."""
 
 LINKED: Final = [*PAGES, "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "examples/README.md"]
 """The pages whose links are followed."""
@@ -375,7 +360,7 @@ def run_session(shell: Shell, block: Block) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("page", [pytest.param(page, marks=[pytest.mark.slow] * (page in SLOW)) for page in PAGES])
+@pytest.mark.parametrize("page", [pytest.param(page, marks=[pytest.mark.slow] * (page not in QUICK)) for page in PAGES])
 def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
     """Run all examples of a page in order, as a reader would."""
     blocks = blocks_of(page)
