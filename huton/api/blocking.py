@@ -26,7 +26,7 @@ from huton.kv.replies import decode_reply
 from huton.kv.results import CallResult
 from huton.kv.values.pops import Popped, PutBack, find_popped, parse_blocking_pop
 from huton.replica import Overtaken
-from huton.replica.requests.writes import RetriedCommand
+from huton.replica.write_types import RetriedCommand
 
 __all__ = ["blocking_pop", "on_discard"]
 

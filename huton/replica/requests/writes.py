@@ -41,7 +41,7 @@ from huton.replica.sessions.encoding import (
     unpack_outcomes,
 )
 from huton.replica.sessions.table import ALREADY_ACKED, RESULT_CACHE_FULL, Session
-from huton.replica.write_types import CommandSource, Overtaken, SessionOver
+from huton.replica.write_types import CommandSource, Overtaken, RetriedCommand, SessionOver
 from huton.statemachine import ENTRY_FULL
 from huton.wire import OutcomeStatus, WriteOutcome
 
@@ -52,7 +52,6 @@ __all__ = [
     "NodeSession",
     "PendingWrite",
     "PendingWrites",
-    "RetriedCommand",
     "SessionRegistration",
     "WriteQueue",
     "disk_full_error",
@@ -124,26 +123,6 @@ Leadership = tuple[NodeId, Term]
 
 COMMAND_OVERHEAD_BYTES: Final = 16
 """An upper bound on the bytes that batch encoding adds to a command."""
-
-
-class RetriedCommand:
-    """A command whose write keeps being retried, even past the request timeout, until its outcome is known.
-
-    Attributes:
-        abandoned: whether the caller has stopped waiting, so that the write ends at its next deadline.
-    """
-
-    def __init__(self, command: CommandSource) -> None:
-        self._command = command
-        self.abandoned = False
-
-    def __call__(self) -> bytes:
-        command = self._command
-        return command if isinstance(command, bytes) else command()
-
-    def abandon(self) -> None:
-        """Stop retrying."""
-        self.abandoned = True
 
 
 class PendingWrite:

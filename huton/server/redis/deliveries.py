@@ -22,7 +22,7 @@ from huton.kv.calls import Call
 from huton.kv.commands import KEYS_MAX, Command, encode_command
 from huton.kv.receipts import PopWithReceipt, SettleReceipts
 from huton.kv.values.pops import Popped, PutBack, find_popped
-from huton.replica.requests.writes import RetriedCommand
+from huton.replica.write_types import RetriedCommand
 
 __all__ = ["CallLater", "Deliveries", "Delivery"]
 

@@ -16,8 +16,8 @@ from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_co
 from huton.kv.commands import VALUE_BYTES_MAX
 from huton.raft.effects import ChangeFinished
 from huton.replica import Answer, CommandSource, LocalReadReady, Replica
-from huton.replica.requests.writes import RetriedCommand
 from huton.replica.watchers import Watcher, Watchers
+from huton.replica.write_types import RetriedCommand
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.reply_budget import ReplyBudget
 from huton.server.redis.handler import handle_connection

@@ -21,7 +21,7 @@ from huton.kv.replies import NULL_ARRAY, decode_reply
 from huton.kv.results import CallResult
 from huton.kv.values.pops import BLOCKING_POPS, PLAIN_POPS, parse_blocking_pop
 from huton.replica import Overtaken
-from huton.replica.requests.writes import RetriedCommand
+from huton.replica.write_types import RetriedCommand
 from huton.server.redis.blocked import BlockedClient
 from huton.server.redis.calls import make_call, submit_call
 from huton.server.redis.command_spec import COMMANDS, BlockingCommand, CommandSpec, WriteCommand

@@ -21,7 +21,7 @@ from huton.api.backend import WriteBackend
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.replica import CommandSource
-from huton.replica.requests.writes import RetriedCommand
+from huton.replica.write_types import RetriedCommand
 from huton.server.redis.resp import NO_REPLY, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 
