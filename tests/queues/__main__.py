@@ -62,10 +62,12 @@ def main() -> None:
 @main.command()
 @click.option("--jobs", default=2000, type=click.IntRange(min=10 * len(FAULTS)), help="Jobs for each library.")
 @click.option("--redis", "on_redis", is_flag=True, help="Use Redis with a replica and three Sentinels instead.")
-@click.option("--patience", default=180.0, help="Seconds without progress after which the missing jobs count as lost.")
+@click.option(
+    "--idle-timeout", default=180.0, help="Seconds without progress after which the missing jobs count as lost."
+)
 @keep_option
 @click.argument("libraries", nargs=-1, type=click.Choice(LIBRARIES))
-def faults(jobs: int, patience: float, keep: Path | None, libraries: Sequence[str], *, on_redis: bool) -> None:
+def faults(jobs: int, idle_timeout: float, keep: Path | None, libraries: Sequence[str], *, on_redis: bool) -> None:
     """Run LIBRARIES (default: all) on one broker while it fails. Exit with code 1 if huton loses a job."""
     with _directory(keep) as directory, ExitStack() as stack:
         broker = stack.enter_context(open_sentinel(directory) if on_redis else open_huton(directory, with_proxies=True))
@@ -77,13 +79,13 @@ def faults(jobs: int, patience: float, keep: Path | None, libraries: Sequence[st
         for number, fault in enumerate(FAULTS, start=1):
             _inject(fault, broker, applications, jobs * number // len(FAULTS) - applications[0].requested)
         broker.prepare("other")
-        _wait_until_idle(applications, patience)
-        tallies = {application.library: application.tally() for application in applications}
+        _wait_until_idle(applications, idle_timeout)
+        all_counts = {application.library: application.counts() for application in applications}
     click.echo("| library | acknowledged | finished | lost | duplicated | worker exits |\n|---|---|---|---|---|---|")
-    for library, tally in tallies.items():
-        counts = (tally.acknowledged, tally.finished, tally.lost, tally.duplicated, tally.worker_exits)
-        click.echo(f"| {library} | {' | '.join(map(str, counts))} |")
-    if not on_redis and any(tally.finished != jobs for tally in tallies.values()):
+    for library, counts in all_counts.items():
+        columns = (counts.acknowledged, counts.finished, counts.lost, counts.duplicated, counts.worker_exits)
+        click.echo(f"| {library} | {' | '.join(map(str, columns))} |")
+    if not on_redis and any(counts.finished != jobs for counts in all_counts.values()):
         sys.exit(1)
 
 
@@ -92,16 +94,16 @@ def _inject(fault: Fault, broker: Broker, applications: Sequence[Application], j
     broker.prepare(fault.leader)
     # A few jobs show that every producer and every worker has recovered from the previous fault.
     first = jobs // 10
-    before = {application: application.tally().finished for application in applications}
+    before = {application: application.counts().finished for application in applications}
     for application in applications:
         application.enqueue(first)
-    _wait_for_all(applications, lambda each: each.tally().acknowledged == each.requested)
-    _wait_for_all(applications, lambda each: each.tally().finished > before[each])
+    _wait_for_all(applications, lambda each: each.counts().acknowledged == each.requested)
+    _wait_for_all(applications, lambda each: each.counts().finished > before[each])
     broker.prepare(fault.leader)
     for application in applications:
         application.enqueue(jobs - first, pause_s=PAUSE_S)
-    _wait_for_all(applications, lambda each: each.tally().acknowledged >= each.requested - jobs + 2 * first)
-    finished = ", ".join(f"{each.library} {each.tally().finished}" for each in applications)
+    _wait_for_all(applications, lambda each: each.counts().acknowledged >= each.requested - jobs + 2 * first)
+    finished = ", ".join(f"{each.library} {each.counts().finished}" for each in applications)
     click.echo(f"{fault.description} (finished so far: {finished})", err=True)
     with broker.killed(fault.place) if fault.is_kill else broker.cut_off(fault.place):
         time.sleep(FAULT_S)
@@ -109,19 +111,19 @@ def _inject(fault: Fault, broker: Broker, applications: Sequence[Application], j
 
 def _wait_for_all(applications: Sequence[Application], condition: Callable[[Application], bool]) -> None:
     if not wait_for(lambda: all(map(condition, applications)), TIMEOUT_S, interval=0.1):
-        stuck = [f"{each.library}: {each.tally()}" for each in applications if not condition(each)]
+        stuck = [f"{each.library}: {each.counts()}" for each in applications if not condition(each)]
         raise click.ClickException(f"not enough progress within {TIMEOUT_S:g} s: {', '.join(stuck)}")
 
 
-def _wait_until_idle(applications: Sequence[Application], patience: float) -> None:
-    """Wait until nothing has changed for *patience* seconds, or for 45 s if all jobs have finished.
+def _wait_until_idle(applications: Sequence[Application], idle_timeout: float) -> None:
+    """Wait until nothing has changed for *idle_timeout* seconds, or for 45 s if all jobs have finished.
 
     The shorter wait exceeds the pages' visibility timeouts, so that late duplicates are counted.
     """
     while True:
-        before = [application.tally() for application in applications]
-        timeout = min(patience, 45) if all(application.is_done() for application in applications) else patience
-        if not wait_for(lambda old=before: [each.tally() for each in applications] != old, timeout, interval=1):
+        before = [application.counts() for application in applications]
+        timeout = min(idle_timeout, 45) if all(application.is_done() for application in applications) else idle_timeout
+        if not wait_for(lambda old=before: [each.counts() for each in applications] != old, timeout, interval=1):
             return
 
 

@@ -18,7 +18,7 @@ from typing import Final
 
 import attrs
 
-__all__ = ["LIBRARIES", "Application", "Tally"]
+__all__ = ["LIBRARIES", "Application", "JobCounts"]
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
 PRODUCER: Final = Path(__file__).with_name("producer.py")
@@ -34,7 +34,7 @@ GREETING: Final = re.compile(rb"Hello, (\d+)!")
 
 
 @attrs.frozen
-class Tally:
+class JobCounts:
     """The outcome of a run.
 
     Attributes:
@@ -97,7 +97,7 @@ class Application:
         self._producer.stdin.flush()
         self.requested += count
 
-    def tally(self) -> Tally:
+    def counts(self) -> JobCounts:
         """Count the jobs so far. Like a supervisor, also restart each worker that has exited."""
         assert self._producer.poll() is None, (self._directory / "producer/log").read_text()[-2000:]
         for index, worker in enumerate(self._workers):
@@ -107,7 +107,7 @@ class Application:
                 self._workers[index] = self._start("worker", self._worker_command)
         acknowledged = (self._directory / "producer/acknowledged").read_bytes().split()
         runs = Counter(GREETING.findall((self._directory / "worker/log").read_bytes()))
-        return Tally(
+        return JobCounts(
             acknowledged=len(acknowledged),
             finished=sum(number in runs for number in acknowledged),
             duplicated=sum(count > 1 for count in runs.values()),
@@ -116,7 +116,7 @@ class Application:
 
     def is_done(self) -> bool:
         """Return whether all requested jobs have finished."""
-        return self.tally().finished == self.requested
+        return self.counts().finished == self.requested
 
     def _start(self, role: str, command: list[str]) -> subprocess.Popen[bytes]:
         directory = self._directory / role

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 OTHERS = (COMMANDS.keys() - listed_commands()) | {b"QUIT", b"MULTI", b"EXEC", b"HELLO", b"SELECT"}
 OTHERS |= {b"SUBSCRIBE", b"PSUBSCRIBE", *BLOCKING_POPS}
-"""Commands to skip, because they close the connection, affect later commands, or wait for ever."""
+"""Commands to skip, because they close the connection, affect later commands, or wait forever."""
 
 NUMBERS = (b"0", b"-1", b"1", b"%d" % (2**63 - 1), b"%d" % -(2**63), b"", b"x")
 OPTIONS = ((), (b"0", b"0"), *product((b"EX", b"PX", b"EXAT", b"PXAT", b"COUNT", b"DB"), (b"1", b"%d" % (2**63 - 1))))
