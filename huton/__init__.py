@@ -86,6 +86,7 @@ if TYPE_CHECKING:
     from huton.errors import FrameError as FrameError
     from huton.errors import HutonError as HutonError
     from huton.errors import InvalidRequest as InvalidRequest
+    from huton.errors import LeaseLost as LeaseLost
     from huton.errors import LockLost as LockLost
     from huton.errors import LockTaken as LockTaken
     from huton.errors import MemberRemoved as MemberRemoved
@@ -161,6 +162,7 @@ _HOMES = {
     "KeyValue": "huton.kv.machine",
     "LocalReadsProtocol": "huton.api.protocols",
     "Lock": "huton.api.locks",
+    "LeaseLost": "huton.errors",
     "LockLost": "huton.errors",
     "LockProtocol": "huton.api.protocols",
     "LockTaken": "huton.errors",

@@ -14,6 +14,7 @@ HutonError
         MessagesLost        a subscription has missed messages: read the current state, and subscribe again
         LockTaken           another caller holds the lock: wait longer, or continue without it
         LockLost            you no longer hold the lock: stop the work that it protects
+        LeaseLost           you no longer hold the job, and another worker may get it: stop working on it
         NotShared           the call needs a node in this process; the message names an alternative
         WrongThread         the node runs in another thread or event loop: call it from there
         WrongProcess        the node belongs to the parent of this forked process: connect to an agent
@@ -57,6 +58,7 @@ __all__ = [
     "FrameError",
     "HutonError",
     "InvalidRequest",
+    "LeaseLost",
     "LockLost",
     "LockTaken",
     "MemberRemoved",
@@ -162,6 +164,10 @@ class LockLost(RequestError):
 
     If a write with ``holding=lock`` raises this error, the write was not applied.
     """
+
+
+class LeaseLost(RequestError):
+    """The lease of a job has ended, and another worker may have the job. The call changed nothing."""
 
 
 class NotShared(RequestError):

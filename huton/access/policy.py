@@ -19,10 +19,24 @@ from huton.errors import PermissionDenied
 from huton.kv.backup_schedule import BackupCommand
 from huton.kv.calls import Call
 from huton.kv.commands import LockCommand, Operation, Sweep, TransactionCommand
-from huton.kv.conditions import LockHeld
+from huton.kv.conditions import LeaseHeld, LockHeld
 from huton.kv.declarations import LogCommand
 from huton.kv.patterns import compile_pattern
-from huton.kv.queries import BucketsQuery, ChangesQuery, Query, ReadContext, TransactionQuery, TurnsQuery
+from huton.kv.queries import (
+    BucketsQuery,
+    ChangesQuery,
+    DeadJobsQuery,
+    JobQuery,
+    MarkQuery,
+    Query,
+    QueueCountsQuery,
+    QueuesQuery,
+    ReadContext,
+    ReadyAtQuery,
+    TransactionQuery,
+    TurnsQuery,
+)
+from huton.kv.queues.commands import QueueCommand
 from huton.kv.rate_limits import Hit
 from huton.kv.receipts import SettleReceipts
 from huton.kv.scripts.operation import ScriptCall
@@ -100,6 +114,9 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     LockCommand: WRITE_NAME,
     Hit: WRITE_NAME,
     LockHeld: READ_NAME,
+    QueueCommand: WRITE_NAME,
+    **dict.fromkeys((LeaseHeld, QueueCountsQuery, DeadJobsQuery, JobQuery, ReadyAtQuery, MarkQuery), READ_NAME),
+    QueuesQuery: READ,  # The result is filtered.
     Sweep: ADMIN,
     SettleReceipts: ADMIN,
     BackupCommand: ADMIN,
@@ -224,12 +241,17 @@ class Permissions:
         """
         return 0 if self.buckets is None else int.from_bytes(sha256(self.name.encode()).digest()[:8]) % 0xFFFF + 1
 
+    @property
+    def name_prefixes(self) -> tuple[bytes, ...] | None:
+        """The prefixes of the names of the client's queues, or None if the client may use any name."""
+        return None if self.buckets is None else tuple(sorted(bucket + b"/" for bucket in self.buckets))
+
     def allows(self, role: Role, bucket: bytes) -> bool:
         """Return whether the client has *role* for *bucket*."""
         return self.role >= role and (self.buckets is None or bucket in self.buckets)
 
     def allows_name(self, role: Role, name: bytes) -> bool:
-        """Return whether the client has *role* for the lock, semaphore, rate limiter or channel *name*."""
+        """Return whether the client has *role* for the lock, semaphore, rate limiter, queue or channel *name*."""
         if self.role < role:
             return False
         # The locks on which transactions queue are named by a digest, and no write depends on them.
@@ -309,6 +331,8 @@ class Permissions:
         if not self.name:
             return query.evaluate(context)
         self.check_declared(query)
+        if self.buckets is not None and isinstance(query, QueuesQuery):
+            return cast("R", QueuesQuery(query.after, query.limit, self.name_prefixes).evaluate(context))
         result: Any = query.evaluate(context)  # Any: the type depends on the query's class.
         if self.buckets is not None and isinstance(query, BucketsQuery):
             result = [bucket for bucket in result if bucket in self.buckets]

@@ -39,6 +39,7 @@ from huton.kv.limits import (
     check_value,
 )
 from huton.kv.locks import Acquire, AcquireAttempt, ForceRelease, LockCommand, Release, Renew, Withdraw
+from huton.kv.queues.commands import QueueCommand
 from huton.kv.rate_limits import Hit
 from huton.kv.receipts import SettleReceipts
 from huton.kv.results import (
@@ -140,7 +141,17 @@ class Sweep(LogCommand, frozen=True, tag=10):
         return DeleteResult(sweep(context, state))
 
 
-Command = Operation | LockCommand | Hit | TransactionCommand | SetSizeLimit | SettleReceipts | BackupCommand | Sweep
+Command = (
+    Operation
+    | LockCommand
+    | Hit
+    | TransactionCommand
+    | SetSizeLimit
+    | SettleReceipts
+    | BackupCommand
+    | QueueCommand
+    | Sweep
+)
 """Any log command, for annotations and ``isinstance``."""
 
 COMMAND_SINCE: Final[Mapping[type[LogCommand], int]] = {command: command.since for command in declared(LogCommand)}

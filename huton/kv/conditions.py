@@ -12,12 +12,14 @@ from typing import Annotated, ClassVar, Final
 import msgspec
 
 from huton.kv.field_types import AtMostKeysMax, BucketName, Key, LockName, PackedTime, RangeBound, Revision
+from huton.kv.queues.fields import QUEUES_SINCE, QueueName
 
 __all__ = [
     "MARKS_SINCE",
     "AtRevision",
     "Condition",
     "ExpiryIs",
+    "LeaseHeld",
     "LockHeld",
     "RangeUnchanged",
     "StayedAbsent",
@@ -98,4 +100,14 @@ class StayedAbsent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     since: ClassVar[int] = MARKS_SINCE
 
 
-Condition = AtRevision | ValueIs | ExpiryIs | RangeUnchanged | LockHeld | StayedAbsent
+class LeaseHeld(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=7):
+    """A condition that holds if the job *id* of the queue *name* has an unexpired lease from the delivery *fence*."""
+
+    name: QueueName
+    id: Revision
+    fence: Revision
+
+    since: ClassVar[int] = QUEUES_SINCE
+
+
+Condition = AtRevision | ValueIs | ExpiryIs | RangeUnchanged | LockHeld | StayedAbsent | LeaseHeld

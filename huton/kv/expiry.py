@@ -6,13 +6,16 @@ beginning would have to skip every key that was deleted since the last checkpoin
 
 The pages of deleted and trimmed collections are reclaimed in the same way. See ``huton.kv.trees.pages``.
 
-A sweep puts back the elements of expired receipts. See ``huton.kv.receipts``.
+A sweep puts back the elements of expired receipts. See ``huton.kv.receipts``. It also ends the delays and the
+expired leases of jobs. See ``huton.kv.queues.state``.
 
 A sweep also does the background work for size limits: it measures a bucket that has just been given a limit, or evicts
 keys from a bucket whose limit was lowered. See ``huton.kv.size_limit``.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.keyspace import (
@@ -26,6 +29,7 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     scan_expiries,
 )
+from huton.kv.queues.state import QUEUE_PREFIX, sweep_queue
 from huton.kv.receipts import RECEIPT_PREFIX, return_receipt, sweep_cost
 from huton.kv.size_limit import HAS_BACKLOG_KEY, has_backlog, scan_backlog
 from huton.kv.trees.pages import release_collection, sweep_detached
@@ -35,6 +39,9 @@ __all__ = ["next_sweep_time", "sweep"]
 
 SWEEP_KEYS_MAX: int = 256
 """The maximum number of expired or cleared keys that one ``Sweep`` deletes."""
+
+QUEUE_SWEEP_COST: Final = 8
+"""A queue with due jobs counts as this many keys. The queues of one ``Sweep`` share its limit as a number of jobs."""
 
 
 def next_sweep_time(state: StateReader) -> int | None:
@@ -107,6 +114,7 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
         return 0
     writers: dict[bytes, BucketWriter] = {}
     receipts: list[bytes] = []
+    queues: list[bytes] = []
     count, next_key = 0, None
     for key, name in scan_expiries(state, start):
         expiry, state_key = int.from_bytes(key[:8], "big"), key[8:]
@@ -116,6 +124,10 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
         if state_key.startswith(RECEIPT_PREFIX):
             receipts.append(state_key)
             count += sweep_cost(state, state_key)
+            continue
+        if state_key.startswith(QUEUE_PREFIX):
+            queues.append(state_key)
+            count += QUEUE_SWEEP_COST
             continue
         if not name:
             # The record belongs to an unused lock or to an expired ``MarkAbsent`` command, so no bucket's key count
@@ -136,4 +148,6 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
     # Undo the latest pop first, so that the elements regain their order.
     for state_key in reversed(receipts):
         return_receipt(context, state, state_key)
+    for state_key in queues:
+        sweep_queue(context, state, state_key, max(1, limit // len(queues)))
     return count

@@ -39,6 +39,9 @@ from huton.kv.keyspace import (
     string_value,
 )
 from huton.kv.preview import Preview, try_operations
+from huton.kv.queues import reads as queues
+from huton.kv.queues.fields import BATCH_JOBS_MAX, BatchSize, QueueName, ScheduleName
+from huton.kv.queues.reads import JobInfo, JobsPage, QueueCounts, QueuesPage
 from huton.kv.replies import decode_reply, encode_reply
 from huton.kv.scratch import ScratchState
 from huton.kv.transactions import AnyOperation, first_unmet, is_too_large
@@ -53,14 +56,20 @@ __all__ = [
     "ChangedKeys",
     "ChangesQuery",
     "CountQuery",
+    "DeadJobsQuery",
     "EntriesQuery",
     "EntryQuery",
+    "JobQuery",
+    "MarkQuery",
     "Page",
     "PageQuery",
     "PreviewQuery",
     "Query",
+    "QueueCountsQuery",
+    "QueuesQuery",
     "ReadContext",
     "ReadPoint",
+    "ReadyAtQuery",
     "ScanQuery",
     "TransactionQuery",
     "TtlQuery",
@@ -459,6 +468,91 @@ class PreviewQuery(Query[Preview], frozen=True, tag=16):
         record = get_record(state, bucket, key)
         mod_revision = 0 if record is None else record_revisions(record)[1]
         return Preview((context.revision, state.cluster_time), mod_revision, results, entry)
+
+
+# ---------------------------------------------------------------------- work queues
+
+
+class QueueCountsQuery(Query[QueueCounts], frozen=True, tag=25):
+    """Query the number of jobs in each state of the queue *name*."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+
+    def evaluate(self, context: ReadContext) -> QueueCounts:
+        return queues.queue_counts(context.state, self.name, context.now)
+
+
+class QueuesQuery(Query[QueuesPage], frozen=True, tag=26):
+    """Query a page of the queues whose names sort after *after*, with their counts.
+
+    With *prefixes*, the page holds only names that start with one of them. The access policy sets this field.
+    """
+
+    since: ClassVar[int] = 3
+
+    after: RangeBound = b""
+    limit: BatchSize = BATCH_JOBS_MAX
+    prefixes: Annotated[tuple[RangeBound, ...], AtMostKeysMax] | None = None
+
+    def evaluate(self, context: ReadContext) -> QueuesPage:
+        return queues.list_queues(context.state, context.now, self.after, self.limit, self.prefixes)
+
+
+class DeadJobsQuery(Query[JobsPage], frozen=True, tag=27):
+    """Query a page of the dead jobs whose ids are above *after*, with at most *value_bytes* of each value."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+    after: Revision = 0
+    limit: BatchSize = BATCH_JOBS_MAX
+    value_bytes: Revision | None = None
+
+    def evaluate(self, context: ReadContext) -> JobsPage:
+        return queues.dead_jobs(
+            context.state, self.name, context.now, self.after, self.limit, value_bytes=self.value_bytes
+        )
+
+
+class JobQuery(Query[JobInfo | None], frozen=True, tag=28):
+    """Query one job of the queue *name*. The result is None if the queue does not hold the job."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+    id: Revision
+
+    def evaluate(self, context: ReadContext) -> JobInfo | None:
+        return queues.get_job(context.state, self.name, context.now, self.id)
+
+
+class ReadyAtQuery(Query[float | None], frozen=True, tag=29):
+    """Query the seconds until a job is ready or a lease ends: 0 if a take may succeed now, None if no job is left.
+
+    Dead jobs do not count.
+    """
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+
+    def evaluate(self, context: ReadContext) -> float | None:
+        at = queues.ready_at(context.state, self.name)
+        return None if at is None else max(0, at - max(context.now, context.state.cluster_time)) / 1e9
+
+
+class MarkQuery(Query[int | None], frozen=True, tag=30):
+    """Query the last slot of *schedule* that was put in the queue *name*. The result is None if there was none."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+    schedule: ScheduleName
+
+    def evaluate(self, context: ReadContext) -> int | None:
+        return queues.get_mark(context.state, self.name, self.schedule)
 
 
 # ---------------------------------------------------------------------- remote clients

@@ -25,15 +25,20 @@ __all__ = [
     "ChangeResult",
     "CommandResult",
     "DeleteResult",
+    "Delivery",
     "FailureResult",
     "FoundKey",
     "GetResult",
     "HitResult",
     "IncrementResult",
+    "JobsResult",
     "LengthResult",
     "LockResult",
+    "PutResult",
     "RevisionResult",
+    "SettleResult",
     "SumResult",
+    "TakeResult",
     "TransactionResult",
     "check_result_size",
     "decode_result",
@@ -133,6 +138,64 @@ class CallResult(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_
     revision: Revision
 
 
+class PutResult(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True, tag=25):
+    """The result of ``PutJobs``. Like the other results of work queues, it needs data format version 9.
+
+    Attributes:
+        id: the id of the first new job. If nothing was added, the id of the job that holds the deduplication key, or 0
+            if the slot was refused.
+        count: the number of new jobs. Their ids are consecutive.
+    """
+
+    id: Revision
+    count: Revision
+
+
+class SettleResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=26):
+    """The result of ``SettleJobs``: whether the lease of each settlement was valid, and the command's cluster time."""
+
+    settled: tuple[bool, ...]
+    cluster_time: Revision
+
+
+class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
+    """A job that ``TakeJobs`` has leased.
+
+    Attributes:
+        fence: the revision of the take, which identifies this delivery of the job.
+        attempt: the number of this try, from 1 to *tries*.
+        lease: for how many nanoseconds the take and each renewal keep the lease valid.
+        key: the deduplication key, or b"".
+        created_at: the cluster time of the put. It is negative for a job from a backup.
+    """
+
+    id: Revision
+    fence: Revision
+    value: bytes
+    attempt: Revision
+    tries: Revision
+    lease: Revision
+    priority: Integer
+    key: bytes
+    created_at: Integer
+
+
+class TakeResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=27):
+    """The result of ``TakeJobs``. *ready* is the number of ready jobs that are left. See also ``SettleResult``."""
+
+    jobs: tuple[Delivery, ...]
+    settled: tuple[bool, ...]
+    ready: Revision
+    cluster_time: Revision
+
+
+class JobsResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=28):
+    """The number of jobs that were revived or deleted, and the id after which to continue, or 0 at the end."""
+
+    count: Revision
+    next_after: Revision
+
+
 class TransactionResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=9):
     """The result of a transaction.
 
@@ -155,6 +218,8 @@ class TransactionResult(msgspec.Struct, frozen=True, array_like=True, forbid_unk
         | SumResult
         | GetResult
         | CallResult
+        | PutResult
+        | SettleResult
         | FailureResult,
         ...,
     ]
@@ -202,6 +267,10 @@ CommandResult = (
     | LockResult
     | HitResult
     | CallResult
+    | PutResult
+    | SettleResult
+    | TakeResult
+    | JobsResult
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

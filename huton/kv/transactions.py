@@ -15,12 +15,23 @@ from huton.kv import values  # noqa: F401  # declares the operations
 from huton.kv.absence_marks import stayed_absent
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.calls import Call, evaluate_call
-from huton.kv.conditions import AtRevision, Condition, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
+from huton.kv.conditions import (
+    AtRevision,
+    Condition,
+    ExpiryIs,
+    LeaseHeld,
+    LockHeld,
+    RangeUnchanged,
+    StayedAbsent,
+    ValueIs,
+)
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.field_types import AtMostKeysMax
 from huton.kv.keyspace import get_record, record_expiry, record_kind, record_revisions, record_value, scan_records
 from huton.kv.limits import KEYS_MAX
 from huton.kv.locks import is_held
+from huton.kv.queues.commands import QueueOperation
+from huton.kv.queues.reads import is_leased
 from huton.kv.replies import encode_reply
 from huton.kv.results import (
     BAD_COMMAND,
@@ -41,6 +52,7 @@ from huton.statemachine import ENTRY_FULL, ApplyContext, StateReader, StateWrite
 __all__ = [
     "AnyOperation",
     "TransactionCommand",
+    "TransactionPart",
     "evaluate_reads",
     "evict_after",
     "first_unmet",
@@ -61,15 +73,18 @@ EVICTION_COST_MIN: Final = 100
 
 if TYPE_CHECKING:
     AnyOperation = Operation
+    TransactionPart = Operation | QueueOperation
 else:
     AnyOperation = Union[declared(Operation)]  # noqa: UP007  # msgspec decodes a union by tag, but not a base class
+    TransactionPart = Union[declared(Operation) + declared(QueueOperation)]  # noqa: UP007  # as above
 
 
 class TransactionCommand(LogCommand, frozen=True, tag=11):
     """Atomically execute *then* if all *conditions* hold, else *otherwise*.
 
-    The operations may use any buckets. They run in order at one revision, each sees the earlier ones' writes, and each
-    has its own result. A ``Get`` before a write returns the previous value: GETSET is ``(Get, Set)``.
+    The operations may use any buckets and queues. They run in order at one revision, each sees the earlier ones'
+    writes, and each has its own result. A ``Get`` before a write returns the previous value: GETSET is
+    ``(Get, Set)``.
 
     An operation's own precondition (*only_if*, *when*, *expected_revision*) affects only that operation. If it is not
     met, the operation changes nothing and returns a ``FailureResult`` with the code ``compare-failed``, or
@@ -82,8 +97,8 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
     """
 
     conditions: Annotated[tuple[Condition, ...], AtMostKeysMax]
-    then: Annotated[tuple[AnyOperation, ...], AtMostKeysMax]
-    otherwise: Annotated[tuple[AnyOperation, ...], AtMostKeysMax] = ()
+    then: Annotated[tuple[TransactionPart, ...], AtMostKeysMax]
+    otherwise: Annotated[tuple[TransactionPart, ...], AtMostKeysMax] = ()
     continue_on_error: bool = False
 
     since = 5
@@ -110,7 +125,7 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
 
 
 def _try_operation(
-    context: ApplyContext, operation: Operation, state: StateWriter, meter: WorkMeter, *, continue_on_error: bool
+    context: ApplyContext, operation: TransactionPart, state: StateWriter, meter: WorkMeter, *, continue_on_error: bool
 ) -> CommandResult:
     try:
         if isinstance(operation, Call):
@@ -157,10 +172,10 @@ def evaluate_reads(command: TransactionCommand, state: StateReader, now: int) ->
     return TransactionResult(unmet, 0, state.cluster_time, tuple(results))
 
 
-def evict_after(context: ApplyContext, operations: Sequence[Operation], state: StateWriter) -> None:
+def evict_after(context: ApplyContext, operations: Sequence[TransactionPart], state: StateWriter) -> None:
     """Make room for the writes of *operations* in those buckets that have a size limit."""
     keys_left = EVICTED_KEYS_MAX
-    for name in dict.fromkeys([operation.bucket for operation in operations]):
+    for name in dict.fromkeys([operation.bucket for operation in operations if isinstance(operation, Operation)]):
         if state.get_cached(account_key(name)) is not None:
             bucket = BucketWriter(context, name, state)
             if evicted := bucket.evict(keys_left):
@@ -174,7 +189,7 @@ def is_too_large(command: TransactionCommand) -> bool:
     return max(counted, _count_keys(command.then), _count_keys(command.otherwise)) > KEYS_MAX
 
 
-def _count_keys(operations: Sequence[Operation]) -> int:
+def _count_keys(operations: Sequence[TransactionPart]) -> int:
     return sum([operation.key_count for operation in operations])
 
 
@@ -201,15 +216,19 @@ def _holds(condition: Condition, state: StateReader) -> bool:
         return _is_unchanged(condition, state)
     if isinstance(condition, LockHeld):
         return is_held(state, condition.name, condition.fence) or is_permit_held(state, condition.name, condition.fence)
+    if isinstance(condition, LeaseHeld):
+        return is_leased(state, condition.name, condition.id, condition.fence)
     if isinstance(condition, StayedAbsent):
         return stayed_absent(state, condition.bucket, condition.key, condition.revision)
-    record = get_record(state, condition.bucket, condition.key)
+    return _key_matches(condition, get_record(state, condition.bucket, condition.key))
+
+
+def _key_matches(condition: AtRevision | ValueIs | ExpiryIs, record: bytes | None) -> bool:
     if isinstance(condition, AtRevision):
         revision = 0 if record is None else record_revisions(record)[1]
         return (revision in condition.revisions) != condition.negate
     if isinstance(condition, ValueIs):
         return record is not None and not record_kind(record) and record_value(record) == condition.value
-    assert isinstance(condition, ExpiryIs)
     return record is not None and record_expiry(record) == condition.expiry
 
 

@@ -32,7 +32,7 @@ from huton.kv.commands import (
 from huton.kv.keyspace import KeyValue, remaining_ns
 from huton.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
 from huton.kv.scripts.operation import SCRIPT_COMMANDS
-from huton.kv.transactions import evaluate_reads, is_read_only
+from huton.kv.transactions import TransactionPart, evaluate_reads, is_read_only
 from huton.kv.values.expiry import TTL_COMMANDS, ttl_reply
 from huton.replica import CommandSource
 from huton.server.redis.calls import needs_call, submit_call
@@ -260,7 +260,7 @@ class _CommandRecorder:
         self.value_bytes_max: Final = backend.value_bytes_max
         self.data_version: Final = backend.data_version
         self.cluster_time: Final = backend.cluster_time
-        self.operations: list[Operation] = []
+        self.operations: list[TransactionPart] = []
         # Per suspended command: its range of operations, whether it submitted a transaction, and its callback.
         self._waiting: list[tuple[slice, bool, Callable[[bytes | Exception], None]]] = []
 

@@ -1,0 +1,1 @@
+"""Replicated work queues: their state, their commands and their reads."""

@@ -1,0 +1,374 @@
+"""The commands of work queues. ``huton.kv.queues.state`` describes the state that they change."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from huton.errors import CommandFailed
+from huton.kv.declarations import LogCommand
+from huton.kv.field_types import OneToKeysMax, Revision, Ttl
+from huton.kv.queues.fields import (
+    BATCH_JOBS_MAX,
+    QUEUES_SINCE,
+    BatchSize,
+    Duration,
+    JobKey,
+    Payload,
+    Priority,
+    QueueName,
+    Reason,
+    ScheduleName,
+    Tries,
+)
+from huton.kv.queues.state import (
+    DEAD,
+    DELAYED,
+    LAST_JOB_ID_KEY,
+    LEASED,
+    READY,
+    JobRecord,
+    QueueState,
+    get_queue,
+    index_id,
+    mark_key,
+)
+from huton.kv.results import (
+    BAD_COMMAND,
+    ChangeResult,
+    DeleteResult,
+    Delivery,
+    JobsResult,
+    PutResult,
+    SettleResult,
+    TakeResult,
+)
+from huton.statemachine import ApplyContext, StateWriter
+
+__all__ = [
+    "DeleteDeadJobs",
+    "DeleteJobs",
+    "DeleteMark",
+    "JobSettings",
+    "PurgeQueue",
+    "PutJobs",
+    "QueueCommand",
+    "QueueOperation",
+    "ReviveDeadJobs",
+    "ReviveJobs",
+    "SettleJobs",
+    "Settlement",
+    "TakeJobs",
+]
+
+TAKE_BYTES_MAX: int = 4 << 20
+"""A take ends before the values of its jobs exceed this size, but it returns at least one job."""
+
+TAKE_DUE_JOBS_MAX: int = 64
+"""A take first moves up to this many due jobs, or as many as it asks for. ``Sweep`` commands move the rest."""
+
+_AtMostBatch: Final = msgspec.Meta(max_length=BATCH_JOBS_MAX)
+
+
+class JobSettings(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The settings that a job keeps from its put. Durations are nanoseconds.
+
+    Attributes:
+        lease: how long a delivery is valid after the take or a renewal.
+        tries: the number of failed deliveries after which the job is dead.
+        backoff_min, backoff_max: the delay after the first failed try, and the limit up to which it doubles.
+    """
+
+    lease: Ttl = 30_000_000_000
+    tries: Tries = 5
+    backoff_min: Duration = 1_000_000_000
+    backoff_max: Duration = 600_000_000_000
+
+
+class Settlement(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """What a worker does with the delivery *fence* of the job *id*. It has no effect unless that lease is valid.
+
+    Attributes:
+        action: "ack" deletes the job. "renew" restarts the lease. "retry" counts a failed try, and delays the job, or
+            makes it dead after its last try. "fail" makes it dead at once. "release" returns it to its old position,
+            and does not count as a try.
+        reason: for "retry" and "fail", why the try failed.
+        delay: for "retry", the delay in nanoseconds, or None for the job's backoff.
+    """
+
+    id: Revision
+    fence: Revision
+    action: Literal["ack", "renew", "retry", "fail", "release"] = "ack"
+    reason: Reason = ""
+    delay: Duration | None = None
+
+
+class QueueCommand(LogCommand, frozen=True):
+    """A command on a single queue."""
+
+    name: QueueName
+
+    since = QUEUES_SINCE
+
+    @property
+    def frees_space(self) -> bool:
+        # Workers must be able to drain a queue on a full disk. Only a put adds jobs.
+        return True
+
+
+class QueueOperation(QueueCommand, frozen=True):
+    """A command on a queue that can also be part of a transaction. It fails only before its first write."""
+
+    @property
+    def key_count(self) -> int:
+        """The number of jobs, which count towards a transaction's limit of ``KEYS_MAX``."""
+        raise NotImplementedError
+
+
+class PutJobs(QueueOperation, frozen=True, tag=54):
+    """Add a job for each of *values*, with consecutive ids. The jobs are ready after *delay* nanoseconds.
+
+    If an unfinished job has the deduplication *key*, add nothing. A dead job counts as finished. A *key* needs exactly
+    one value.
+
+    With a *schedule*, add nothing unless *slot* is above the schedule's mark, and move the mark to *slot*. The mark
+    also moves if *key* then prevents the job.
+    """
+
+    values: Annotated[tuple[Payload, ...], OneToKeysMax]
+    settings: JobSettings = JobSettings()
+    delay: Duration = 0
+    priority: Priority = 0
+    key: JobKey = b""
+    schedule: ScheduleName = b""
+    slot: Revision = 0
+
+    @property
+    def frees_space(self) -> bool:
+        return False
+
+    @property
+    def key_count(self) -> int:
+        return len(self.values)
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> PutResult:
+        if self.key and len(self.values) != 1:
+            raise CommandFailed(BAD_COMMAND, "a deduplication key needs exactly one job")
+        if self.schedule and not self._move_mark(state):
+            return PutResult(0, 0)
+        last_id = int.from_bytes(state.get_cached(LAST_JOB_ID_KEY) or b"", "big")
+        queue = get_queue(state, self.name) or QueueState.create(state, self.name, last_id + 1)
+        if self.key and (owner := queue.key_owner(self.key)):
+            return PutResult(owner, 0)
+        now, settings = context.cluster_time, self.settings
+        fields = (self.key, self.priority, settings.lease, settings.tries, settings.backoff_min, settings.backoff_max)
+        for id, value in enumerate(self.values, last_id + 1):
+            job = JobRecord(id, value, *fields, now, now + self.delay, DELAYED if self.delay else READY)
+            queue.add(job)
+            queue.claim_key(job)
+        count = len(self.values)
+        queue.record.added += count
+        queue.save(context)
+        state.put(LAST_JOB_ID_KEY, (last_id + count).to_bytes(8, "big"))
+        return PutResult(last_id + 1, count)
+
+    def _move_mark(self, state: StateWriter) -> bool:
+        """Move the schedule's mark to the slot, and return True, unless the mark has reached the slot already."""
+        key = mark_key(self.name, self.schedule)
+        mark = state.get(key)
+        if mark is not None and self.slot <= int.from_bytes(mark, "big"):
+            return False
+        state.put(key, self.slot.to_bytes(8, "big"))
+        return True
+
+
+class SettleJobs(QueueOperation, frozen=True, tag=55):
+    """Acknowledge, renew, retry, fail or release leased jobs, in order.
+
+    An invalid lease does not fail the command. A transaction that depends on the lease needs the condition
+    ``LeaseHeld``.
+    """
+
+    settlements: Annotated[tuple[Settlement, ...], _AtMostBatch]
+
+    @property
+    def key_count(self) -> int:
+        return max(1, len(self.settlements))
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> SettleResult:
+        queue, now = get_queue(state, self.name), context.cluster_time
+        if queue is None:
+            return SettleResult((False,) * len(self.settlements), now)
+        settled = tuple([_settle(queue, settlement, now) for settlement in self.settlements])
+        queue.save(context)
+        return SettleResult(settled, now)
+
+
+class TakeJobs(QueueCommand, frozen=True, tag=56):
+    """Apply *settlements* as ``SettleJobs`` does, and then lease up to *count* ready jobs.
+
+    The jobs with the highest priority come first, and among them those that became ready first. The fence of each
+    delivery is the command's revision.
+    """
+
+    count: BatchSize = 1
+    settlements: Annotated[tuple[Settlement, ...], _AtMostBatch] = ()
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> TakeResult:
+        queue, now = get_queue(state, self.name), context.cluster_time
+        if queue is None:
+            return TakeResult((), (False,) * len(self.settlements), 0, now)
+        settled = tuple([_settle(queue, settlement, now) for settlement in self.settlements])
+        queue.move_due(now, max(self.count, TAKE_DUE_JOBS_MAX))
+        jobs: list[Delivery] = []
+        size = 0
+        while len(jobs) < self.count and (key := queue.first_key(READY)) is not None:
+            job = queue.get_indexed(key)
+            value = queue.value(job)
+            size += len(value)
+            if jobs and size > TAKE_BYTES_MAX:
+                break
+            queue.detach(job)
+            job.attempts += 1
+            job.fence, job.until = context.revision, now + job.lease
+            queue.attach(job, LEASED)
+            jobs.append(
+                Delivery(
+                    job.id, job.fence, value, job.attempts, job.tries, job.lease, job.priority, job.key, job.created_at
+                )
+            )
+        queue.save(context)
+        return TakeResult(tuple(jobs), settled, len(queue.index(READY)), now)
+
+
+def _settle(queue: QueueState, settlement: Settlement, now: int) -> bool:
+    """Apply *settlement*, and return whether its lease was valid."""
+    job, action = queue.get_leased(settlement.id, settlement.fence, now), settlement.action
+    if job is None:
+        return False
+    queue.detach(job)
+    if action == "ack":
+        queue.delete(job)
+        queue.record.finished += 1
+    elif action == "renew":
+        job.until = now + job.lease
+        queue.attach(job, LEASED)
+    elif action == "release":
+        job.attempts -= 1
+        queue.attach(job, READY)
+    elif action == "fail":
+        queue.fail_try(job, settlement.reason, now, None)
+    else:
+        backoff = min(job.backoff_min << min(job.attempts - 1, 62), job.backoff_max)
+        queue.fail_try(job, settlement.reason, now, now + (backoff if settlement.delay is None else settlement.delay))
+    return True
+
+
+class ReviveJobs(QueueCommand, frozen=True, tag=57):
+    """Make those of the jobs *ids* that are dead ready again, with all their tries.
+
+    A revived job holds its deduplication key again, unless another job holds it by now.
+    """
+
+    ids: Annotated[tuple[Revision, ...], _AtMostBatch]
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> JobsResult:
+        queue = get_queue(state, self.name)
+        return JobsResult(0, 0) if queue is None else JobsResult(_revive(context, queue, self.ids), 0)
+
+
+class DeleteJobs(QueueCommand, frozen=True, tag=58):
+    """Delete the jobs *ids*, whatever their state. A worker that holds one of them loses its lease."""
+
+    ids: Annotated[tuple[Revision, ...], _AtMostBatch]
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> JobsResult:
+        queue = get_queue(state, self.name)
+        return JobsResult(0, 0) if queue is None else JobsResult(_delete(context, queue, self.ids), 0)
+
+
+class ReviveDeadJobs(QueueCommand, frozen=True, tag=59):
+    """Revive the first *limit* dead jobs whose ids are above *after*, as ``ReviveJobs`` does.
+
+    To revive all dead jobs, repeat the command with the result's ``next_after`` until that is 0. A job that dies again
+    meanwhile is not revived twice.
+    """
+
+    after: Revision = 0
+    limit: BatchSize = BATCH_JOBS_MAX
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> JobsResult:
+        queue = get_queue(state, self.name)
+        if queue is None:
+            return JobsResult(0, 0)
+        ids, next_after = _dead_ids(queue, self.after, self.limit)
+        return JobsResult(_revive(context, queue, ids), next_after)
+
+
+class DeleteDeadJobs(QueueCommand, frozen=True, tag=60):
+    """Delete the first *limit* dead jobs whose ids are above *after*. Repeat it like ``ReviveDeadJobs``."""
+
+    after: Revision = 0
+    limit: BatchSize = BATCH_JOBS_MAX
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> JobsResult:
+        queue = get_queue(state, self.name)
+        if queue is None:
+            return JobsResult(0, 0)
+        ids, next_after = _dead_ids(queue, self.after, self.limit)
+        return JobsResult(_delete(context, queue, ids), next_after)
+
+
+def _dead_ids(queue: QueueState, after: int, limit: int) -> tuple[tuple[int, ...], int]:
+    """Return the first *limit* ids of dead jobs above *after*, and the last of them if there are more, or else 0."""
+    dead = queue.index(DEAD)
+    start = dead.rank((after + 1).to_bytes(8, "big"))
+    ids = tuple([index_id(key) for key in dead.keys(start, start + limit)])
+    return ids, ids[-1] if start + limit < len(dead) else 0
+
+
+def _revive(context: ApplyContext, queue: QueueState, ids: tuple[int, ...]) -> int:
+    count = 0
+    for id in ids:
+        job = queue.get(id)
+        if job is not None and job.state == DEAD:
+            queue.detach(job)
+            job.attempts, job.at = 0, context.cluster_time
+            queue.claim_key(job)
+            queue.attach(job, READY)
+            count += 1
+    queue.save(context)
+    return count
+
+
+def _delete(context: ApplyContext, queue: QueueState, ids: tuple[int, ...]) -> int:
+    count = 0
+    for id in ids:
+        job = queue.get(id)
+        if job is not None:
+            queue.delete(queue.detach(job))
+            count += 1
+    queue.save(context)
+    return count
+
+
+class PurgeQueue(QueueCommand, frozen=True, tag=61):
+    """Delete a queue with all its jobs, including leased and dead ones, in constant time. Its marks remain."""
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> DeleteResult:
+        queue = get_queue(state, self.name)
+        return DeleteResult(0 if queue is None else queue.purge())
+
+
+class DeleteMark(QueueCommand, frozen=True, tag=62):
+    """Delete the mark of *schedule*, so that a put with any slot is accepted. The result says whether it existed."""
+
+    schedule: ScheduleName
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> ChangeResult:
+        key = mark_key(self.name, self.schedule)
+        exists = state.get(key) is not None
+        if exists:
+            state.delete(key)
+        return ChangeResult(exists)

@@ -1,0 +1,59 @@
+"""The limits of work queues, and the constrained types of the fields of their commands."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from huton.kv.limits import KEY_BYTES_MAX, TTL_NS_MAX
+
+__all__ = [
+    "BATCH_JOBS_MAX",
+    "JOB_BYTES_MAX",
+    "PRIORITY_MAX",
+    "QUEUES_SINCE",
+    "QUEUE_NAME_BYTES_MAX",
+    "REASON_CHARACTERS_MAX",
+    "TRIES_MAX",
+    "BatchSize",
+    "Duration",
+    "JobKey",
+    "Payload",
+    "Priority",
+    "QueueName",
+    "Reason",
+    "ScheduleName",
+    "Tries",
+]
+
+QUEUES_SINCE: Final = 9
+"""The data version that introduced work queues."""
+
+QUEUE_NAME_BYTES_MAX: Final = 200
+"""The maximum length of the name of a queue, and of a schedule. One state key holds both."""
+
+JOB_BYTES_MAX: Final = 8 << 20
+"""The maximum size of a job's value, even if a node allows larger values. The result of a take must hold it."""
+
+BATCH_JOBS_MAX: Final = 1_000
+"""The most jobs that one command takes, settles, revives or deletes, and that one query returns."""
+
+PRIORITY_MAX: Final = 1_000
+"""Priorities range from ``-PRIORITY_MAX`` to ``PRIORITY_MAX``. Finding the oldest job takes one search per priority."""
+
+TRIES_MAX: Final = 1_000_000
+"""The highest limit on the deliveries of one job."""
+
+REASON_CHARACTERS_MAX: Final = 2_000
+"""The maximum length of the text that says why a job failed."""
+
+QueueName = Annotated[bytes, msgspec.Meta(min_length=1, max_length=QUEUE_NAME_BYTES_MAX)]
+ScheduleName = Annotated[bytes, msgspec.Meta(max_length=QUEUE_NAME_BYTES_MAX)]
+JobKey = Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES_MAX)]
+Payload = Annotated[bytes, msgspec.Meta(max_length=JOB_BYTES_MAX)]
+Priority = Annotated[int, msgspec.Meta(ge=-PRIORITY_MAX, le=PRIORITY_MAX)]
+Tries = Annotated[int, msgspec.Meta(ge=1, le=TRIES_MAX)]
+Duration = Annotated[int, msgspec.Meta(ge=0, le=TTL_NS_MAX)]
+BatchSize = Annotated[int, msgspec.Meta(ge=1, le=BATCH_JOBS_MAX)]
+Reason = Annotated[str, msgspec.Meta(max_length=REASON_CHARACTERS_MAX)]

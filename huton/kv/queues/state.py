@@ -1,0 +1,402 @@
+"""The replicated state of work queues, and the moves of a job between its four states.
+
+    state key                           state value
+    "j"                                 u64: the last job id assigned, in any queue
+    "q" name                            a ``QueueRecord``, as a MessagePack array
+    "j" number u64 "j" id u64           a ``JobRecord``, as a MessagePack array
+    "j" number u64 "v" id u64           a job's value, if it is longer than ``INLINE_VALUE_BYTES_MAX``
+    "j" number u64 "k" key              u64: the id of the unfinished job that has this deduplication key
+    "j" number u64 "p" id u64           a page of one of the queue's indexes
+    "t" length-of-name u8 name schedule     u64: the schedule's mark, which is the last slot that was enqueued
+
+              put with a delay            due                take              acknowledge
+             ─────────────────► DELAYED ───────► READY ─────────────► LEASED ─────────────► (deleted)
+                                   ▲             ▲   ▲ release, expiry │ │ │
+                                   │      revive │   └─────────────────┘ │ │ retry
+                                   │            DEAD ◄───────────────────┘ │
+                                   │                  fail, no try left    │
+                                   └───────────────────────────────────────┘
+
+Each state has an index, a tree (``huton.kv.trees.tree``) whose keys end with the job's id. The keys of READY sort by
+priority and then by the time at which the job became ready. Those of DELAYED and LEASED sort by the time at which the
+state ends. Times are cluster time.
+
+A queue with delayed or leased jobs has one entry in the expiry index, so that the leader's ``Sweep`` moves the jobs
+that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for the queue's
+name whenever jobs become ready.
+
+Queues belong to no bucket, so clearing buckets and eviction never delete a job. A queue's number is the id of its first
+job. A purge discards all records with that number, and the next put starts a new queue.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final
+
+import msgspec
+
+from huton.kv.bucket_writer import schedule_expiry
+from huton.kv.keyspace import discard_prefix
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX
+from huton.kv.queues.fields import PRIORITY_MAX
+from huton.kv.scratch import ScratchState
+from huton.kv.trees.pages import Page, PageStore
+from huton.kv.trees.tree import Tree
+from huton.kv.work import WorkMeter
+from huton.statemachine import ApplyContext, StateReader, StateWriter
+
+__all__ = [
+    "DEAD",
+    "DELAYED",
+    "LAST_JOB_ID_KEY",
+    "LEASED",
+    "LEASE_EXPIRED",
+    "MARK_PREFIX",
+    "QUEUE_NAMESPACE",
+    "QUEUE_PREFIX",
+    "READY",
+    "STATE_NAMES",
+    "JobRecord",
+    "QueueRecord",
+    "QueueState",
+    "decode_job",
+    "get_queue",
+    "index_id",
+    "index_key",
+    "index_time",
+    "mark_key",
+    "read_queue",
+    "sweep_queue",
+    "time_bound",
+]
+
+QUEUE_NAMESPACE: Final = b"queues".ljust(BUCKET_NAME_BYTES_MAX + 1)
+"""The namespace of the changes that wake consumers. It is too long to be a bucket name."""
+
+JOBS_READY: Final = "ready"
+"""The kind of change that watchers receive when jobs become ready."""
+
+LAST_JOB_ID_KEY: Final = b"j"
+QUEUE_PREFIX: Final = b"q"
+MARK_PREFIX: Final = b"t"
+
+READY: Final = 0
+DELAYED: Final = 1
+LEASED: Final = 2
+DEAD: Final = 3
+STATE_NAMES: Final = ("ready", "delayed", "leased", "dead")
+
+INLINE_VALUE_BYTES_MAX: Final = 256
+"""The longest value that a job's own record holds. A longer one has a record that is written only once."""
+
+LEASE_EXPIRED: Final = "the lease expired"
+"""The reason that is stored for a try whose worker neither settled the job nor renewed its lease."""
+
+_TIME_BIAS: Final = 1 << 62
+"""Added to the times in index keys. A restored job became ready before the new cluster's clock started at 0."""
+
+_READY_KEY: Final = Struct(">HQQ")
+_TIMED_KEY: Final = Struct(">QQ")
+_ID: Final = Struct(">Q")
+_KEY_BYTES: Final = (_READY_KEY.size, _TIMED_KEY.size, _TIMED_KEY.size, _ID.size)
+
+
+class JobRecord(msgspec.Struct, array_like=True, gc=False):
+    """The stored state of a job. Times are cluster time, and durations are nanoseconds.
+
+    Attributes:
+        value: the job's value, or None if it has a record of its own.
+        key: the deduplication key, or b"".
+        lease, tries, backoff_min, backoff_max: the settings of the put.
+        created_at: the time of the put.
+        at: when the job became or becomes ready. For a dead job, when it died.
+        state: ``READY``, ``DELAYED``, ``LEASED`` or ``DEAD``.
+        attempts: the deliveries so far, including the current one, and without those that were released.
+        fence: the revision of the current delivery, or 0.
+        until: when the current lease expires, or 0.
+        reason: why the last try failed.
+    """
+
+    id: int
+    value: bytes | None
+    key: bytes
+    priority: int
+    lease: int
+    tries: int
+    backoff_min: int
+    backoff_max: int
+    created_at: int
+    at: int
+    state: int = READY
+    attempts: int = 0
+    fence: int = 0
+    until: int = 0
+    reason: str = ""
+
+
+class QueueRecord(msgspec.Struct, array_like=True):
+    """The stored state of a queue, apart from its jobs.
+
+    Attributes:
+        number: the number in the state keys of the queue's other records.
+        roots: for each state, the encoded root page of its index, or b"" if the index is empty.
+        last_page_id: the last id given to a page.
+        swept_at: the time of the queue's entry in the expiry index, or 0. No job is due earlier, except after a
+            ``Sweep`` that had too many jobs to move.
+        added, finished, failed: the numbers of jobs that were put, of acknowledged jobs, and of failed tries.
+    """
+
+    number: int
+    roots: list[bytes]
+    last_page_id: int = 0
+    swept_at: int = 0
+    added: int = 0
+    finished: int = 0
+    failed: int = 0
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_page: Final = msgspec.msgpack.Decoder().decode
+_decode_queue: Final = msgspec.msgpack.Decoder(QueueRecord).decode
+decode_job: Final = msgspec.msgpack.Decoder(JobRecord).decode
+
+
+def index_key(job: JobRecord) -> bytes:
+    """Return the key of *job* in the index of its state."""
+    if job.state == READY:
+        return _READY_KEY.pack(PRIORITY_MAX - job.priority, job.at + _TIME_BIAS, job.id)
+    if job.state == DEAD:
+        return _ID.pack(job.id)
+    return _TIMED_KEY.pack((job.until if job.state == LEASED else job.at) + _TIME_BIAS, job.id)
+
+
+def index_id(key: bytes) -> int:
+    """Return the job's id in a *key* of any index."""
+    return int.from_bytes(key[-8:], "big")
+
+
+def index_time(key: bytes) -> int:
+    """Return the time in a *key* of any index except that of dead jobs."""
+    return int.from_bytes(key[-16:-8], "big") - _TIME_BIAS
+
+
+def time_bound(time: int) -> bytes:
+    """Return a key that sorts after the delayed or leased jobs that are due at *time*, and before all others."""
+    return _ID.pack(time + 1 + _TIME_BIAS)
+
+
+def mark_key(name: bytes, schedule: bytes) -> bytes:
+    """Return the state key of the mark of *schedule* in the queue *name*."""
+    return MARK_PREFIX + bytes((len(name),)) + name + schedule
+
+
+class QueueState:
+    """One queue, as one command reads and changes it. ``save`` writes the changes.
+
+    A job that is in no index is *detached*. The caller of ``detach`` must pass the job on
+    to ``attach``, ``fail_try`` or ``delete``.
+
+    Attributes:
+        name: the queue's name.
+        record: the queue's own record.
+        prefix: the start of the state keys of the queue's other records.
+        meter: counts the work on the indexes.
+    """
+
+    def __init__(self, state: StateWriter, name: bytes, record: QueueRecord) -> None:
+        self.name = name
+        self.record = record
+        self.prefix = LAST_JOB_ID_KEY + _ID.pack(record.number)
+        self.meter = WorkMeter(INTEGER_MAX)
+        self._state = state
+        self._pages = PageStore(state, record.number, record.last_page_id)
+        self._pages.prefix = self.prefix
+        self._indexes: list[Tree | None] = [None, None, None, None]
+        self._changed = [False, False, False, False]
+        self._has_new_ready = False
+        self._scheduled_at = record.swept_at
+
+    @classmethod
+    def create(cls, state: StateWriter, name: bytes, number: int) -> QueueState:
+        """Return a new, empty queue. No other queue may ever have had this *number*."""
+        return cls(state, name, QueueRecord(number, [b"", b"", b"", b""]))
+
+    # ------------------------------------------------------------------ reading
+
+    def index(self, job_state: int) -> Tree:
+        """Return the index of the jobs in *job_state*, for reading."""
+        tree = self._indexes[job_state]
+        if tree is None:
+            encoded = self.record.roots[job_state]
+            root = Page(_decode_page(encoded) if encoded else [[], [], [], []])
+            tree = self._indexes[job_state] = Tree(self._pages, self.meter, root, root.count() * _KEY_BYTES[job_state])
+        return tree
+
+    def first_key(self, job_state: int) -> bytes | None:
+        """Return the first key in the index of *job_state*, or None if it is empty."""
+        if self._indexes[job_state] is None and not self.record.roots[job_state]:
+            return None
+        keys = self.index(job_state).root.keys
+        return keys[0] if keys else None
+
+    def next_due(self) -> int | None:
+        """Return when the next delay or lease ends, or None if there is none."""
+        keys = [key for key in (self.first_key(DELAYED), self.first_key(LEASED)) if key is not None]
+        return index_time(min(keys)) if keys else None
+
+    def get(self, id: int) -> JobRecord | None:
+        """Return the job *id*, or None if the queue has no such job."""
+        record = self._state.get(self.prefix + b"j" + _ID.pack(id))
+        return None if record is None else decode_job(record)
+
+    def get_indexed(self, key: bytes) -> JobRecord:
+        """Return the job that has *key* in an index."""
+        record = self._state.get(self.prefix + b"j" + key[-8:])
+        assert record is not None, "the record of a job is missing"
+        return decode_job(record)
+
+    def get_leased(self, id: int, fence: int, now: int) -> JobRecord | None:
+        """Return the job *id* if the lease of the delivery *fence* is valid at the time *now*."""
+        job = self.get(id)
+        return job if job is not None and job.fence == fence and now < job.until else None
+
+    def value(self, job: JobRecord) -> bytes:
+        """Return the value of *job*."""
+        value = job.value if job.value is not None else self._state.get(self.prefix + b"v" + _ID.pack(job.id))
+        assert value is not None, "the value of a job is missing"
+        return value
+
+    def key_owner(self, key: bytes) -> int:
+        """Return the id of the unfinished job that holds the deduplication *key*, or 0."""
+        return int.from_bytes(self._state.get(self.prefix + b"k" + key) or b"", "big")
+
+    # ------------------------------------------------------------------ changing
+
+    def add(self, job: JobRecord) -> None:
+        """Store the new *job*, whose record holds its whole value."""
+        if job.value is not None and len(job.value) > INLINE_VALUE_BYTES_MAX:
+            self._state.put(self.prefix + b"v" + _ID.pack(job.id), job.value)
+            job.value = None
+        self.attach(job, job.state)
+
+    def attach(self, job: JobRecord, job_state: int) -> None:
+        """Store the detached *job* in *job_state*."""
+        job.state = job_state
+        if job_state != LEASED:
+            job.fence = job.until = 0
+        self.index(job_state).put(index_key(job))
+        self._changed[job_state] = True
+        self._state.put(self.prefix + b"j" + _ID.pack(job.id), _encode(job))
+        if job_state == READY:
+            self._has_new_ready = True
+        elif job_state != DEAD:
+            due, record = job.until if job_state == LEASED else job.at, self.record
+            if not record.swept_at or due < record.swept_at:
+                record.swept_at = due
+
+    def detach(self, job: JobRecord) -> JobRecord:
+        """Remove *job* from the index of its state, and return it."""
+        self.index(job.state).remove(index_key(job))
+        self._changed[job.state] = True
+        return job
+
+    def delete(self, job: JobRecord) -> None:
+        """Delete the records of the detached *job*."""
+        self._state.delete(self.prefix + b"j" + _ID.pack(job.id))
+        if job.value is None:
+            self._state.delete(self.prefix + b"v" + _ID.pack(job.id))
+        self._release_key(job)
+
+    def claim_key(self, job: JobRecord) -> None:
+        """Let *job* hold its deduplication key, unless it has none or another job holds it."""
+        if job.key and not self.key_owner(job.key):
+            self._state.put(self.prefix + b"k" + job.key, _ID.pack(job.id))
+
+    def fail_try(self, job: JobRecord, reason: str, now: int, ready_at: int | None) -> None:
+        """Record that the current try of the detached *job* has failed.
+
+        The job is ready again at *ready_at*. It dies if *ready_at* is None, or if it has no tries left.
+        """
+        self.record.failed += 1
+        job.reason = reason
+        if ready_at is None or job.attempts >= job.tries:
+            job.at = now
+            self._release_key(job)
+            self.attach(job, DEAD)
+        else:
+            job.at = ready_at
+            self.attach(job, DELAYED if ready_at > now else READY)
+
+    def move_due(self, now: int, limit: int) -> None:
+        """End up to *limit* leases and delays that are over at the time *now*."""
+        if not 0 < self.record.swept_at <= now:
+            return
+        count = 0
+        for job_state in (LEASED, DELAYED):
+            while count < limit and (key := self.first_key(job_state)) is not None and index_time(key) <= now:
+                job = self.detach(self.get_indexed(key))
+                if job_state == DELAYED:
+                    self.attach(job, READY)
+                else:
+                    # The job returns to its old position, so that a crashed worker costs it only the lease.
+                    self.fail_try(job, LEASE_EXPIRED, now, job.at)
+                count += 1
+        # Jobs that are still due wait behind what has expired meanwhile, so that a backlog does not delay other sweeps.
+        due = self.next_due()
+        self.record.swept_at = 0 if due is None else max(due, now)
+
+    def save(self, context: ApplyContext | None) -> None:
+        """Write the changes, and wake the consumers if jobs became ready. A restore has no *context*."""
+        record, state_key = self.record, QUEUE_PREFIX + self.name
+        if record.swept_at == self._scheduled_at and not any(self._changed):
+            return
+        for job_state, tree in enumerate(self._indexes):
+            if tree is not None and self._changed[job_state]:
+                record.roots[job_state] = _encode(tree.root.fields()) if tree.root.keys else b""
+        self._pages.flush()
+        record.last_page_id = self._pages.last_id
+        self._state.put(state_key, _encode(record))
+        if record.swept_at != self._scheduled_at:
+            schedule_expiry(self._state, state_key, b"", self._scheduled_at, record.swept_at)
+        if context is not None and self._has_new_ready and record.roots[READY]:
+            context.changes.record(context.revision, JOBS_READY, QUEUE_NAMESPACE, self.name, new=None, old=None)
+
+    def purge(self) -> int:
+        """Delete the queue with all its jobs, and return their number. ``Sweep`` commands reclaim the space."""
+        state_key = QUEUE_PREFIX + self.name
+        count = sum([len(self.index(job_state)) for job_state in (READY, DELAYED, LEASED, DEAD)])
+        self._state.delete(state_key)
+        schedule_expiry(self._state, state_key, b"", self._scheduled_at, 0)
+        discard_prefix(self._state, self.prefix)
+        return count
+
+    def unschedule(self) -> None:
+        """Remove the queue's entry from the expiry index. ``save`` adds a new one if it is needed."""
+        schedule_expiry(self._state, QUEUE_PREFIX + self.name, b"", self._scheduled_at, 0)
+        self._scheduled_at = 0
+        self._changed[LEASED] = True
+
+    def _release_key(self, job: JobRecord) -> None:
+        if job.key and self.key_owner(job.key) == job.id:
+            self._state.delete(self.prefix + b"k" + job.key)
+
+
+def get_queue(state: StateWriter, name: bytes) -> QueueState | None:
+    """Return the queue *name*, or None if it has had no job since it was last purged."""
+    record = state.get(QUEUE_PREFIX + name)
+    return None if record is None else QueueState(state, name, _decode_queue(record))
+
+
+def read_queue(reader: StateReader, name: bytes) -> QueueState | None:
+    """Like ``get_queue``, for reading only."""
+    return get_queue(ScratchState(reader), name)
+
+
+def sweep_queue(context: ApplyContext, state: StateWriter, state_key: bytes, limit: int) -> None:
+    """Move up to *limit* due jobs of the queue at *state_key*, whose entry in the expiry index is due."""
+    queue = get_queue(state, state_key[1:])
+    assert queue is not None, "the expiry index names a missing queue"
+    queue.unschedule()
+    queue.move_due(context.cluster_time, limit)
+    queue.save(context)
