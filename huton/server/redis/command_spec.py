@@ -127,9 +127,12 @@ class WriteCommand:
     Attributes:
         submit: the async function that executes the command. It must submit its write before it first suspends. The
             next pipelined command starts as soon as this one suspends, so a later write would be out of order.
+        keeps_ttl: whether the command is a ``SET`` with ``KEEPTTL``. Its write depends on the data version, so a node
+            that still knows version 1 must catch up before *submit* is called.
     """
 
     submit: CommandHandler
+    keeps_ttl: bool = False
 
 
 CommandKind = CommandHandler | ReadCall | ReadCommand | SetCommand | WriteCommand

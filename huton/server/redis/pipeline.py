@@ -48,7 +48,7 @@ async def execute_run(session: RedisSession, run: CommandRun, in_order: OrderedR
             session, [(action, command) for action, command in run if isinstance(action, ReadCommand)]
         )
     if isinstance(action, SetCommand | WriteCommand):
-        if len(run) == 1:
+        if len(run) == 1 and not (isinstance(action, WriteCommand) and action.keeps_ttl):
             return [await submit_one(session, action, command)]
         return await _execute_writes(
             session,
@@ -123,6 +123,13 @@ async def _execute_reads(session: RedisSession, run: Sequence[tuple[ReadCommand,
 async def _execute_writes(
     session: RedisSession, in_order: OrderedRunner, run: Sequence[tuple[SetCommand | WriteCommand, Command]]
 ) -> Sequence[Reply]:
+    if session.backend.data_version == 1 and any(isinstance(kind, WriteCommand) and kind.keeps_ttl for kind, _ in run):
+        # Version 1 has no TTLs, so ``put`` sends a plain write. If this node has missed the upgrade, that write would
+        # remove a TTL. The whole run waits for the catch-up, so that its writes stay in order.
+        try:
+            await linearizable_state(session.backend)
+        except RequestError as error:
+            return [session.server.error_reply(error)] * len(run)
     batches = batch_writes(run)
     if len(batches) == 1 or not session.backend.data_version:
         # Before bootstrap, a node holds writes back without preserving their order, so submit only one.

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.errors import RequestError
+from huton.errors import Overloaded, RequestError
 from huton.kv.commands import VALUE_BYTES_MAX, frees_space
 from huton.kv.machine import KeyValueMachine
 from huton.raft.effects import Persist
@@ -148,9 +148,9 @@ def run_to_completion(node: SingleNode, work: Coroutine[Any, Any, Any]) -> Any:
             return ended.value
 
 
-def connect(version: int = 1) -> tuple[SingleNode, RedisConnection]:
+def connect(version: int = 1, kind: type[SingleNode] = SingleNode) -> tuple[SingleNode, RedisConnection]:
     env: Any = SimpleNamespace(clock=SimpleNamespace(now=lambda: 0, utc=lambda: 0), random=Random(1))
-    node, status = SingleNode(version), cast("Any", None)
+    node, status = kind(version), cast("Any", None)
     return node, RedisConnection(
         RedisSession(ServerState(node, status, env, ConnectionStats(), ReplyBudget(), version="1"), 1)
     )
@@ -208,3 +208,51 @@ def test_writes_do_not_wait_for_one_another() -> None:
         b":1\r\n+OK\r\n+OK\r\n:6\r\n:1\r\n:7\r\n"
     )
     assert node.submits == 1
+
+
+class LaggingNode(SingleNode):
+    """A member that reports data version 1 until a linearizable read makes it catch up."""
+
+    is_lagging = False
+    read_error: RequestError | None = None
+
+    @property
+    def data_version(self) -> int:
+        return 1 if self.is_lagging else super().data_version
+
+    async def confirm_read(self) -> None:
+        if self.read_error is not None:
+            raise self.read_error
+        await super().confirm_read()
+        self.is_lagging = False
+
+
+@pytest.mark.parametrize(
+    ("commands", "value"),
+    [
+        (b"SET a 2 KEEPTTL", b"2"),
+        (b"SET a 2 XX KEEPTTL", b"2"),
+        (b"SET a 2 GET KEEPTTL", b"2"),
+        (b"APPEND a 2", b"12"),
+        (b"INCR a\r\nSET a 5 KEEPTTL\r\nINCR a", b"6"),
+    ],
+)
+def test_ttl_is_kept_by_a_member_that_has_missed_the_upgrade_from_version_1(commands: bytes, value: bytes) -> None:
+    """The catch-up must not reorder the writes of a pipeline."""
+    node, connection = connect(7, LaggingNode)
+    exchange(node, connection, b"SET a 1 EX 100\r\n")
+    node.is_lagging = True
+
+    exchange(node, connection, commands + b"\r\n")
+
+    assert exchange(node, connection, b"TTL a\r\nGET a\r\n") == b":100\r\n" + encode_reply(value)
+
+
+def test_keepttl_fails_without_writing_if_the_member_cannot_catch_up() -> None:
+    node, connection = connect(7, LaggingNode)
+    node.is_lagging, node.read_error = True, Overloaded("too many reads")
+
+    replies = exchange(node, connection, b"SET a 2 KEEPTTL\r\nSET b 2\r\n").splitlines()
+
+    assert [reply[:1] for reply in replies] == [b"-", b"-"]
+    assert node.submits == 0

@@ -149,7 +149,7 @@ def set_(command: Command) -> CommandKind:
     return (
         action
         if get or (only_if == "absent" and time is not None and EXPIRY_OPTIONS[time[0]][1])
-        else WriteCommand(action)
+        else WriteCommand(action, keeps_ttl=options.keep_ttl)
     )
 
 
