@@ -11,6 +11,7 @@ from msgspec import inspect
 
 from huton.kv.commands import COMMAND_SINCE
 from huton.kv.declarations import LogCommand, Operation
+from huton.kv.queues.commands import QueueOperation
 from huton.server.redis.command_table import COMMANDS
 from huton.server.redis.commands.unsupported import UNSUPPORTED_COMMANDS
 
@@ -62,14 +63,14 @@ def command_rows() -> Iterator[tuple[object, ...]]:
             fields or "none",
             re.search(r"\w+Result", result)[0],
             command.since,
-            "yes" if issubclass(command, Operation) else "no",
+            "yes" if issubclass(command, Operation | QueueOperation) else "no",
             allowed_on_full_disk(command),
             effect,
         )
 
 
 def allowed_on_full_disk(command: type[LogCommand]) -> str:
-    if command.frees_space is LogCommand.frees_space:
+    if command.frees_space in (LogCommand.frees_space, False):
         return "no"
     return "yes" if command.frees_space is True else "if it only frees space"
 

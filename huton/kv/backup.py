@@ -1,4 +1,4 @@
-"""The backup file format: a point-in-time copy of all buckets.
+"""The backup file format: a point-in-time copy of all buckets and work queues.
 
 The format is independent of the on-disk state layout, so that all later versions can read it. docs/formats.md,
 "Backups", specifies it; tests/repository/test_formats_page.py checks the code against it.
@@ -6,7 +6,7 @@ The format is independent of the on-disk state layout, so that all later version
 Version 1 of the format holds only strings. Version 2 adds *records*, each with a tag that says what kind of record it
 is. To back up something new, declare a ``TaggedRecord``, yield it from ``_iter_tagged_records``, and convert it in
 ``restored_records``. A new ``CollectionType`` needs none of this. A state that has no such records, and has never held
-a collection, is written as version 1, so that older releases can read its backup.
+a collection or a job, is written as version 1, so that older releases can read its backup.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ from huton.kv.keyspace import (
     record_value,
     remaining_ns,
 )
+from huton.kv.queues.backup import QueueBackupRecord, QueueRecordCheck, QueueRestore, iter_queue_records
+from huton.kv.queues.state import LAST_JOB_ID_KEY
 from huton.kv.receipts import RECEIPT_ID_BYTES, RECEIPT_PREFIX, encode_receipt, scan_receipts
 from huton.kv.scratch import ScratchState
 from huton.kv.size_limit import HAS_BACKLOG_KEY, limited_buckets, restored_account
@@ -147,7 +149,7 @@ class ReceiptRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     popped: Popped
 
 
-TaggedRecord = SizeLimitRecord | CollectionRecord | ElementsRecord | ReceiptRecord
+TaggedRecord = SizeLimitRecord | CollectionRecord | ElementsRecord | ReceiptRecord | QueueBackupRecord
 """The kinds of records that a backup holds besides strings. Never reuse a tag, or change a released record's fields."""
 
 BackupRecord = BucketChunk | TaggedRecord
@@ -173,7 +175,8 @@ def backup_blocks(
     """
     tagged = _iter_tagged_records(state)
     records = list(islice(tagged, BLOCK_RECORDS))
-    first_line = FIRST_LINE % (FORMAT_VERSION if records or state.get(LAST_NUMBER_KEY) is not None else 1)
+    needs_records = records or any(state.get(key) is not None for key in (LAST_NUMBER_KEY, LAST_JOB_ID_KEY))
+    first_line = FIRST_LINE % (FORMAT_VERSION if needs_records else 1)
     checksum, count = crc32(first_line), 0
     block, checksum = _encode_block(checksum, HEADER_BLOCK, (revision, cluster_id, written_ns))
     yield first_line + block
@@ -219,7 +222,7 @@ def _iter_tagged_records(state: StateReader) -> Iterator[TaggedRecord]:
 def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[BackupRecord, int]]:
     """Yield the unexpired keys of *state* in order: strings in batches from one bucket, and collections as records.
 
-    The receipts follow the keys. Each item comes with the number of bytes that were read to produce it.
+    The receipts and the work queues follow the keys. Each item comes with the number of bytes read to produce it.
 
     Args:
         state: the state to read. It must not change during the iteration.
@@ -249,6 +252,7 @@ def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[Bac
             yield (bucket, keys), size
     for bucket, popped in scan_receipts(state):
         yield ReceiptRecord(bucket, popped), sum([len(element) + RECORD_OVERHEAD_BYTES for element in popped.elements])
+    yield from iter_queue_records(state, cluster_time, BLOCK_BYTES)
 
 
 def _iter_collection(
@@ -345,7 +349,7 @@ class BackupReader:
         The strings and collections are ordered by bucket and key.
         """
         count, last, last_limited = 0, (b"", b""), b""
-        elements = _ElementCheck([])
+        elements, queues = _ElementCheck([]), QueueRecordCheck()
         for record in self._decode_records():
             keys: list[tuple[bytes, bytes]] = []
             if isinstance(record, ElementsRecord):
@@ -356,6 +360,8 @@ class BackupReader:
                 is_valid, last_limited = record.bucket > last_limited, record.bucket
             elif isinstance(record, ReceiptRecord):
                 is_valid = True
+            elif isinstance(record, QueueBackupRecord):
+                is_valid = queues.accepts(record)
             elif isinstance(record, CollectionRecord):
                 is_valid, elements = _is_valid_collection(record), _ElementCheck(record.lengths)
                 keys = [(record.bucket, record.key)]
@@ -508,6 +514,7 @@ class _RestoredState:
         # The records that change during the restore, and are therefore written at its end.
         self._final: dict[bytes, bytes] = {}
         self._pages = ScratchState(_EmptyState())
+        self._queues = QueueRestore(_EmptyState())
         self._bucket = self._prefix = b""
         self._bucket_number = self._key_count = self._receipt_count = 0
         self._collection: tuple[CollectionRecord, CollectionBuilder] | None = None
@@ -529,6 +536,8 @@ class _RestoredState:
             state_key = RECEIPT_PREFIX + self._receipt_count.to_bytes(RECEIPT_ID_BYTES, "big")
             self._records.append((state_key, encode_receipt(1, record.bucket, record.popped)))
             self._add_expiry(1, state_key, b"")
+        elif isinstance(record, QueueBackupRecord):
+            self._queues.add(record)
         else:
             self._select_bucket(record[0])
             for item in record[1]:
@@ -542,10 +551,13 @@ class _RestoredState:
         pages.clear()
         if number is not None:
             self._final[LAST_NUMBER_KEY] = pages[LAST_NUMBER_KEY] = number
-        return records
+        return records + self._queues.take_records()
 
     def finish(self) -> None:
         self._finish_bucket()
+        self._queues.finish()
+        if (first := self._queues.first_expiry) is not None:
+            self._final[NEXT_EXPIRY_KEY] = min(self._final.get(NEXT_EXPIRY_KEY, first), first)
         self._records += self._final.items()
 
     def _select_bucket(self, bucket: bytes) -> None:

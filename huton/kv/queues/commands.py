@@ -110,11 +110,7 @@ class QueueCommand(LogCommand, frozen=True):
     name: QueueName
 
     since = QUEUES_SINCE
-
-    @property
-    def frees_space(self) -> bool:
-        # Workers must be able to drain a queue on a full disk. Only a put adds jobs.
-        return True
+    frees_space = True  # Only a put adds jobs, and workers must be able to drain a queue on a full disk.
 
 
 class QueueOperation(QueueCommand, frozen=True):
@@ -144,9 +140,7 @@ class PutJobs(QueueOperation, frozen=True, tag=54):
     schedule: ScheduleName = b""
     slot: Revision = 0
 
-    @property
-    def frees_space(self) -> bool:
-        return False
+    frees_space = False
 
     @property
     def key_count(self) -> int:

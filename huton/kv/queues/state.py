@@ -349,7 +349,7 @@ class QueueState:
     def save(self, context: ApplyContext | None) -> None:
         """Write the changes, and wake the consumers if jobs became ready. A restore has no *context*."""
         record, state_key = self.record, QUEUE_PREFIX + self.name
-        if record.swept_at == self._scheduled_at and not any(self._changed):
+        if record.swept_at == self._scheduled_at and not any(self._changed) and context is not None:
             return
         for job_state, tree in enumerate(self._indexes):
             if tree is not None and self._changed[job_state]:
@@ -375,7 +375,7 @@ class QueueState:
         """Remove the queue's entry from the expiry index. ``save`` adds a new one if it is needed."""
         schedule_expiry(self._state, QUEUE_PREFIX + self.name, b"", self._scheduled_at, 0)
         self._scheduled_at = 0
-        self._changed[LEASED] = True
+        self._changed[LEASED] = True  # The record must be written even if no job moves.
 
     def _release_key(self, job: JobRecord) -> None:
         if job.key and self.key_owner(job.key) == job.id:

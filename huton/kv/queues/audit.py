@@ -1,0 +1,108 @@
+"""Check all work queues of a state for leaked records, missing records and broken invariants. This reads everything."""
+
+from __future__ import annotations
+
+from huton.kv.keyspace import HAS_CLEARED_KEY, NEXT_EXPIRY_KEY, expiry_key, prefix_end, scan_cleared_prefixes
+from huton.kv.queues.state import (
+    DEAD,
+    LAST_JOB_ID_KEY,
+    LEASED,
+    QUEUE_PREFIX,
+    STATE_NAMES,
+    JobRecord,
+    QueueState,
+    decode_job,
+    index_key,
+    read_queue,
+)
+from huton.kv.scratch import ScratchState
+from huton.kv.trees.pages import Page, PageStore
+from huton.statemachine import StateReader
+
+__all__ = ["audit_queues"]
+
+
+def audit_queues(reader: StateReader) -> list[str]:
+    """Return a description of each defect in the queues of *reader*. A sound state has none.
+
+    A record is leaked if it belongs to no queue, and no ``Sweep`` command will delete it.
+    """
+    audit = _Audit(reader)
+    for state_key, _ in reader.scan(QUEUE_PREFIX, prefix_end(QUEUE_PREFIX)):
+        queue = read_queue(reader, state_key[1:])
+        assert queue is not None
+        audit.check_queue(queue)
+    audit.check_garbage()
+    return audit.problems
+
+
+class _Audit:
+    def __init__(self, reader: StateReader) -> None:
+        self.problems: list[str] = []
+        self._reader = reader
+        self._unclaimed = dict(reader.scan(LAST_JOB_ID_KEY, prefix_end(LAST_JOB_ID_KEY)))
+        self._last_id = int.from_bytes(self._unclaimed.pop(LAST_JOB_ID_KEY, b""), "big")
+        self._expiries = {key: None for key, _ in reader.scan(b"e", b"f") if key[9:10] == QUEUE_PREFIX}
+        self._discarded = {prefix: None for prefix, _ in scan_cleared_prefixes(reader)}
+
+    def check_queue(self, queue: QueueState) -> None:
+        if queue.prefix in self._discarded or queue.record.number > self._last_id:
+            self.problems.append(f"the queue {queue.name!r} has the number of a purged or of a future queue")
+        pages = PageStore(ScratchState(self._reader))
+        pages.prefix = queue.prefix
+        for job_state, state_name in enumerate(STATE_NAMES):
+            keys: list[bytes] = []
+            self._walk(pages, queue.index(job_state).root, keys)
+            if keys != sorted(dict.fromkeys(keys)):
+                self.problems.append(f"the {state_name} jobs of {queue.name!r} are out of order")
+            for key in keys:
+                record = self._claim(queue.prefix + b"j" + key[-8:])
+                if record is not None:
+                    self._check_job(queue, decode_job(record), job_state, key)
+        self._check_schedule(queue)
+
+    def check_garbage(self) -> None:
+        self.problems += [f"the entry {key!r} of the expiry index is leaked" for key in self._expiries]
+        is_scheduled = self._reader.get(HAS_CLEARED_KEY) is not None
+        for key in self._unclaimed:
+            if not is_scheduled or key[:9] not in self._discarded:
+                self.problems.append(f"the record {key!r} is leaked")
+
+    def _check_job(self, queue: QueueState, job: JobRecord, job_state: int, key: bytes) -> None:
+        if (job.state, index_key(job)) != (job_state, key):
+            self.problems.append(f"job {job.id} does not match its entry in an index")
+        if job.id > self._last_id or (job.state == LEASED) != bool(job.fence) or not 0 <= job.attempts <= job.tries:
+            self.problems.append(f"job {job.id} has an impossible id, fence or number of attempts")
+        if job.value is None:
+            self._claim(queue.prefix + b"v" + key[-8:])
+        if job.key and job.state != DEAD and queue.key_owner(job.key) == job.id:
+            self._claim(queue.prefix + b"k" + job.key)
+
+    def _check_schedule(self, queue: QueueState) -> None:
+        swept_at, due = queue.record.swept_at, queue.next_due()
+        if due is not None and not 0 < swept_at <= max(due, self._reader.cluster_time):
+            self.problems.append(f"no sweep is scheduled for the time at which a job of {queue.name!r} is due")
+        if swept_at:
+            key, first = expiry_key(swept_at, QUEUE_PREFIX + queue.name), self._reader.get(NEXT_EXPIRY_KEY)
+            if key not in self._expiries or first is None or first > key[1:]:
+                self.problems.append(f"a sweep would not find {queue.name!r} in the expiry index")
+            self._expiries.pop(key, None)
+
+    def _walk(self, pages: PageStore, page: Page, keys: list[bytes]) -> None:
+        """Claim the pages under *page*, and append the keys of their leaves to *keys*."""
+        if not page.counts:
+            keys += page.keys
+            return
+        for key, id, count, size in zip(page.keys, page.values, page.counts, page.sizes, strict=True):
+            if self._claim(pages.page_key(id)) is not None:
+                child = pages.page(id)
+                if (child.keys[:1], child.count(), child.size()) != ([key], count, size):
+                    self.problems.append(f"the page {pages.page_key(id)!r} does not match its parent's entry")
+                self._walk(pages, child, keys)
+
+    def _claim(self, state_key: bytes) -> bytes | None:
+        """Note that a queue refers to *state_key*, and return that record."""
+        record = self._unclaimed.pop(state_key, None)
+        if record is None:
+            self.problems.append(f"the record {state_key!r} is missing or used twice")
+        return record

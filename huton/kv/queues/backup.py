@@ -1,0 +1,235 @@
+"""The records with which a backup holds work queues, and their conversion from and to the state.
+
+Times in these records are relative to the backup, because the clock of a restored cluster starts at 0. A leased job is
+stored as if its worker had released it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from huton.kv.field_types import Revision
+from huton.kv.keyspace import NEXT_EXPIRY_KEY, prefix_end
+from huton.kv.limits import TTL_NS_MAX
+from huton.kv.queues.commands import JobSettings
+from huton.kv.queues.fields import JobKey, Payload, Priority, QueueName, Reason, ScheduleName
+from huton.kv.queues.state import (
+    DEAD,
+    DELAYED,
+    LAST_JOB_ID_KEY,
+    LEASED,
+    MARK_PREFIX,
+    QUEUE_PREFIX,
+    READY,
+    STATE_NAMES,
+    JobRecord,
+    QueueState,
+    decode_job,
+    mark_key,
+    read_queue,
+)
+from huton.kv.scratch import ScratchState
+from huton.statemachine import StateReader
+
+__all__ = [
+    "BackupJob",
+    "JobsRecord",
+    "LastJobIdRecord",
+    "MarkRecord",
+    "QueueBackupRecord",
+    "QueueHeadRecord",
+    "QueueRecordCheck",
+    "QueueRestore",
+    "iter_queue_records",
+]
+
+RESTORE_ID_GAP: Final = 1 << 40
+"""A restored cluster skips this many job ids, so that it repeats none that was assigned after the backup."""
+
+_RECORD_OVERHEAD_BYTES: Final = 64
+
+_Total = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+_RelativeTime = Annotated[int, msgspec.Meta(ge=-TTL_NS_MAX, le=TTL_NS_MAX)]
+
+
+class LastJobIdRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=5):
+    """The last job id that the cluster has assigned. This record precedes all queues."""
+
+    id: _Total
+
+
+class QueueHeadRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=6):
+    """A queue with its totals. The ``JobsRecord`` objects that follow contain all its jobs."""
+
+    name: QueueName
+    added: _Total
+    finished: _Total
+    failed: _Total
+
+
+class BackupJob(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
+    """A job in a backup. *holds_key* says whether it holds its deduplication key. See ``JobRecord`` for the rest."""
+
+    id: Revision
+    state: Literal["ready", "delayed", "dead"]
+    value: Payload
+    key: JobKey
+    holds_key: bool
+    priority: Priority
+    settings: JobSettings
+    created_at: _RelativeTime
+    at: _RelativeTime
+    attempts: _Total
+    reason: Reason
+
+
+class JobsRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=7):
+    """The next jobs of the queue that the last ``QueueHeadRecord`` describes, in the order of their ids."""
+
+    jobs: list[BackupJob]
+
+
+class MarkRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=8):
+    """The last slot of *schedule* that was put in the queue *name*."""
+
+    name: QueueName
+    schedule: ScheduleName
+    slot: Revision
+
+
+QueueBackupRecord = LastJobIdRecord | QueueHeadRecord | JobsRecord | MarkRecord
+
+
+def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterator[tuple[QueueBackupRecord, int]]:
+    """Yield the backup records of all queues at the cluster time *now*, each with the number of bytes read for it."""
+    last_id = state.get(LAST_JOB_ID_KEY)
+    if last_id is None:
+        return
+    yield LastJobIdRecord(int.from_bytes(last_id, "big")), _RECORD_OVERHEAD_BYTES
+    for state_key, record in state.scan(QUEUE_PREFIX, prefix_end(QUEUE_PREFIX)):
+        queue = read_queue(state, state_key[1:])
+        assert queue is not None
+        totals = queue.record.added, queue.record.finished, queue.record.failed
+        yield QueueHeadRecord(queue.name, *totals), len(state_key) + len(record) + _RECORD_OVERHEAD_BYTES
+        jobs: list[BackupJob] = []
+        size = 0
+        for _, encoded in state.scan(queue.prefix + b"j", queue.prefix + b"k"):
+            jobs.append(_to_backup(queue, decode_job(encoded), now))
+            size += len(encoded) + len(jobs[-1].value) + _RECORD_OVERHEAD_BYTES
+            if size >= batch_bytes:
+                yield JobsRecord(jobs), size
+                jobs, size = [], 0
+        if jobs:
+            yield JobsRecord(jobs), size
+    for state_key, slot in state.scan(MARK_PREFIX, prefix_end(MARK_PREFIX)):
+        end = 2 + state_key[1]
+        mark = MarkRecord(state_key[2:end], state_key[end:], int.from_bytes(slot, "big"))
+        yield mark, len(state_key) + _RECORD_OVERHEAD_BYTES
+
+
+def _to_backup(queue: QueueState, job: JobRecord, now: int) -> BackupJob:
+    return BackupJob(
+        id=job.id,
+        state="dead" if job.state == DEAD else "delayed" if job.state == DELAYED and job.at > now else "ready",
+        value=queue.value(job),
+        key=job.key,
+        holds_key=bool(job.key) and queue.key_owner(job.key) == job.id,
+        priority=job.priority,
+        settings=JobSettings(job.lease, job.tries, job.backoff_min, job.backoff_max),
+        created_at=job.created_at - now,
+        at=job.at - now,
+        attempts=job.attempts - (job.state == LEASED),
+        reason=job.reason,
+    )
+
+
+class QueueRecordCheck:
+    """Checks the order of the queues, jobs and marks in a backup."""
+
+    def __init__(self) -> None:
+        self._last_id: int | None = None
+        self._name = self._mark = b""
+        self._job_id = 0
+
+    def accepts(self, record: QueueBackupRecord) -> bool:
+        """Return whether *record* can be the next record about queues."""
+        if isinstance(record, LastJobIdRecord):
+            is_first, self._last_id = self._last_id is None, record.id
+            return is_first
+        if self._last_id is None:
+            return False
+        if isinstance(record, MarkRecord):
+            previous, self._mark = self._mark, mark_key(record.name, record.schedule)
+            return self._mark > previous
+        if isinstance(record, QueueHeadRecord):
+            previous, self._name, self._job_id = self._name, record.name, 0
+            return self._name > previous
+        for job in record.jobs:
+            if not self._job_id < job.id <= self._last_id or (job.state == "delayed" and job.at <= 0):
+                return False
+            self._job_id = job.id
+        return bool(self._name)
+
+
+class QueueRestore:
+    """Converts the queues of a backup to state records.
+
+    The indexes of one queue stay in memory until that queue is complete, which takes about 70 bytes for each job.
+
+    Args:
+        empty: a state without records.
+
+    Attributes:
+        first_expiry: the lowest key that the queues have added to the expiry index, without its prefix, or None.
+    """
+
+    def __init__(self, empty: StateReader) -> None:
+        self.first_expiry: bytes | None = None
+        self._state = ScratchState(empty)
+        self._queue: QueueState | None = None
+        self._queue_count = 0
+
+    def add(self, record: QueueBackupRecord) -> None:
+        """Convert the next *record*, which ``QueueRecordCheck`` has accepted."""
+        if isinstance(record, LastJobIdRecord):
+            self._state.put(LAST_JOB_ID_KEY, (record.id + RESTORE_ID_GAP).to_bytes(8, "big"))
+        elif isinstance(record, MarkRecord):
+            self._state.put(mark_key(record.name, record.schedule), record.slot.to_bytes(8, "big"))
+        elif isinstance(record, QueueHeadRecord):
+            self.finish()
+            self._queue_count += 1
+            self._queue = QueueState.create(self._state, record.name, self._queue_count)
+            stored = self._queue.record
+            stored.added, stored.finished, stored.failed = record.added, record.finished, record.failed
+        else:
+            assert self._queue is not None
+            for job in record.jobs:
+                _restore_job(self._queue, job)
+
+    def finish(self) -> None:
+        """Complete the current queue."""
+        if self._queue is not None:
+            self._queue.save(None)
+            self._queue = None
+            expiry = self._state.changes.pop(NEXT_EXPIRY_KEY, None)
+            if expiry is not None:
+                self.first_expiry = min(expiry, self.first_expiry or expiry)
+
+    def take_records(self) -> list[tuple[bytes, bytes]]:
+        """Return the state records that were completed since the last call."""
+        records = [(key, value) for key, value in self._state.changes.items() if value is not None]
+        self._state.changes.clear()
+        return records
+
+
+def _restore_job(queue: QueueState, saved: BackupJob) -> None:
+    settings = saved.settings
+    fields = (saved.key, saved.priority, settings.lease, settings.tries, settings.backoff_min, settings.backoff_max)
+    job = JobRecord(saved.id, saved.value, *fields, saved.created_at, saved.at, STATE_NAMES.index(saved.state))
+    job.attempts, job.reason = saved.attempts, saved.reason
+    queue.add(job)
+    if saved.holds_key and job.state in (READY, DELAYED):
+        queue.claim_key(job)
