@@ -3,7 +3,13 @@
     python -m tools.sim_coverage --events 1000000 --missing raft
 
 The runs are seeds of the default mix (``huton/sim/mix.py``), without saved runs. Branches that lead only to a failed
-assertion are not counted.
+assertion are not counted. On Python 3.14 and later, coverage.py uses ``sys.monitoring``, and measuring costs almost
+nothing. On earlier versions it slows the simulator several times.
+
+To see what a changed workload adds to a measurement, without repeating it:
+
+    python -m tools.sim_coverage --data /tmp/branches
+    python -m tools.sim_coverage --data /tmp/branches --profile apps --events 50000 --missing kv
 """
 
 from __future__ import annotations
@@ -18,7 +24,7 @@ import click
 from coverage import Coverage
 
 from huton.sim.campaign import reduce_gc_frequency
-from huton.sim.mix import fresh_schedule
+from huton.sim.mix import MIX, fresh_schedule, fresh_settings
 from huton.sim.runner import simulate
 
 ROOT: Final = Path(__file__).parents[1]
@@ -44,17 +50,24 @@ NOT_COUNTED: Final = (
 @click.option("--events", type=click.IntRange(1), default=1_000_000, show_default=True, help="Events to simulate.")
 @click.option("--first", type=click.IntRange(0), default=0, show_default=True, help="The first seed.")
 @click.option("--missing", type=click.Choice(list(PARTS)), multiple=True, help="List this part's missed branches.")
-def main(events: int, first: int, missing: tuple[str, ...]) -> None:
+@click.option("--profile", help="Run only the seeds to which the default mix gives this profile.")
+@click.option("--data", type=click.Path(dir_okay=False), help="Add to the measurement in this file, or create it.")
+def main(events: int, first: int, missing: tuple[str, ...], profile: str | None, data: str | None) -> None:
     """Simulate fresh runs, and print their branch coverage. Exits with 1 if a run fails."""
+    if profile is not None and not any(profile in rotation.profiles for rotation in MIX):
+        raise click.BadParameter(f"the default mix has no profile {profile!r}", param_hint="--profile")
     files = {part: sorted(file for glob in globs for file in ROOT.glob(glob)) for part, globs in PARTS.items()}
     coverage = Coverage(
-        data_file=None, config_file=False, branch=True, include=[str(file) for all in files.values() for file in all]
+        data_file=data, config_file=False, branch=True, include=[str(file) for all in files.values() for file in all]
     )
     coverage.set_option("report:exclude_lines", list(NOT_COUNTED))
+    coverage.load()
     reduce_gc_frequency()
     spent, failed = 0, False
     with coverage.collect():
         for seed in count(first):
+            if profile is not None and fresh_settings(seed)[0] != profile:
+                continue
             report = simulate(fresh_schedule(seed))
             spent += report.events
             if report.failure is not None:
@@ -62,6 +75,7 @@ def main(events: int, first: int, missing: tuple[str, ...]) -> None:
                 click.echo(f"seed {seed} failed {report.check}: {report.evidence}")
             if spent >= events:
                 break
+    coverage.save()
     click.echo(f"seeds {first}..{seed}, {spent:,} events")
     for part, paths in files.items():
         counts = [pair for path in paths for pair in coverage.branch_stats(str(path)).values()]
@@ -79,7 +93,7 @@ def missed_branches(coverage: Coverage, path: Path) -> Iterator[str]:
     arcs = coverage.get_data().arcs(str(path)) or []
     for number, (total, taken) in sorted(coverage.branch_stats(str(path)).items()):
         if taken < total:
-            targets = sorted({str(end) if end > 0 else "exit" for start, end in arcs if start == number})
+            targets = sorted({str(end) if end > 0 else "exit" for start, end in arcs if start == number != end})
             outcome = f"only to {', '.join(targets)}" if taken else "not reached"
             yield f"{path.relative_to(ROOT)}:{number}: {lines[number - 1].strip()}  ({outcome})"
 
