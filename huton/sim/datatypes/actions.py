@@ -1,4 +1,4 @@
-"""What a client does with the generator's commands: writes, transactions, reads and scans.
+"""What a client does with the generator's commands: writes, transactions, reads, scans and trials.
 
 The simulator and ``tests/kv/test_value_model.py`` both use this module, and apply the writes in their own ways.
 """
@@ -9,14 +9,16 @@ from collections.abc import Iterator
 from typing import Final
 
 from huton.errors import CommandFailed
-from huton.kv.calls import Call
+from huton.kv.calls import Call, evaluate_call
 from huton.kv.commands import Clear, Command, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
 from huton.kv.conditions import AtRevision
+from huton.kv.keyspace import get_record
 from huton.kv.queries import CallQuery, EntryQuery, PreviewQuery, ReadContext
-from huton.kv.replies import FailureReply, error_text
+from huton.kv.replies import FailureReply, decode_reply, encode_reply, error_text
+from huton.kv.scratch import ScratchState
 from huton.kv.transactions import evaluate_reads, is_read_only
 from huton.sim.datatypes.generator import BUCKETS, KEYS, UNIX_TIME_NS, CommandGenerator
-from huton.sim.datatypes.observer import check_command, check_reply
+from huton.sim.datatypes.observer import check_command, check_reply, read_value
 from huton.sim.datatypes.store import Mismatch, Store
 from huton.statemachine import StateReader
 
@@ -26,6 +28,8 @@ GROUPS: Final = ("hash", "list", "list", "set", "set", *["zset"] * 4, "stream", 
 """The groups of commands, with the larger groups listed more often."""
 
 _SIZE_LIMITS: Final = (None, None, None, None, None, 300, 4_000, 8_000)
+
+TRIAL_COMMANDS: Final = 10
 
 _ADD_COMMANDS: Final = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD"}
 
@@ -42,6 +46,8 @@ class Actor:
         draw = self._draw
         bucket, kind = BUCKETS[draw.below(8) == 0], draw.below(40)
         writes: list[Command] = [*self._refill(store, state.cluster_time)] if draw.below(3) == 0 else []
+        if draw.below(3) == 0:
+            self._try_commands(state, store, bucket)
         if kind == 0:
             writes.append(SetSizeLimit(draw.choice(BUCKETS), draw.choice(_SIZE_LIMITS)))
         elif kind == 1:
@@ -76,6 +82,28 @@ class Actor:
 
     def _call(self, bucket: bytes, words: tuple[bytes, ...]) -> Call:
         return Call(bucket, words, UNIX_TIME_NS, self._draw.below(1 << 32))
+
+    def _try_commands(self, state: StateReader, store: Store, bucket: bytes) -> None:
+        """Run commands on a scratch copy of *state*, as a script does, and check their replies and effects.
+
+        This costs no events, so it lets a run reach many more combinations of a command and its data than the log can.
+        """
+        scratch, time, before = ScratchState(state), state.cluster_time, store
+        for _ in range(TRIAL_COMMANDS):
+            call = self._call(bucket, self._draw.command())
+            if len(call.buckets) > 1:
+                continue  # It could evict keys from the other bucket.
+            try:
+                reply = decode_reply(encode_reply(evaluate_call(call, scratch)))
+            except CommandFailed as error:
+                reply = FailureReply(error_text(error))
+            store = check_reply(store, bucket, call.words, reply, time)
+        for key in {**before.buckets[bucket], **store.buckets[bucket]}:
+            if (value := store.find(bucket, key, time)) != before.find(bucket, key, time):
+                record = get_record(scratch, bucket, key)
+                found = record and read_value(scratch, record)
+                if (found and (found.data, found.expiry)) != (value and (value.data, value.expiry)):
+                    raise Mismatch(f"after commands on a scratch copy, {key!r} is {found}, expected {value}")
 
     def _refill(self, store: Store, time: int) -> Iterator[Call]:
         """Fill a collection that has become short or has another type. Random commands alone keep most keys empty."""

@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Final, NamedTuple, TypeVar
 
+from huton.sim.datatypes.invalid import INVALID_COMMANDS
+
 __all__ = ["BUCKETS", "JUNK", "KEYS", "SYNTAX", "UNIX_TIME_NS", "CommandGenerator", "command_names"]
 
 T = TypeVar("T")
@@ -203,9 +205,11 @@ class CommandGenerator:
         return options[self.below(len(options))]
 
     def command(self, name: str = "") -> tuple[bytes, ...]:
-        """Return the words of a random command, or of the command *name*. About one command in 12 is malformed."""
+        """Return the words of a random command, or of the command *name*. About one command in 9 is invalid."""
         if name:
             self.group = next(group for group in SYNTAX if name in command_names(group))
+        elif self.below(30) == 0:
+            return self.choice(tuple(INVALID_COMMANDS))
         else:
             self.group = self.choice(self._groups)
             name = self.choice(_FREQUENT[self.group] if self.below(5) < 2 else command_names(self.group))
@@ -276,6 +280,7 @@ class CommandGenerator:
 _INTEGER_MAX: Final = (1 << 63) - 1
 _SCORES: Final = (b"inf", b"-inf", b"+inf", b"0.5", b"-2.25", b"1e3", b".75", b"0x10")
 _WEIGHTS: Final = (b"0", b"0", b"1", b"2", b"-1", b"inf")
+_PATTERNS: Final = (b"*", b"e1*", b"**1", b"?2", b"[el]?", b"[^e]*", b"[a-h]*1*", b"e\\1", b"?[\\1]", b"x*", b"h1")
 _UNIX_SECONDS: Final = UNIX_TIME_NS // 10**9
 
 ARGUMENTS: Final[Mapping[str, Callable[[CommandGenerator], bytes]]] = {
@@ -296,7 +301,7 @@ ARGUMENTS: Final[Mapping[str, Callable[[CommandGenerator], bytes]]] = {
     "id_bound": lambda draw: draw.choice((b"", b"(")) + draw.id(),
     "length": lambda draw: draw.number(-1, draw.choice((2, draw.elements // 2))),
     "cursor": lambda draw: b"0",
-    "pattern": lambda draw: draw.choice((b"*", b"e1*", b"*1", b"?2", b"[el]?", b"[^e]*", b"[a-h]*1*", b"e\\1", b"x*")),
+    "pattern": lambda draw: draw.choice(_PATTERNS),
     "type": lambda draw: draw.choice(tuple(KEYS)).encode(),
     "bucket": lambda draw: draw.choice(BUCKETS),
     "seconds": lambda draw: draw.number(1, 4, 0, 3600),

@@ -25,6 +25,7 @@ from huton.kv.values.streams import decode_fields
 from huton.kv.work import WorkMeter
 from huton.sim.datatypes import containers, sorted_sets, streams, strings  # noqa: F401  # they fill ``MODELS``
 from huton.sim.datatypes.generator import BUCKETS, JUNK
+from huton.sim.datatypes.invalid import INVALID_COMMANDS
 from huton.sim.datatypes.store import LAST_ID, MODELS, NEVER, Mismatch, ModelCall, Refused, Store, Value
 from huton.statemachine import ChangeRecord, StateReader
 
@@ -149,6 +150,10 @@ def check_reply(store: Store, bucket: bytes, words: Sequence[bytes], real: objec
     """Check the *real* reply to the command *words*, and return the store after the command. *store* is unchanged."""
     name = words[0].upper().decode()
     call = ModelCall(store.copy(), bucket, time, name, real)
+    if message := INVALID_COMMANDS.get(tuple(words)):
+        if isinstance(real, FailureReply) and message in real.value:
+            return store
+        raise Mismatch(f"{_format(words)} returns {real!r}, expected an error with {message!r}")
     if JUNK in words:
         if isinstance(real, FailureReply) or (name in _PARSED_LATE and call.find(words[1]) is None):
             return store

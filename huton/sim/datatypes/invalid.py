@@ -1,0 +1,55 @@
+"""Commands that fail whatever the keys hold, and that the generator's random damage seldom or never produces."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX, KEY_BYTES_MAX
+
+__all__ = ["INVALID_COMMANDS"]
+
+_BY_MESSAGE: Final = {
+    "syntax error": (
+        "FLUSHDB NOW",
+        "GETEX t1 SOON",
+        "HRANDFIELD h1 1 WITHSCORES",
+        "LMPOP 2 l1 LEFT",
+        "LMPOP 1 l1 LEFT COUNT",
+        "LPOS l1 e1 RANK",
+        "SCAN 0 COUNT 0",
+        "SPOP s1 1 1",
+        "SRANDMEMBER s1 1 1",
+        "XADD x1 LIMIT 1 * field value",
+        "XREAD COUNT 1 COUNT 1",
+        "XREAD BLOCK 1 FROM x1 0",
+        "XTRIM x1 LIMIT 0",
+        "XTRIM x1 MAXLEN 1 MINID 1",
+        "ZPOPMIN z1 1 1",
+        "ZRANDMEMBER z1 1 WITHVALUES",
+        "ZRANGE lex - + BYLEX WITHSCORES",
+        "ZRANGE z1 0 1 LIMIT 0 1",
+        "ZUNION 2 z1",
+    ),
+    "out of range": (
+        f"HRANDFIELD h1 {INTEGER_MAX} WITHVALUES",
+        f"SRANDMEMBER s1 {-INTEGER_MAX - 1}",
+        f"ZRANDMEMBER z1 {INTEGER_MAX} WITHSCORES",
+    ),
+    "wrong number of arguments": ("ZRANK z1 e1 WITHSCORE WITHSCORE",),
+    "at least 1 input key": ("ZUNION 0 z1",),
+    "greater than number of args": ("SINTERCARD 2 s1",),
+    "not compatible": ("EXPIRE h1 1 GT LT",),
+    "overflow": (f"DECRBY t1 {-INTEGER_MAX - 1}",),
+    "not valid string range": ("ZLEXCOUNT lex a b",),
+    "timeout is negative": ("XREAD BLOCK -1 STREAMS x1 0",),
+    "are the same": ("COPY h1 h1",),
+    "unknown command": ("NOTHING h1",),
+    "expected a key": ("HSET " + "k" * (KEY_BYTES_MAX + 1) + " field value",),
+    "expected a bucket name": ("MOVE h1 " + "b" * (BUCKET_NAME_BYTES_MAX + 1),),
+}
+
+INVALID_COMMANDS: Final[Mapping[tuple[bytes, ...], str]] = {
+    tuple(command.encode().split()): message for message, commands in _BY_MESSAGE.items() for command in commands
+}
+"""The words of each command, and a part of its error message."""
