@@ -1,7 +1,8 @@
 """The script workload: clients count with Lua scripts that succeed, raise errors or exceed a limit.
 
-Each client has its own counter, so it knows which values a script may return. A difference is a violation with the name
-``scripts``. The general checks compare the members' results and states, which include random numbers from the scripts.
+Each client has its own counter, so it knows which values a script may return. Clients also run the scripts in
+``huton.sim.workloads.script_cases``, whose replies are fixed. A difference is a violation with the name ``scripts``.
+The general checks compare the members' results and states, which include random numbers from the scripts.
 """
 
 from __future__ import annotations
@@ -9,25 +10,23 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from huton.api.backend import submit
-from huton.errors import CommandFailed, NotUpgraded, RequestError
+from huton.errors import CommandFailed, NotUpgraded, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.commands import TransactionCommand
-from huton.kv.replies import FailureReply, decode_reply
-from huton.kv.results import RESULT_TOO_LONG, CallResult, TransactionResult
+from huton.kv.replies import FailureReply, decode_reply, error_text
+from huton.kv.results import RESULT_TOO_LONG, CallResult, FailureResult, TransactionResult
 from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
 from huton.kv.scripts.store import digest
 from huton.replica import Overtaken
 from huton.sim.violation import Violation
 from huton.sim.workloads.process import ProcessBackend, ProcessDied
+from huton.sim.workloads.script_cases import BUCKET, CASES, COUNT, LOADED_SCRIPT
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
 
 __all__ = ["ScriptClient"]
 
-BUCKET: Final = b"scripts"
-
-COUNT: Final = b"local n = redis.call('INCR', KEYS[1]) redis.call('HSET', 'dice', KEYS[1], math.random(1e6)) "
 ENDINGS: Final = {
     "returns": b"return n",
     "raises": b"return redis.call('LPUSH', KEYS[1], n)",
@@ -35,7 +34,7 @@ ENDINGS: Final = {
 }
 """How a script ends after it has counted. Only a script that exceeds a limit loses its writes."""
 
-LOADED_SCRIPT: Final = COUNT + ENDINGS["returns"]
+CASES_PER_TRANSACTION: Final = 6
 
 
 class ScriptClient:
@@ -85,6 +84,28 @@ class ScriptClient:
             await self._submit(backend, b"SCRIPT", b"LOAD", LOADED_SCRIPT)
             self._has_loaded = True
             return
+        # The cases do not predict the size of a result, which these limits would need.
+        limits = self._world.options.limits
+        if self._draw(3) == 0 and not (limits.result_bytes or limits.cached_results_bytes):
+            await self._run_cases(backend)
+        else:
+            await self._count(backend)
+
+    async def _run_cases(self, backend: ProcessBackend) -> None:
+        steps = [step for _ in range(CASES_PER_TRANSACTION) for step in CASES[self._draw(len(CASES))]]
+        calls = [
+            ScriptCall(BUCKET, words, self._draws, int(self.name[1:]), scope=scope, only_frees=only_frees)
+            for words, _, scope, only_frees in steps
+        ]
+        transaction = TransactionCommand((), tuple(calls), continue_on_error=True)
+        for step, result in zip(steps, (await submit(backend, transaction, TransactionResult)).results, strict=True):
+            reply = decode_reply(result.reply) if isinstance(result, CallResult) else result
+            if isinstance(result, FailureResult):
+                reply = FailureReply(error_text(command_failed(result.code, result.message)))
+            if not step.accepts(reply):
+                raise Violation("scripts", f"{step.words} replied {reply!r} to {self.name}, expected {step.expected!r}")
+
+    async def _count(self, backend: ProcessBackend) -> None:
         ending = list(ENDINGS)[self._draw(len(ENDINGS))]
         # A new text for each EVAL fills the store, which must keep the loaded script nevertheless.
         words = b"EVAL", b"%b%b -- %d" % (COUNT, ENDINGS[ending], self._draws)
