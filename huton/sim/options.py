@@ -134,6 +134,8 @@ class WorkloadOptions:
         collection_users: the number of clients that run commands on collections, such as hashes and lists.
         messengers: the number of clients that publish messages and subscribe to them.
         scripters: the number of clients that run Lua scripts.
+        backup_writers: the number of clients that compete for scheduled backups.
+        tenants: the number of remote clients whose credentials are limited to one bucket.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
@@ -156,6 +158,8 @@ class WorkloadOptions:
     collection_users: int = count_field(0)
     messengers: int = count_field(0)
     scripters: int = count_field(0)
+    backup_writers: int = count_field(0)
+    tenants: int = count_field(0)
     watchers: int = count_field(0)
     silent: bool = False
     plain: bool = False

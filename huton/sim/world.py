@@ -37,6 +37,7 @@ from huton.sim.tcp.redis_client import RedisClient
 from huton.sim.tcp.redis_guarantees import RedisGuaranteesClient
 from huton.sim.tcp.rpc import SimRpcClient
 from huton.sim.trace import Trace
+from huton.sim.workloads.backups import BackupClient
 from huton.sim.workloads.bank import BankClient, local_backend
 from huton.sim.workloads.cache import CacheClient
 from huton.sim.workloads.kv import KeyValueClient
@@ -47,6 +48,7 @@ from huton.sim.workloads.messages import MessageClient
 from huton.sim.workloads.pops import make_pop_clients
 from huton.sim.workloads.process import SimWriteBackend
 from huton.sim.workloads.scripts import ScriptClient
+from huton.sim.workloads.tenants import TenantClient
 from huton.sim.workloads.value_types import CollectionClient
 from huton.sim.workloads.watch import WatchClient
 from huton.wire import PeerMessage
@@ -137,8 +139,11 @@ class World(BaseWorld):
         self.message_clients: Final = [
             MessageClient(self, number + 1) for number in range(self.options.workload.messengers)
         ]
-        self.script_clients: Final = [
-            ScriptClient(self, number + 1) for number in range(self.options.workload.scripters)
+        # These clients choose their own operations, even in a run whose other calls are scripted.
+        self.other_clients: Final[Sequence[ScriptClient | BackupClient | TenantClient]] = [
+            *[ScriptClient(self, number + 1) for number in range(self.options.workload.scripters)],
+            *[BackupClient(self, number + 1) for number in range(self.options.workload.backup_writers)],
+            *[TenantClient(self, number + 1) for number in range(self.options.workload.tenants)],
         ]
         self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
         self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]
@@ -151,7 +156,7 @@ class World(BaseWorld):
                 *self.cache_clients,
                 *self.collection_clients,
                 *self.message_clients,
-                *self.script_clients,
+                *self.other_clients,
                 *self.watch_clients,
                 *self.operators,
             ]
@@ -291,7 +296,7 @@ class World(BaseWorld):
     def open_operations(self) -> int:
         clients = (*self.clients, *self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators)
         return sum(
-            client.open for client in (*clients, *self.message_clients, *self.script_clients, *self.cache_clients)
+            client.open for client in (*clients, *self.message_clients, *self.other_clients, *self.cache_clients)
         )
 
 

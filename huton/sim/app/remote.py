@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from huton.access.policy import FULL_ACCESS, Permissions
 from huton.errors import OutcomeUnknown, RequestError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.rpc.client_protocol import PendingCalls
@@ -16,7 +17,7 @@ from huton.rpc.server_protocol import RpcRequestHandler
 from huton.sim.option_types import MS, SECOND
 from huton.sim.tcp.rpc import RpcServerProcess
 from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import ClientMessage, ClientReply, decode_client_frame
+from huton.wire.rpc import ClientMessage, ClientReply, WriteRequest, decode_client_frame
 
 if TYPE_CHECKING:
     from huton.sim.app.arguments import Draw
@@ -33,10 +34,16 @@ DELAYS_NS: Final = (0, 0, 0, 0, 0, 20 * MS, 700 * MS, 2_500 * MS)
 
 
 class RemoteWriter:
-    """The RPC session of one client, which has one write in progress at a time."""
+    """The RPC session of one client, which has one write in progress at a time.
 
-    def __init__(self, world: BaseWorld) -> None:
+    Attributes:
+        last_session: the session of the last write that the client has sent.
+    """
+
+    def __init__(self, world: BaseWorld, permissions: Permissions = FULL_ACCESS) -> None:
+        self.last_session: int | None = None
         self._world = world
+        self._permissions = permissions
         self._calls = self._new_calls()
         self._connection: _Connection | None = None
 
@@ -90,7 +97,8 @@ class RemoteWriter:
         self._calls.on_disconnected()
         self._connection = None
         if member.replica is not None:
-            self._connection = _Connection(world, member, 0 if world.healed else draw.choice(DELAYS_NS), self._on_reply)
+            delay_ns = 0 if world.healed else draw.choice(DELAYS_NS)
+            self._connection = _Connection(world, member, self._permissions, delay_ns, self._on_reply)
             self._calls.on_connected(world.now)
             self._flush()
 
@@ -101,7 +109,10 @@ class RemoteWriter:
 
     def _flush(self) -> None:
         if self._connection is not None:
-            self._connection.send(self._calls.take_outgoing())
+            for request in _decode(self._calls.take_outgoing()):
+                if isinstance(request, WriteRequest):
+                    self.last_session = request.session
+                self._connection.send(request)
 
 
 class _Connection:
@@ -111,6 +122,7 @@ class _Connection:
         self,
         world: BaseWorld,
         member: SimMember,
+        permissions: Permissions,
         delay_ns: int,
         on_reply: Callable[[_Connection, ClientReply], None],
     ) -> None:
@@ -119,7 +131,7 @@ class _Connection:
         self._delay_ns = delay_ns
         self._on_reply = on_reply
         self._server = RpcServerProcess(world, member)
-        self._handler = RpcRequestHandler(self._server, self._receive)
+        self._handler = RpcRequestHandler(self._server, self._receive, permissions=permissions)
         self._requests: list[ClientMessage] = []
 
     @property
@@ -127,11 +139,10 @@ class _Connection:
         """Whether the process at the other end is still running."""
         return self._member.replica is self._server.replica
 
-    def send(self, data: bytes) -> None:
-        """Send the frames in *data* to the member."""
-        for request in _decode(data):
-            self._requests.append(request)
-            self._world.call_later(self._delay_ns, lambda: self._server.defer(self._deliver, "programs"))
+    def send(self, request: ClientMessage) -> None:
+        """Send *request* to the member."""
+        self._requests.append(request)
+        self._world.call_later(self._delay_ns, lambda: self._server.defer(self._deliver, "programs"))
 
     def _deliver(self) -> None:
         self._handler.handle(self._requests.pop(0))

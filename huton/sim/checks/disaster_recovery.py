@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from huton.kv.keyspace import KeyValue, get_record, list_buckets, scan
+from huton.kv.receipts import scan_receipts
 from huton.kv.size_limit import limited_buckets
 from huton.raft.types import Index
 from huton.replica.revisions import revision_record
@@ -95,6 +96,9 @@ class DisasterRecovery(Check):
             limits = [[entry[:2] for entry in limited_buckets(MemoryState(each))] for each in (state, records)]
             if limits[0] != limits[1] and not tail:
                 raise self.violation(f"{member.name} had the size limits {limits[0]}, but the new cluster {limits[1]}")
+            receipts = [list(scan_receipts(MemoryState(each))) for each in (state, records)]
+            if receipts[0] != receipts[1] and not tail:
+                raise self.violation(f"{member.name} had the receipts {receipts[0]}, but the new cluster {receipts[1]}")
             for bucket_key in (*expected, *found):
                 had, has = expected.get(bucket_key), found.get(bucket_key)
                 if had != has and not any(_may_change(data, *bucket_key) for data in tail):

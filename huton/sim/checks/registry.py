@@ -6,6 +6,7 @@ from typing import Final
 
 from huton.sim.checks.acked_entries import AckedEntriesRetained
 from huton.sim.checks.app import AppModelCheck
+from huton.sim.checks.backup_schedule import BackupScheduleCheck
 from huton.sim.checks.base import Check
 from huton.sim.checks.clients import (
     Linearizability,
@@ -158,6 +159,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     SemaphoreSafety,
     RateLimitSafety,
     PopConservation,
+    BackupScheduleCheck,
     SessionConsistency,
     SnapshotEqualsReplay,
     DisasterRecovery,

@@ -7,6 +7,7 @@ is not affected, so these faults can occur at any time.
 from __future__ import annotations
 
 import io
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -17,6 +18,7 @@ from huton.bootstrap.force_new_cluster import (
     initial_state_records,
     next_cluster_info,
 )
+from huton.errors import CorruptRecord, FormatTooNew
 from huton.kv.backup import BackupReader, backup_blocks
 from huton.raft.types import DATA_VERSION, Member, RaftConfig
 from huton.replica import ReplicaConfig
@@ -87,25 +89,50 @@ def restore_from_backup(world: BaseWorld, fault: Fault, member: SimMember) -> bo
     blocks = backup_blocks(
         state, revision=replica.revision, cluster_time=cluster_time, cluster_id=cluster_id, written_ns=0
     )
-    written = io.BytesIO()
+    written: list[bytes] = []
 
     def write() -> None:
         if member.incarnation != incarnation or member.replica is None:
             return
         block = next(blocks, None)
         if block is not None:
-            written.write(block)
+            written.append(block)
             world.call_later(fault.for_ns // 2, write)
             return
         state.close()
-        written.seek(0)
-        backup = BackupReader(written)
+        _check_damaged_copies(world, fault, written)
+        backup = BackupReader(io.BytesIO(b"".join(written)))
         records = dict(initial_state_records(backup.records(), backup.revision))
         check.check_restored_backup(member, index, cluster_time, records)
         _run_new_cluster(world, fault, member, records, check)
 
     write()
     return True
+
+
+def _check_damaged_copies(world: BaseWorld, fault: Fault, blocks: list[bytes]) -> None:
+    """Check that the backup *blocks* can be neither verified nor restored after the usual kinds of damage to a file."""
+    data = b"".join(blocks)
+    # Half of the damage hits the first line or the header block.
+    stop = len(world.rng.choice((blocks[0], data), "backup damage", fault.id, world.now))
+    offset, bit = divmod(world.rng.between(0, 8 * stop - 1, "backup bit", fault.id, world.now), 8)
+    lost = world.rng.between(0, len(blocks) - 1, "backup block", fault.id, world.now)
+    copies = {
+        f"bit {bit} of byte {offset} is flipped": b"%b%c%b"
+        % (data[:offset], data[offset] ^ 1 << bit, data[offset + 1 :]),
+        f"it ends at byte {offset}": data[:offset],
+        f"block {lost} is missing": b"".join(blocks[:lost] + blocks[lost + 1 :]),
+        "its last block is repeated": data + blocks[-1],
+    }
+    for damage, copy in copies.items():
+        for read in (BackupReader.check, _read_records):
+            with suppress(CorruptRecord, FormatTooNew):
+                read(BackupReader(io.BytesIO(copy)))
+                raise Violation("damage-unseen", f"a backup of {len(data)} bytes is accepted although {damage}")
+
+
+def _read_records(backup: BackupReader) -> int:
+    return len(list(backup.records()))
 
 
 def _run_new_cluster(

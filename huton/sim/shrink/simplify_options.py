@@ -176,6 +176,8 @@ OPTIONAL_CLIENTS: Final = (
         ("workload", "limiters"),
         ("workload", "poppers"),
         ("workload", "scripters"),
+        ("workload", "backup_writers"),
+        ("workload", "tenants"),
         ("workload", "cachers"),
         ("workload", "messengers"),
         ("workload", "collection_users"),
