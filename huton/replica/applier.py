@@ -213,6 +213,7 @@ class AppliedState:
 
         Only one checkpoint may be in progress at a time.
         """
+        assert self.index >= log.base_index, "the log must describe the state of a checkpoint"
         configuration = log.configurations.at(self.index)
         self.checkpointing = Snapshot(self.index, self._term, self._cluster_time, configuration)
         self.replay, self._sealed_replay = ReplayCost(), self.replay

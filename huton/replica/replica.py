@@ -396,9 +396,13 @@ class Replica:
         self._applied.history.restore(self.revision)
 
     def _checkpoint_if_due(self) -> None:
-        """Start a checkpoint if one is due."""
+        """Start a checkpoint if one is due, unless a snapshot is about to replace the state.
+
+        Such a snapshot has already replaced the log, which then lacks the configuration and the terms that a checkpoint
+        of the old state needs.
+        """
         applied = self._applied
-        if applied.is_checkpoint_due(disk_full=self.raft.disk_full):
+        if applied.is_checkpoint_due(disk_full=self.raft.disk_full) and self.raft.state.restoring is None:
             self._effects.append(applied.start_checkpoint(self.raft.log))
 
     def _on_checkpointed(self, now: int, event: CheckpointPersisted) -> None:
@@ -408,6 +412,8 @@ class Replica:
         self._applied.finish_checkpoint(event.changes_max, event.bytes_max)
         self._step_raft(now, core_events.Checkpointed(event.snapshot.index))
         self._checkpoint_if_due()
+        if self.raft.state.restoring is not None:
+            return  # The snapshot covers the deferred entries, and the log no longer knows their data versions.
         deferred, self._deferred_apply = self._deferred_apply, None
         if deferred is not None:
             self._handle_effects(now, [deferred])

@@ -5,14 +5,23 @@ from __future__ import annotations
 import pytest
 
 from huton.errors import CommandFailed, NoLeader, OutcomeUnknown, Overloaded
-from huton.raft.effects import Persist
-from huton.raft.events import DiskSpaceChanged, PeerUnreachable, Persisted, PersistFailed, Timeout
+from huton.raft.effects import Persist, PersistSnapshot
+from huton.raft.events import DiskSpaceChanged, PeerUnreachable, Persisted, PersistFailed, SnapshotReceived, Timeout
 from huton.raft.messages import AppendEntriesReply
-from huton.raft.types import NodeId, RequestId, Role
-from huton.replica import CheckpointPersisted, LocalReadReady, Overtaken, PeerReachable, Receive, Submit
+from huton.raft.types import Index, NodeId, RequestId, Role, Snapshot
+from huton.replica import (
+    CheckpointPersisted,
+    LocalReadReady,
+    Overtaken,
+    PeerReachable,
+    Receive,
+    SnapshotPersisted,
+    Submit,
+)
 from huton.statemachine import RESERVED_PREFIX
 from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, WriteAnswers, WriteOutcome
 from tests.replica.cluster import Cluster
+from tests.storage.dict_state import DictState
 
 ENVELOPE_BYTES = 25
 """The bytes that the session envelope adds to a command."""
@@ -545,6 +554,36 @@ def test_applying_pauses_while_the_disk_is_behind_with_checkpoints() -> None:
         cluster.deliver()
 
     assert cluster.machines[slow].applied == cluster.machines[leader].applied
+
+
+def test_the_old_state_is_frozen_while_a_snapshot_is_written() -> None:
+    """The log has already been replaced, so it no longer knows the configurations and terms of the old entries.
+
+    A checkpoint would store the snapshot's configuration with the old state, and a crash would leave it on the disk.
+    """
+    cluster = Cluster(3, overlay_bytes_max=2000, requests_max=1000)
+    leader = cluster.elect()
+    slow, quick = others(cluster, leader)
+    for id in range(1, 101):
+        cluster.submit(leader, id, b"%05d" % id * 10)
+        cluster.deliver()
+        for name in (leader, quick):
+            if len(cluster.checkpoints[name]) > cluster.done.get(name, 0):
+                cluster.finish_checkpoint(name)
+    node = cluster.nodes[slow]
+    before = node.status()
+    assert before.applied < before.commit_index
+    snapshot = Snapshot(Index(500), before.term, node.cluster_time, before.configuration)
+    effects = node.step(cluster.now, SnapshotReceived(leader, before.term, snapshot, 1))
+    [write] = [effect for effect in effects if isinstance(effect, PersistSnapshot)]
+
+    cluster.finish_checkpoint(slow)
+    cluster.step(slow, DiskSpaceChanged(has_space=False))
+
+    assert len(cluster.checkpoints[slow]) == 1
+    assert node.status().applied == before.applied
+    cluster.step(slow, SnapshotPersisted(write.seq, DictState()))
+    assert node.status().applied == snapshot.index
 
 
 def test_checkpoint_starts_even_if_the_state_does_not_grow() -> None:

@@ -98,10 +98,12 @@ class WholeStateEqualsReplay(Check):
     def _compare_process(self, member: SimMember, verb: str) -> None:
         replica = member.replica
         if replica is not None:
-            index = replica.raft.state.applied
+            state = replica.raft.state
             found = _summarize(replica.sessions, replica.revisions, replica.state.cluster_time)
-            found["configuration"] = replica.raft.state.log.configurations.at(index)
-            self._compare(f"{member.name} {verb}", index, found)
+            # While a snapshot is being written, it has replaced the log but not yet the state.
+            if state.restoring is None:
+                found["configuration"] = state.log.configurations.at(state.applied)
+            self._compare(f"{member.name} {verb}", state.applied, found)
 
     def _compare_checkpoint(self, member: SimMember) -> None:
         """Compare what a restart would load from the checkpoint that *member* has just written."""
@@ -122,6 +124,7 @@ class WholeStateEqualsReplay(Check):
         if not self._first_index <= index <= self._first_index + len(self.run_state.applied_entries):
             return
         expected = self._summary_at(index)
+        found.setdefault("configuration", expected["configuration"])
         for part in (*expected, *found):
             if found.get(part) != expected.get(part):
                 raise self.violation(
