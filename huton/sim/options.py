@@ -130,6 +130,7 @@ class WorkloadOptions:
         lockers: the number of clients that take locks.
         limiters: the number of clients that take permits of semaphores and hit rate limiters.
         poppers: the number of Redis clients that push elements, or wait for them with blocking pops.
+        workers: the number of clients that put jobs in work queues, work on them, and operate the queues.
         cachers: the number of clients that write to a bucket with a size limit.
         collection_users: the number of clients that run commands on collections, such as hashes and lists.
         messengers: the number of clients that publish messages and subscribe to them.
@@ -154,6 +155,7 @@ class WorkloadOptions:
     lockers: int = count_field(0)
     limiters: int = count_field(0)
     poppers: int = count_field(0)
+    workers: int = count_field(0)
     cachers: int = count_field(0)
     collection_users: int = count_field(0)
     messengers: int = count_field(0)

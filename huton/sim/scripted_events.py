@@ -132,6 +132,7 @@ def client_exists(client: str, options: Options) -> bool:
     counts = {"c": workload.clients, "t": workload.traders, "l": workload.lockers, "o": options.operators}
     counts["a"] = workload.apps
     counts["b"] = workload.poppers
+    counts["j"] = workload.workers
     counts["s"] = workload.limiters
     counts["e"] = workload.cachers
     counts["v"] = workload.collection_users

@@ -40,6 +40,7 @@ from huton.sim.trace import Trace
 from huton.sim.workloads.backups import BackupClient
 from huton.sim.workloads.bank import BankClient, local_backend
 from huton.sim.workloads.cache import CacheClient
+from huton.sim.workloads.jobs import make_job_clients
 from huton.sim.workloads.kv import KeyValueClient
 from huton.sim.workloads.limiters import LimiterClient
 from huton.sim.workloads.locks import LockClient
@@ -130,6 +131,7 @@ class World(BaseWorld):
             *[LockClient(self, number + 1) for number in range(self.options.workload.lockers)],
             *[LimiterClient(self, number + 1) for number in range(self.options.workload.limiters)],
             *make_pop_clients(self),
+            *make_job_clients(self),
         ]
         self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
         self.cache_clients: Final = [CacheClient(self, number + 1) for number in range(self.options.workload.cachers)]

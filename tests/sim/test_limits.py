@@ -26,6 +26,7 @@ NOT_LOWERED: Final = {
     *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX"),
     *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     *("REASON_CHARACTERS_MAX", "PART_MAX", "ID_MAX", "SCRIPT_BYTES_MAX", "REPLY_NESTING_MAX", "MESSAGE_BYTES_MAX"),
+    *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
     # The cache of compiled scripts belongs to the process, and does not affect results.
     "CACHE_TOKENS_MAX",
     # Limits that change replies, which the models do not predict. tests/kv/test_calls.py checks the refusals.
@@ -77,6 +78,7 @@ def test_every_size_limit_can_be_lowered() -> None:
 def test_profile_lowers_every_limit() -> None:
     """An option that no profile sets tests nothing."""
     [feature] = load_profile("tiny-limits").features
-    options = [*feature.options, *load_profile("scripts").options]
+    queue_options = [option for each in load_profile("jobs").features for option in each.options]
+    options = [*feature.options, *load_profile("scripts").options, *queue_options]
 
     assert [field.name for field in attrs.fields(LimitOptions) if ("limits", field.name) not in options] == []

@@ -87,7 +87,7 @@ LEASED: Final = 2
 DEAD: Final = 3
 STATE_NAMES: Final = ("ready", "delayed", "leased", "dead")
 
-INLINE_VALUE_BYTES_MAX: Final = 256
+INLINE_VALUE_BYTES_MAX: int = 256
 """The longest value that a job's own record holds. A longer one has a record that is written only once."""
 
 LEASE_EXPIRED: Final = "the lease expired"

@@ -165,6 +165,7 @@ def execute(store: StoreModel, command: Operation | TransactionCommand, version:
     holds = [_holds(store, condition, expired_keys_max) for condition in command.conditions]
     outcomes = []
     for operation in command.then if all(holds) else command.otherwise:
+        assert isinstance(operation, Operation)
         try:
             outcomes.append(OPERATIONS[type(operation)](BucketModel(store, operation.bucket), operation))
         except CommandFailed as error:

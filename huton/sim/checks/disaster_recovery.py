@@ -12,6 +12,7 @@ from huton.replica.revisions import revision_record
 from huton.sim.checks.base import Check
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
 from huton.sim.datatypes.observer import read_value
+from huton.sim.queues.stored import differences, stored_queues
 from huton.sim.workloads.kv import BUCKET as KV_BUCKET
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
 from huton.storage.interface import ClusterInfo
@@ -99,6 +100,9 @@ class DisasterRecovery(Check):
             receipts = [list(scan_receipts(MemoryState(each))) for each in (state, records)]
             if receipts[0] != receipts[1] and not tail:
                 raise self.violation(f"{member.name} had the receipts {receipts[0]}, but the new cluster {receipts[1]}")
+            queues = stored_queues(MemoryState(state)).restored(cluster_time)
+            for difference in () if any(tail) else differences(stored_queues(MemoryState(records)), queues):
+                raise self.violation(f"in the cluster started from {member.name}'s data at index {index}, {difference}")
             for bucket_key in (*expected, *found):
                 had, has = expected.get(bucket_key), found.get(bucket_key)
                 if had != has and not any(_may_change(data, *bucket_key) for data in tail):

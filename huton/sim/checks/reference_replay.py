@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 
 from huton.errors import CommandFailed
 from huton.kv.machine import KeyValueMachine
-from huton.statemachine import FIRST_KEY, ApplyContext
+from huton.statemachine import FIRST_KEY, ApplyContext, StateReader
 from huton.storage.memory import MemoryState
 from huton.storage.overlay import Overlay, OverlayTransaction
 
@@ -42,6 +42,13 @@ class ReferenceReplay:
         copied = ApplyContext(context.index, context.cluster_time, context.revision, context.version)
         copied.earlier_work = context.earlier_work
         self._commands.append((copied, command))
+
+    def newest_state(self) -> StateReader:
+        """Return the state after all commands that were added. Later calls change it."""
+        for context, command in self._commands[self._applied_count :]:
+            self._apply(context, command)
+        self._applied_count = len(self._commands)
+        return self._overlay
 
     def state_at(self, index: int) -> list[tuple[bytes, bytes]]:
         """Return the keys and values after all commands up to entry *index*."""

@@ -60,8 +60,8 @@ class ExactlyOnce(Check):
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         if command in (ENCODED_SWEEP, CLEAR_COMMAND) or command[1:2] in LOCK_COMMAND_TAGS:
             return
-        if command in self.run_state.app_history.submitted:
-            return  # These commands are not unique either, and ``AppModelCheck`` counts them.
+        if command in self.run_state.app_history.submitted or command in self.run_state.queue_commands:
+            return  # These commands are not unique either. ``AppModelCheck`` and ``JobsCheck`` count them.
         at = self.run_state.revision_of.setdefault(command, context.revision)
         self.run_state.index_of.setdefault(command, context.index)
         if at != context.revision:

@@ -7,7 +7,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from huton.kv.commands import Delete, Operation, SetWithOptions, TransactionCommand, decode_command
-from huton.kv.conditions import AtRevision, Condition, LockHeld, RangeUnchanged
+from huton.kv.conditions import AtRevision, Condition, LeaseHeld, LockHeld, RangeUnchanged
 from huton.kv.results import TransactionResult, decode_result
 from huton.sim.checks.base import Check, Violation
 from huton.sim.checks.clients import LINEARIZABILITY_UNKNOWN
@@ -81,9 +81,11 @@ class TransactionConditionCheck(Check):
         self._last_revision = context.revision
         if command[1:2] != TRANSACTION_TAG or command in self.run_state.app_history.submitted:
             return
+        if command in self.run_state.queue_commands:
+            return  # ``JobsCheck`` checks these transactions.
         decoded = decode_command(command)
         assert isinstance(decoded, TransactionCommand)
-        if not decoded.conditions or isinstance(decoded.conditions[0], LockHeld):
+        if not decoded.conditions or isinstance(decoded.conditions[0], LockHeld | LeaseHeld):
             return  # Bank clients always read before they write, and never use locks.
         if decoded.conditions[0].bucket == GUARANTEES:
             return  # The Redis guarantees client checks its own transactions.
@@ -96,6 +98,7 @@ class TransactionConditionCheck(Check):
                 f"{command!r} {done} at time {context.cluster_time}, but its conditions evaluate to {holds}"
             )
         for operation in decoded.then if outcome.unmet is None else ():
+            assert isinstance(operation, Operation)
             self._apply(operation, context)
 
     def _keys(self, bucket: bytes) -> dict[bytes, tuple[int, float]]:

@@ -21,6 +21,8 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     scan_expiries,
 )
+from huton.kv.queues.audit import audit_queues
+from huton.kv.queues.state import LAST_JOB_ID_KEY
 from huton.kv.trees.audit import audit_collections
 from huton.kv.trees.pages import LAST_NUMBER_KEY
 from huton.raft.state import RaftState
@@ -185,6 +187,8 @@ class IndexesMatchData(Check):
             raise self.violation(f"{member.name} {problem}")
         # A collection gets a number before it writes any record apart from its key's.
         for problem in audit_collections(state) if LAST_NUMBER_KEY in records else ():
+            raise self.violation(f"on {member.name}, {problem}")
+        for problem in audit_queues(state) if LAST_JOB_ID_KEY in records else ():
             raise self.violation(f"on {member.name}, {problem}")
 
 

@@ -156,7 +156,8 @@ def _run_new_cluster(
     cluster_info = next_cluster_info(previous, Member(world.ids[name], f"{name}:7420"), randbytes)
     check.check_new_cluster(member, cluster_info)
     workload = WorkloadOptions(clients=2, keys=world.options.workload.keys, ttl_ns=world.options.workload.ttl_ns)
-    options = attrs.evolve(NEW_CLUSTER_OPTIONS, workload=workload)
+    workload = attrs.evolve(workload, workers=min(2, world.options.workload.workers))
+    options = attrs.evolve(NEW_CLUSTER_OPTIONS, limits=world.options.limits, workload=workload)
     seed = world.rng.between(0, 1 << 32, "successor", fault.id)
     new_world = world.new_world(
         Schedule(seed=seed, options=options, faults=NEW_CLUSTER_FAULTS), (cluster_info, records)

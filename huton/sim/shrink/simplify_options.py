@@ -175,6 +175,7 @@ OPTIONAL_CLIENTS: Final = (
         ("workload", "lockers"),
         ("workload", "limiters"),
         ("workload", "poppers"),
+        ("workload", "workers"),
         ("workload", "scripters"),
         ("workload", "backup_writers"),
         ("workload", "tenants"),

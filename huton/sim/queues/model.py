@@ -1,0 +1,290 @@
+"""The reference model of work queues: plain dictionaries, with no index and no timer.
+
+The model shares only the types of commands, queries and results with ``huton.kv.queues``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, Literal
+
+import attrs
+
+from huton.errors import CommandFailed
+from huton.kv import queries
+from huton.kv.conditions import LeaseHeld
+from huton.kv.queues import commands
+from huton.kv.queues.commands import JobSettings, QueueCommand, Settlement
+from huton.kv.queues.reads import JobInfo, QueueCounts
+from huton.kv.results import (
+    BAD_COMMAND,
+    ChangeResult,
+    DeleteResult,
+    Delivery,
+    JobsResult,
+    PutResult,
+    SettleResult,
+    TakeResult,
+)
+from huton.sim.limits import LimitOptions
+
+__all__ = ["JobModel", "QueueModel", "QueuesModel"]
+
+TAKEN_BYTES: Final = 4 << 20
+MOVED_BY_TAKE: Final = 64
+"""The production limits of one take: the size of its values, and the number of due jobs that it moves."""
+
+SKIPPED_IDS: Final = 1 << 40
+
+
+@attrs.frozen(kw_only=True)
+class JobModel:
+    """A stored job. The fields are those of ``huton.kv.queues.state.JobRecord``."""
+
+    id: int
+    value: bytes
+    key: bytes
+    priority: int
+    settings: JobSettings
+    created_at: int
+    at: int
+    state: Literal["ready", "delayed", "leased", "dead"]
+    attempts: int = 0
+    fence: int = 0
+    until: int = 0
+    reason: str = ""
+
+    @property
+    def due_at(self) -> int | None:
+        """When the job's lease or delay ends, if it has one."""
+        return {"leased": self.until, "delayed": self.at}.get(self.state)
+
+    def is_due(self, now: int) -> bool:
+        return self.due_at is not None and self.due_at <= now
+
+    def describe(self, now: int, value_bytes: int | None = None) -> JobInfo:
+        """Return the job as a query at the time *now* reports it."""
+        state = "ready" if self.state == "delayed" and self.is_due(now) else self.state
+        fields = (self.key, self.priority, self.attempts, self.settings.tries, self.reason)
+        ages = ((now - self.created_at) / 1e9, (now - self.at) / 1e9)
+        return JobInfo(self.id, state, self.value[:value_bytes], len(self.value), *fields, *ages)
+
+
+@attrs.define
+class QueueModel:
+    """One queue.
+
+    Attributes:
+        jobs: the jobs by id, in ascending order.
+        owners: the id of the job that holds each deduplication key.
+        added, finished, failed: the totals of ``QueueCounts``.
+    """
+
+    jobs: dict[int, JobModel] = attrs.Factory(dict)
+    owners: dict[bytes, int] = attrs.Factory(dict)
+    added: int = 0
+    finished: int = 0
+    failed: int = 0
+
+    def in_state(self, state: str) -> list[JobModel]:
+        return [job for job in self.jobs.values() if job.state == state]
+
+    def is_leased(self, id: int, fence: int, now: int) -> bool:
+        job = self.jobs.get(id)
+        return job is not None and job.state == "leased" and job.fence == fence and not job.is_due(now)
+
+    def counts(self, now: int) -> QueueCounts:
+        states = [job.describe(now).state for job in self.jobs.values()]
+        ages = [now - job.at for job, state in zip(self.jobs.values(), states, strict=True) if state == "ready"]
+        ready, delayed, leased, dead = map(states.count, ("ready", "delayed", "leased", "dead"))
+        age = max(ages, default=0) / 1e9
+        return QueueCounts(ready, delayed, leased, dead, age, self.added, self.finished, self.failed)
+
+    def settle(self, settlement: Settlement, now: int) -> bool:
+        if not self.is_leased(settlement.id, settlement.fence, now):
+            return False
+        job = self.jobs[settlement.id]
+        if settlement.action == "ack":
+            self.finished += self.delete([job.id])
+        elif settlement.action == "renew":
+            self.jobs[job.id] = attrs.evolve(job, until=now + job.settings.lease)
+        elif settlement.action == "release":
+            self.jobs[job.id] = attrs.evolve(job, state="ready", attempts=job.attempts - 1, fence=0, until=0)
+        elif settlement.action == "fail":
+            self._fail(job, settlement.reason, now, None)
+        else:
+            backoff = min(job.settings.backoff_min * 2 ** (job.attempts - 1), job.settings.backoff_max)
+            self._fail(job, settlement.reason, now, now + (backoff if settlement.delay is None else settlement.delay))
+        return True
+
+    def end_wait(self, job: JobModel, now: int) -> None:
+        """End the lease or the delay of *job*, which is due."""
+        if job.state == "leased":
+            self._fail(job, "the lease expired", now, job.at)
+        else:
+            self.jobs[job.id] = attrs.evolve(job, state="ready")
+
+    def _fail(self, job: JobModel, reason: str, now: int, again_at: int | None) -> None:
+        self.failed += 1
+        job = attrs.evolve(job, reason=reason, fence=0, until=0)
+        if again_at is None or job.attempts == job.settings.tries:
+            self._free_key(job.id)
+            self.jobs[job.id] = attrs.evolve(job, state="dead", at=now)
+        else:
+            self.jobs[job.id] = attrs.evolve(job, state="ready" if again_at <= now else "delayed", at=again_at)
+
+    def take(self, count: int, revision: int, now: int, limits: LimitOptions) -> tuple[Delivery, ...]:
+        due = [job for job in self.jobs.values() if job.is_due(now)]
+        due.sort(key=lambda job: (job.state != "leased", job.due_at))
+        for job in due[: max(count, limits.take_due_jobs or MOVED_BY_TAKE)]:
+            self.end_wait(job, now)
+        taken = sorted(self.in_state("ready"), key=lambda job: (-job.priority, job.at))[:count]
+        while len(taken) > 1 and sum([len(job.value) for job in taken]) > (limits.take_bytes or TAKEN_BYTES):
+            taken.pop()
+        deliveries = []
+        for job in taken:
+            attempt, lease, tries = job.attempts + 1, job.settings.lease, job.settings.tries
+            self.jobs[job.id] = attrs.evolve(job, state="leased", attempts=attempt, fence=revision, until=now + lease)
+            deliveries.append(
+                Delivery(job.id, revision, job.value, attempt, tries, lease, job.priority, job.key, job.created_at)
+            )
+        return tuple(deliveries)
+
+    def revive(self, ids: Iterable[int], now: int) -> int:
+        count = 0
+        for id in ids:
+            if id in self.jobs and (job := self.jobs[id]).state == "dead":
+                self.jobs[id] = attrs.evolve(job, state="ready", attempts=0, at=now)
+                if job.key:
+                    self.owners.setdefault(job.key, id)
+                count += 1
+        return count
+
+    def delete(self, ids: Iterable[int]) -> int:
+        found = [id for id in ids if self.jobs.pop(id, None) is not None]
+        for id in found:
+            self._free_key(id)
+        return len(found)
+
+    def _free_key(self, id: int) -> None:
+        self.owners = {key: owner for key, owner in self.owners.items() if owner != id}
+
+
+@attrs.define
+class QueuesModel:
+    """All queues of a cluster.
+
+    Attributes:
+        marks: the last slot of each schedule, by the names of its queue and itself.
+        last_id: the id of the newest job.
+    """
+
+    queues: dict[bytes, QueueModel] = attrs.Factory(dict)
+    marks: dict[tuple[bytes, bytes], int] = attrs.Factory(dict)
+    last_id: int = 0
+
+    def copy(self) -> QueuesModel:
+        queues = {
+            name: attrs.evolve(queue, jobs=dict(queue.jobs), owners=dict(queue.owners))
+            for name, queue in self.queues.items()
+        }
+        return QueuesModel(queues, dict(self.marks), self.last_id)
+
+    def restored(self, now: int) -> QueuesModel:
+        """Return the queues of a new cluster that starts with a backup from the time *now*.
+
+        Its clock starts at 0, its leased jobs are released, and it skips the ids that the old cluster may still assign.
+        """
+        model = self.copy()
+        model.last_id += SKIPPED_IDS if model.last_id else 0
+        for queue in model.queues.values():
+            for job in list(queue.jobs.values()):
+                moved = attrs.evolve(job, created_at=job.created_at - now, at=job.at - now, fence=0, until=0)
+                if job.state == "leased" or job.is_due(now):
+                    moved = attrs.evolve(moved, state="ready", attempts=job.attempts - (job.state == "leased"))
+                queue.jobs[job.id] = moved
+        return model
+
+    def queue(self, name: bytes) -> QueueModel:
+        """Return the queue *name*, or an empty one that is not stored."""
+        return self.queues.get(name) or QueueModel()
+
+    def holds(self, condition: LeaseHeld, now: int) -> bool:
+        return self.queue(condition.name).is_leased(condition.id, condition.fence, now)
+
+    def execute(self, command: QueueCommand, revision: int, now: int, limits: LimitOptions) -> object:
+        """Apply *command*, and return its result.
+
+        Raises:
+            CommandFailed: the command is invalid, and has changed nothing.
+        """
+        queue = self.queue(command.name)
+        if isinstance(command, commands.PutJobs):
+            return self._put(command, now)
+        if isinstance(command, commands.SettleJobs | commands.TakeJobs):
+            settled = tuple([queue.settle(settlement, now) for settlement in command.settlements])
+            if isinstance(command, commands.SettleJobs):
+                return SettleResult(settled, now)
+            deliveries = queue.take(command.count, revision, now, limits)
+            return TakeResult(deliveries, settled, len(queue.in_state("ready")), now)
+        if isinstance(command, commands.PurgeQueue):
+            return DeleteResult(len(self.queues.pop(command.name, queue).jobs))
+        if isinstance(command, commands.DeleteMark):
+            return ChangeResult(self.marks.pop((command.name, command.schedule), None) is not None)
+        if isinstance(command, commands.ReviveJobs | commands.DeleteJobs):
+            ids, next_after = list(command.ids), 0
+        else:
+            assert isinstance(command, commands.ReviveDeadJobs | commands.DeleteDeadJobs), f"no model of {command!r}"
+            dead = [job.id for job in queue.in_state("dead") if job.id > command.after]
+            ids = dead[: command.limit]
+            next_after = 0 if ids == dead else ids[-1]
+        revives = isinstance(command, commands.ReviveJobs | commands.ReviveDeadJobs)
+        return JobsResult(queue.revive(ids, now) if revives else queue.delete(ids), next_after)
+
+    def _put(self, put: commands.PutJobs, now: int) -> PutResult:
+        if put.key and len(put.values) > 1:
+            raise CommandFailed(BAD_COMMAND, "")
+        if put.schedule:
+            if put.slot <= self.marks.get((put.name, put.schedule), -1):
+                return PutResult(0, 0)
+            self.marks[put.name, put.schedule] = put.slot
+        queue = self.queues.setdefault(put.name, QueueModel())
+        if put.key in queue.owners:
+            return PutResult(queue.owners[put.key], 0)
+        first = self.last_id + 1
+        for value in put.values:
+            self.last_id += 1
+            queue.added += 1
+            queue.jobs[self.last_id] = JobModel(
+                id=self.last_id,
+                value=value,
+                key=put.key,
+                priority=put.priority,
+                settings=put.settings,
+                created_at=now,
+                at=now + put.delay,
+                state="delayed" if put.delay else "ready",
+            )
+        if put.key:
+            queue.owners[put.key] = first
+        return PutResult(first, len(put.values))
+
+    def evaluate(self, query: object, now: int) -> object:
+        """Return the result of *query*. For a paged query, return the items of all pages as one list."""
+        if isinstance(query, queries.QueuesQuery):
+            prefixes = (b"",) if query.prefixes is None else query.prefixes
+            names = [name for name in sorted(self.queues) if name > query.after and name.startswith(prefixes)]
+            return [(name, self.queues[name].counts(now)) for name in names]
+        if isinstance(query, queries.MarkQuery):
+            return self.marks.get((query.name, query.schedule))
+        if isinstance(query, queries.QueueCountsQuery):
+            return self.queue(query.name).counts(now)
+        if isinstance(query, queries.DeadJobsQuery):
+            dead = self.queue(query.name).in_state("dead")
+            return [job.describe(now, query.value_bytes) for job in dead if job.id > query.after]
+        if isinstance(query, queries.JobQuery):
+            job = self.queue(query.name).jobs.get(query.id)
+            return None if job is None else job.describe(now)
+        assert isinstance(query, queries.ReadyAtQuery), f"no model of {query!r}"
+        times = [job.due_at or 0 for job in self.queue(query.name).jobs.values() if job.state != "dead"]
+        return max(0, min(times) - now) / 1e9 if times else None
