@@ -155,6 +155,15 @@ ROUTE_RULES: Final[Mapping[str, Rule]] = {
     "GET /v1/locks/*": READ_NAME,
     "PUT /v1/locks/*": WRITE_NAME,
     "DELETE /v1/locks/*": WRITE_NAME,
+    "GET /v1/queues": MONITOR,  # The response is filtered.
+    "GET /v1/queues/*": Rule(Role.MONITOR, Scope.NAME),
+    "DELETE /v1/queues/*": WRITE_NAME,
+    "GET /v1/queues/*/dead": READ_NAME,
+    "DELETE /v1/queues/*/dead": WRITE_NAME,
+    "PUT /v1/queues/*/dead/retry": WRITE_NAME,
+    "GET /v1/queues/*/jobs/*": READ_NAME,
+    "DELETE /v1/queues/*/jobs/*": WRITE_NAME,
+    "PUT /v1/queues/*/jobs/*/retry": WRITE_NAME,
     "PUT /v1/transaction": WRITE,  # Each part has its own rule.
     "PUT /v1/members": ADMIN,
     "DELETE /v1/members/*": ADMIN,
@@ -175,6 +184,7 @@ RPC_RULES: Final[Mapping[str, Rule]] = {
     "backup": READ_ALL,
     "session": WRITE,
     "turn": WRITE_NAME,
+    "job": WRITE_NAME,
     "element": WRITE_BUCKET,
     "settings": ADMIN,
     "add_member": ADMIN,

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import attrs
 
 from huton.api.status import BackupStatus, NodeStatus
+from huton.kv.queues.reads import QueueCounts
 
 __all__ = ["ClientMetrics", "Histogram", "Metrics"]
 
@@ -92,6 +93,8 @@ class Metrics:
         watches: the number of open watches on this node. Some other waiting calls, such as those for locks, count too.
         locks_held, lock_waiters: the number of held locks and permits in the cluster, and of callers that wait for
             one. Only the first 1,000 locks and 1,000 semaphores are counted.
+        queues: the counts of the first 100 work queues, or of fewer if they use thousands of priorities in total.
+        queues_omitted: whether the cluster has more queues than that.
         backups: the state of scheduled backups; None if the cluster has never had any, and this node schedules none.
     """
 
@@ -117,6 +120,8 @@ class Metrics:
     watches: int = 0
     locks_held: int = 0
     lock_waiters: int = 0
+    queues: Mapping[bytes, QueueCounts] = attrs.field(factory=dict)
+    queues_omitted: bool = False
     backups: BackupStatus | None = None
 
     @property

@@ -45,7 +45,7 @@ class _RestrictedBackend:
 
 
 def restrict_metrics(metrics: Metrics, permissions: Permissions) -> Metrics:
-    """Return *metrics* without the buckets that the client may not use."""
+    """Return *metrics* without the buckets and queues that the client may not use."""
     buckets = permissions.buckets
     if buckets is None:
         return metrics
@@ -53,4 +53,5 @@ def restrict_metrics(metrics: Metrics, permissions: Permissions) -> Metrics:
         metrics,
         keys={bucket: count for bucket, count in metrics.keys.items() if bucket in buckets},
         evicted_keys={bucket: count for bucket, count in metrics.evicted_keys.items() if bucket in buckets},
+        queues={name: each for name, each in metrics.queues.items() if permissions.allows_name(Role.MONITOR, name)},
     )

@@ -17,6 +17,7 @@ from huton.errors import CorruptRecord, NoLeader
 from huton.kv.backup_schedule import read_schedule
 from huton.kv.keyspace import bucket_counts
 from huton.kv.locks import is_abandoned, scan_locks
+from huton.kv.queues.reads import list_queues
 from huton.kv.semaphores import scan_semaphores
 from huton.kv.size_limit import limited_buckets
 from huton.node.core import NodeCore
@@ -40,6 +41,9 @@ LOCKS_COUNTED_MAX: Final = 1_000
 
 BUCKETS_MAX: Final = 100
 """Metrics report key counts for at most this many buckets, because each bucket adds a Prometheus time series."""
+
+QUEUES_MAX: Final = 100
+"""Metrics report at most this many work queues, because each queue adds eight Prometheus time series."""
 
 HISTOGRAM_BOUNDS_S: Final = tuple([bound / 1e9 for bound in BOUNDS_NS])
 
@@ -128,7 +132,7 @@ def collect_metrics(
 
 
 async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
-    """Return *metrics* with the node's disk usage, per-bucket key counts, lock counts and backup status added.
+    """Return *metrics* with the node's disk usage, the counts of keys, locks and jobs, and the backup status added.
 
     Raises:
         Closed: the node is closed.
@@ -139,6 +143,8 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
         evicted = {name: count for name, _, _, count in islice(limited_buckets(state), BUCKETS_MAX)}
         metrics = attrs.evolve(metrics, keys=dict(bucket_counts(state, BUCKETS_MAX)), evicted_keys=evicted)
         metrics = attrs.evolve(_add_lock_metrics(state, metrics), backups=_backup_status(core, state))
+        queues, more = list_queues(state, core.driver.replica.cluster_time if core.driver else 0, b"", QUEUES_MAX)
+        metrics = attrs.evolve(metrics, queues=dict(queues), queues_omitted=more)
     try:
         free_space = await core.free_space()
     except CorruptRecord:

@@ -406,6 +406,58 @@ class NodeClient:
             fence = self._parse_json(response, "fence")["fence"]
         return fence is not None and self._request_no_content("DELETE", f"{target}?fence={fence}")
 
+    def queues(self) -> Iterator[dict[str, Any]]:
+        """Yield the name and counts of each work queue, from ``/v1/queues``."""
+        return self._list("queues")
+
+    def queue(self, name: str) -> dict[str, Any] | None:
+        """Return the counts of the queue *name*, or None if there is no such queue."""
+        return self._request_json("GET", _queue_path(name), "ready", "dead")
+
+    def job(self, queue: str, id: int) -> dict[str, Any] | None:
+        """Return the job *id*, or None if *queue* does not hold it."""
+        return self._request_json("GET", f"{_queue_path(queue)}/jobs/{id}", "id", "state")
+
+    def dead_jobs(self, queue: str, after: int | None, *, value_bytes: int | None = None) -> Iterator[dict[str, Any]]:
+        """Yield the dead jobs of *queue* whose ids are above *after*, with at most *value_bytes* of each value."""
+        while True:
+            query = urlencode({name: n for name, n in (("after", after), ("value_bytes", value_bytes)) if n})
+            page = self._request_json("GET", f"{_queue_path(queue)}/dead?{query}", "jobs", "more")
+            if page is not None:
+                yield from page["jobs"]
+            if page is None or not page["more"]:
+                return
+            after = page["jobs"][-1]["id"]
+
+    def retry_job(self, queue: str, id: int) -> bool:
+        """Make the job *id* ready again, and return whether it was a dead job of *queue*."""
+        return self._request_no_content("PUT", f"{_queue_path(queue)}/jobs/{id}/retry")
+
+    def delete_job(self, queue: str, id: int) -> bool:
+        """Delete the job *id*, and return whether *queue* held it."""
+        return self._request_no_content("DELETE", f"{_queue_path(queue)}/jobs/{id}")
+
+    def retry_dead_jobs(self, queue: str) -> Iterator[int]:
+        """Make all dead jobs of *queue* ready again, in batches. Yield the number of jobs in each batch."""
+        return self._change_in_batches("PUT", f"{_queue_path(queue)}/dead/retry", "retried")
+
+    def delete_dead_jobs(self, queue: str) -> Iterator[int]:
+        """Delete all dead jobs of *queue*, in batches. Yield the number of jobs in each batch."""
+        return self._change_in_batches("DELETE", f"{_queue_path(queue)}/dead", "deleted")
+
+    def _change_in_batches(self, method: str, target: str, field: str) -> Iterator[int]:
+        query = ""
+        while (result := self._request_json(method, target + query, field, "after")) is not None:
+            yield result[field]
+            if result["after"] is None:
+                return
+            query = f"?after={result['after']}"
+
+    def purge_queue(self, queue: str) -> int:
+        """Delete *queue* with all its jobs, and return their number."""
+        result = self._request_json("DELETE", _queue_path(queue), "deleted")
+        return 0 if result is None else int(result["deleted"])
+
     def members(self) -> list[dict[str, Any]]:
         """Return the cluster's members, from ``/v1/members``."""
         members: list[dict[str, Any]] = self._get_json("/v1/members", "members")["members"]
@@ -432,6 +484,11 @@ class NodeClient:
     def _get_json(self, target: str, *fields: str) -> dict[str, Any]:
         """Request the URL path *target*, and return the JSON object in the response, which must contain *fields*."""
         return self._parse_json(self._request("GET", target), *fields)
+
+    def _request_json(self, method: str, target: str, *fields: str) -> dict[str, Any] | None:
+        """Like ``_get_json`` for any *method*, but return None for a "not found" reply."""
+        response = self._request(method, target)
+        return None if response.status == http.HTTPStatus.NOT_FOUND else self._parse_json(response, *fields)
 
     def _request_no_content(self, method: str, target: str) -> bool:
         """Send a request whose response has no body. Return True on success, or False for a "not found" reply."""
@@ -597,6 +654,10 @@ def _is_local(address: Address) -> bool:
 def _bucket_path(bucket: str) -> str:
     # A shell argument may not be valid UTF-8; fsencode restores its original bytes.
     return f"/v1/buckets/{quote(os.fsencode(bucket), safe='')}"
+
+
+def _queue_path(queue: str) -> str:
+    return f"/v1/queues/{quote(os.fsencode(queue), safe='')}"
 
 
 def _keys_path(bucket: str, key: bytes | None = None) -> str:

@@ -21,6 +21,7 @@ from huton.cli.keys import delete, get, scan, set_, stat
 from huton.cli.locks import locks
 from huton.cli.members import members, transfer
 from huton.cli.options import EXIT_OUTPUT_FAILED
+from huton.cli.queues import queues
 from huton.cli.recover import recover
 from huton.cli.size_limit import size_limit
 from huton.cli.status import status
@@ -46,7 +47,7 @@ Start here:
 \b
 Exit codes:
   0  success
-  1  no such key (get, stat, delete); fatal error (agent)
+  1  no such key (get, stat, delete); no such queue or job (queues); fatal error (agent)
   2  invalid usage or request, invalid row (import), or corrupt backup
   3  cluster unavailable or request refused; nothing was written (import reports its progress)
   4  outcome unknown: the write may have been applied, or may still be
@@ -94,6 +95,6 @@ def demo(once: bool) -> None:
 
 for command in (
     *(agent, status, get, stat, set_, delete, scan, watch, buckets, size_limit),
-    *(import_, export, backup, recover, locks, members, transfer, ui),
+    *(import_, export, backup, recover, locks, queues, members, transfer, ui),
 ):
     main.add_command(command)

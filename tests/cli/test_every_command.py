@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ import huton.cli.watch
 from huton.cli import main
 from huton.errors import MemberRemoved
 from tests.rpc.test_shared import wait_for
+from tests.support.jobs import add_dead_jobs
 
 pytestmark = pytest.mark.real_time
 
@@ -46,6 +48,12 @@ STEPS: Final[list[tuple[str, str, dict[str, Any]]]] = [
     ("backup {tmp}/backup", "2 keys at revision ", {"keys": 2}),
     ("locks list", "nightly  held by ", {"name": "nightly"}),
     ("locks free nightly", "nightly is free\n", {"released": "nightly"}),
+    ("queues list", "mail       0        0       0     3", {"name": "mail", "dead": 3}),
+    ("queues dead mail", "  hello  bounced\n", {"id": 3, "value": "hello", "reason": "bounced"}),
+    ("queues retry mail 1", "retried 1 job\n", {"retried": 1}),
+    ("queues show mail 1", "tries     0 of 5\n", {"id": 1, "state": "ready"}),
+    ("queues delete mail 2", "deleted 1 job\n", {"deleted": 1}),
+    ("queues purge mail --yes", "deleted 2 jobs\n", {"deleted": 2}),
     ("members add {b} --learner", "added b as a learner\n", {"added": "b", "learner": True}),
     ("members add {c} --learner", "added c as a learner\n", {"added": "c"}),
     ("members promote b", "b becomes a voter", {"promoted": "b"}),
@@ -146,6 +154,7 @@ def test_every_command(kind: str, option: str, as_json: bool, tmp_path: Path, mo
             config = huton.Config(name=name, data_dir=tmp_path / name, bind="127.0.0.1:0", join=join, learner=True)
             names[name] = str(stack.enter_context(huton.sync.open_node(config)).address)
         assert node.lock("nightly").acquire()
+        huton.sync.call(node._loop, None, partial(add_dead_jobs, node._inner, b"mail", [b"hello"] * 3, "bounced"))
         connection = [option, http if option == "--address" else str(tmp_path / "a")]
 
         for line, text, fields in STEPS:

@@ -41,6 +41,7 @@ COMMANDS: Final = [
     "recover",
     "watch",
     "locks",
+    "queues",
     "demo",
     "members",
     "transfer",

@@ -7,6 +7,7 @@ are seconds.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -37,13 +38,14 @@ __all__ = [
     "get_job",
     "get_mark",
     "is_leased",
+    "last_failures",
     "list_queues",
     "queue_counts",
     "ready_at",
 ]
 
 PAGE_VALUE_BYTES: int = 1 << 20
-"""A page of dead jobs ends once its values have this size."""
+"""A page of dead jobs ends once its values and reasons have this size."""
 
 PAGE_WORK: int = 20_000
 """A page of queues ends once reading it took this many units of work, about 20 ms. See ``huton.kv.work``."""
@@ -182,10 +184,22 @@ def dead_jobs(
     for key in dead.keys(start, start + limit):
         jobs.append(_describe(queue, queue.get_indexed(key), max(now, reader.cluster_time), value_bytes))
         # Bytes that are read but not returned cost less.
-        size += len(jobs[-1].value) + jobs[-1].size // 16
+        size += len(jobs[-1].value) + len(jobs[-1].reason) + jobs[-1].size // 16
         if size >= PAGE_VALUE_BYTES:
             break
     return jobs, start + len(jobs) < len(dead)
+
+
+def last_failures(reader: StateReader, name: bytes, now: int, limit: int) -> list[tuple[int, int, str, float]]:
+    """Return the id, attempts, reason and seconds since its death of the *limit* dead jobs with the highest ids.
+
+    Unlike ``dead_jobs``, this function reads no long values.
+    """
+    queue, now = read_queue(reader, name), max(now, reader.cluster_time)
+    if queue is None:
+        return []
+    jobs = [queue.get_indexed(key) for key in islice(queue.index(DEAD).keys(reverse=True), limit)]
+    return [(job.id, job.attempts, job.reason, (now - job.at) / 1e9) for job in jobs]
 
 
 def get_job(reader: StateReader, name: bytes, now: int, id: int) -> JobInfo | None:

@@ -16,6 +16,8 @@ from huton.api.metrics import Histogram, Metrics
 from huton.api.restricted import restrict_metrics
 from huton.api.server_context import ServerContext
 from huton.api.status import BackupStatus
+from huton.kv.queues.reads import QueueCounts
+from huton.kv.queues.state import STATE_NAMES
 from huton.server.http.messages import Request, Response
 
 __all__ = ["get_metrics"]
@@ -69,6 +71,7 @@ def _format_metrics(metrics: Metrics) -> Iterator[str]:
         *_disk_metrics(metrics),
         *_client_metrics(metrics),
         *_bucket_metrics(metrics),
+        *_queue_metrics(metrics),
         *_backup_metrics(metrics.backups),
     ):
         yield from family.lines()
@@ -217,6 +220,50 @@ def _bucket_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
         "counter",
         "Unexpired keys that the cluster has evicted, for the first 100 buckets with a size limit.",
         _per_bucket(metrics.evicted_keys),
+    )
+
+
+def _queue_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
+    queues: list[tuple[str, QueueCounts]] = [
+        # Escaping backslashes too gives each name its own label.
+        (name.replace(b"\\", b"\\x5c").decode("utf-8", "backslashreplace"), counts)
+        for name, counts in metrics.queues.items()
+    ]
+    yield MetricFamily(
+        "huton_queue_jobs",
+        "gauge",
+        "Jobs in each state, for the first 100 work queues.",
+        [({"queue": name, "state": state}, getattr(counts, state)) for name, counts in queues for state in STATE_NAMES],
+    )
+    yield MetricFamily(
+        "huton_queue_oldest_job_age_seconds",
+        "gauge",
+        "Time for which the longest-waiting ready job has been ready; 0 if there is none.",
+        [({"queue": name}, counts.oldest_age) for name, counts in queues],
+    )
+    yield MetricFamily(
+        "huton_queue_added_jobs_total",
+        "counter",
+        "Jobs put in the queue, in the whole cluster, since the queue was last purged.",
+        [({"queue": name}, counts.added) for name, counts in queues],
+    )
+    yield MetricFamily(
+        "huton_queue_finished_jobs_total",
+        "counter",
+        "Acknowledged jobs, in the whole cluster, since the queue was last purged.",
+        [({"queue": name}, counts.finished) for name, counts in queues],
+    )
+    yield MetricFamily(
+        "huton_queue_failed_tries_total",
+        "counter",
+        "Failed tries and expired leases, in the whole cluster, since the queue was last purged.",
+        [({"queue": name}, counts.failed) for name, counts in queues],
+    )
+    yield MetricFamily(
+        "huton_queues_omitted",
+        "gauge",
+        "1 if the cluster has more work queues than these metrics report, otherwise 0.",
+        [({}, metrics.queues_omitted)],
     )
 
 

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
+from operator import itemgetter
 from typing import Final
 
 import attrs
 
-from huton.access.policy import Permissions
+from huton.access.policy import Permissions, Role
 from huton.api.metrics import Histogram, Metrics
 from huton.api.metrics_history import MetricsSample
 from huton.api.restricted import restrict_metrics
 from huton.api.server_context import ServerContext
 from huton.base.text import escape_controls
 from huton.errors import NoLeader
+from huton.kv.queues.reads import last_failures
 from huton.server.http.diagnostics import diagnose, seconds_since_contact
 from huton.server.http.locks import locks_json
 from huton.server.http.members import fetch_member_reports
 from huton.server.http.messages import Request, Response, json_response
+from huton.server.http.queues import queue_json
 
 __all__ = ["get_overview"]
 
@@ -30,6 +33,13 @@ They report a missing key, a lock that is already held, or a failed precondition
 
 LOCKS_MAX: Final = 100
 """Maximum number of locks that the status page lists."""
+
+DEAD_JOBS_MAX: Final = 20
+DEAD_JOBS_PER_QUEUE: Final = 5
+"""The status page lists this many dead jobs in total, and of one queue."""
+
+REASON_CHARACTERS_SHOWN: Final = 200
+"""The status page shows this much of the reason for a job's failure."""
 
 
 async def get_overview(context: ServerContext, request: Request) -> Response:
@@ -84,12 +94,39 @@ async def get_overview(context: ServerContext, request: Request) -> Response:
         "backups": None if metrics.backups is None else attrs.asdict(metrics.backups),
         "events": [{"at": at, "text": escape_controls(text)} for at, text in details.events],
         "locks": _local_locks_json(context, request.permissions),
-        "buckets": [
-            {"name": escape_controls(name.decode("utf-8", "backslashreplace")), "keys": count}
-            for name, count in metrics.keys.items()
-        ],
+        "queues": [queue_json(name, counts) | {"name": _display_name(name)} for name, counts in metrics.queues.items()],
+        "queues_omitted": metrics.queues_omitted,
+        "dead_jobs": _dead_jobs_json(context, metrics, request.permissions),
+        "buckets": [{"name": _display_name(name), "keys": count} for name, count in metrics.keys.items()],
     }
     return json_response(200, content)
+
+
+def _display_name(name: bytes) -> str:
+    return escape_controls(name.decode("utf-8", "backslashreplace"))
+
+
+def _dead_jobs_json(context: ServerContext, metrics: Metrics, permissions: Permissions) -> list[dict[str, object]]:
+    """Return the newest dead jobs of the queues in *metrics*, the last one to die first."""
+    names = [
+        name for name, counts in metrics.queues.items() if counts.dead and permissions.allows_name(Role.READ, name)
+    ]
+    try:
+        state, now = context.backend.state(), context.backend.cluster_time
+    except NoLeader:
+        return []
+    jobs = [(name, *job) for name in names for job in last_failures(state, name, now, DEAD_JOBS_PER_QUEUE)]
+    return [
+        {
+            "queue": _display_name(name),
+            "id": str(id),  # JavaScript would round a large number.
+            "attempts": attempts,
+            "reason": " ".join(reason[:REASON_CHARACTERS_SHOWN].split())
+            + "…" * (len(reason) > REASON_CHARACTERS_SHOWN),
+            "since": since,
+        }
+        for name, id, attempts, reason, since in sorted(jobs, key=itemgetter(4))[:DEAD_JOBS_MAX]
+    ]
 
 
 def _local_locks_json(context: ServerContext, permissions: Permissions) -> list[dict[str, object]]:

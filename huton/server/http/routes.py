@@ -40,6 +40,17 @@ from huton.server.http.messages import (
 from huton.server.http.metrics import get_metrics
 from huton.server.http.overview import get_overview
 from huton.server.http.preconditions import check_untagged_read, parse_preconditions, refuse_preconditions
+from huton.server.http.queues import (
+    delete_dead_jobs,
+    delete_job,
+    describe_job,
+    describe_queue,
+    list_dead_jobs,
+    list_queues,
+    purge_queue,
+    retry_dead_jobs,
+    retry_job,
+)
 from huton.server.http.transactions import put_transaction
 from huton.server.http.watch import watch_keys
 
@@ -206,6 +217,12 @@ ROUTES: Final[Sequence[Route]] = (
     Route((b"v1", b"transaction"), {b"PUT": put_transaction}),
     Route((b"v1", b"locks"), {b"GET": list_locks}),
     Route((b"v1", b"locks", None), {b"DELETE": delete_lock, b"GET": describe_lock, b"PUT": put_lock}),
+    Route((b"v1", b"queues"), {b"GET": list_queues}),
+    Route((b"v1", b"queues", None), {b"DELETE": purge_queue, b"GET": describe_queue}),
+    Route((b"v1", b"queues", None, b"dead"), {b"DELETE": delete_dead_jobs, b"GET": list_dead_jobs}),
+    Route((b"v1", b"queues", None, b"dead", b"retry"), {b"PUT": retry_dead_jobs}),
+    Route((b"v1", b"queues", None, b"jobs", None), {b"DELETE": delete_job, b"GET": describe_job}),
+    Route((b"v1", b"queues", None, b"jobs", None, b"retry"), {b"PUT": retry_job}),
     Route((b"v1", b"buckets", None, b"watch"), {b"GET": watch_keys}),
     Route((b"v1", b"backup"), {b"GET": get_backup}),
     Route((b"v1", b"status"), {b"GET": get_status}),

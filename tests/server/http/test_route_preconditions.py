@@ -7,14 +7,16 @@ from pathlib import Path
 
 import pytest
 
+from huton.kv.queues.commands import PutJobs
 from huton.server.http.routes import ROUTES
 from tests.server.harness import Servers, open_servers, read_until
+from tests.support.jobs import apply
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 KEY = "/v1/buckets/x/keys/x"
 REQUESTS = [
-    (verb.decode(), "/" + "/".join((part or b"x").decode() for part in route.path))
+    (verb.decode(), "/" + "/".join((part or b"x").decode() for part in route.path).replace("jobs/x", "jobs/1"))
     for route in ROUTES
     for verb in route.methods
 ]
@@ -34,6 +36,7 @@ async def test_reads_without_an_etag_evaluate_preconditions(tmp_path: Path) -> N
     async with open_servers(tmp_path) as servers:
         await ask(servers, "PUT", "/v1/locks/x?token=t&ttl=600", "User-Agent: test")
         await ask(servers, "PUT", "/v1/buckets/x/elements", "User-Agent: test", b'{"key":"x","type":"set","member":""}')
+        await apply(servers.node, PutJobs(b"x", (b"",)))
         for path in READS:
             for verb, header, status in [
                 ("GET", 'If-Match: "1"', b"412"),

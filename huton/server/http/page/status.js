@@ -67,6 +67,24 @@ function formatDuration(seconds) {
   return seconds === size ? unit : `${formatNumber(seconds / size, 1)} ${unit}s`;
 }
 
+function drawQueue(queue) {
+  const cell = (text, className = "") => createElement("td", className, text);
+  const [unit, size] = [["d", 86400], ["h", 3600], ["min", 60]].find(([, size]) => queue.oldest_age >= 2 * size) ?? ["s", 1];
+  return makeRow(createElement("th", "", queue.name), ...[queue.ready, queue.delayed, queue.leased].map(count => cell(formatNumber(count))),
+    cell(formatNumber(queue.dead), queue.dead ? "warn" : ""),
+    cell(queue.ready ? `${formatNumber(Math.floor(queue.oldest_age / size))} ${unit}` : "-"), cell(formatNumber(queue.finished), "wide"));
+}
+
+function drawQueues(overview) {
+  byId("queues-section").hidden = !overview.queues.length;
+  update("queues-title", overview.queues_omitted ? `The first ${overview.queues.length} work queues` : "Work queues");
+  update("queues", ...overview.queues.map(drawQueue));
+  byId("dead-section").hidden = !overview.dead_jobs.length;
+  update("dead-jobs", ...overview.dead_jobs.map(job => createElement("tr", "", createElement("td", "", job.queue),
+    createElement("td", "", job.id, createElement("div", "faint", `${formatAge(job.since)}, try ${formatNumber(job.attempts)}`)),
+    createElement("td", "", job.reason))));
+}
+
 function drawStatus(overview) {
   byId("title").dataset.name = escapeControls(overview.name);
   update("title", `huton: ${overview.name}`);
@@ -88,6 +106,7 @@ function drawStatus(overview) {
       createElement("p", "number", formatNumber(client.connections)), createElement("p", "faint", `of ${formatNumber(client.connections_max)}`))));
   byId("backups-title").hidden = !overview.backups;
   update("backups", ...(overview.backups ? drawBackups(overview.backups) : []));
+  drawQueues(overview);
   update("events", ...overview.events.reverse().map(event => createElement("li", "", createElement("time", "", formatTime(event.at)), event.text)));
   if (!overview.events.length) update("events", createElement("li", "faint", "No events since this node started."));
   update("buckets-title", overview.buckets.length < 100 ? `Buckets: ${overview.buckets.length}` : "The first 100 buckets");
