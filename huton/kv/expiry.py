@@ -41,7 +41,10 @@ SWEEP_KEYS_MAX: int = 256
 """The maximum number of expired or cleared keys that one ``Sweep`` deletes."""
 
 QUEUE_SWEEP_COST: Final = 8
-"""A queue with due jobs counts as this many keys. The queues of one ``Sweep`` share its limit as a number of jobs."""
+"""A queue with due jobs counts as this many keys."""
+
+JOB_SWEEP_COST: Final = 4
+"""The queues of one ``Sweep`` share a second budget of the same size, in which each job counts as this many keys."""
 
 
 def next_sweep_time(state: StateReader) -> int | None:
@@ -149,5 +152,5 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
     for state_key in reversed(receipts):
         return_receipt(context, state, state_key)
     for state_key in queues:
-        sweep_queue(context, state, state_key, max(1, limit // len(queues)))
+        sweep_queue(context, state, state_key, max(1, limit // (JOB_SWEEP_COST * len(queues))))
     return count

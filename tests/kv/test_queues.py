@@ -352,7 +352,7 @@ def test_each_command_changes_few_records_however_many_jobs_are_due():
     harness.state.cluster_time = 7
     assert ask(harness, QueueCountsQuery(Q)) == QueueCounts(ready=5_000, oldest_age=2e-9, added=5_000)
 
-    for command, changes_max in ((TakeJobs(Q), 100), (Sweep(), 300), (PurgeQueue(Q), 5), (Sweep(), 300)):
+    for command, changes_max in ((TakeJobs(Q), 100), (Sweep(), 100), (PurgeQueue(Q), 5), (Sweep(), 300)):
         before = harness.state.change_count
         harness.apply(command)
         assert 0 < harness.state.change_count - before < changes_max
