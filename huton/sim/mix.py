@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
@@ -27,48 +28,55 @@ often.
 
 @attrs.frozen
 class Rotation:
-    """Runs of one tier and length, which use *profiles* in turn."""
+    """Runs of one tier and length, which use *profiles* in turn. Each cycle of the mix has *runs* of them."""
 
     tier: str
     duration_ns: int
     profiles: tuple[str, ...]
+    runs: int
 
 
-CORE: Final = Rotation("core", 10 * SECOND, DEFAULT_PROFILES)
-WIRE: Final = Rotation("wire", 10 * SECOND, ("moves", "swarm", "failover", "flaky-net", "disk", "programs", "churn"))
+def _short_runs(tier: str, runs_by_profile: dict[str, int]) -> list[Rotation]:
+    return [Rotation(tier, 5 * SECOND, (profile,), runs) for profile, runs in runs_by_profile.items()]
 
-SHORT_CORE: Final = Rotation(
-    "core",
-    5 * SECOND,
-    (
-        *("elections", "reconfigurations", "catch-ups", "full-disks", "moments", "versions", "restarts", "tails"),
-        *("elections", "reconfigurations", "catch-ups", "moments", "recoveries", "versions", "caches"),
-    ),
+
+# fmt: off
+ROTATIONS: Final = (
+    # Raft and storage: 2,000 events per run. Their bugs need rare timing, and therefore many runs.
+    *_short_runs("core", {
+        "elections": 40, "reconfigurations": 38, "full-disks": 26, "versions": 24, "catch-ups": 20, "moments": 18,
+        "restarts": 14, "tails": 12, "recoveries": 7, "members": 3,
+    }),
+    # The API: 6,000 events per run. Most of its bugs show in the first few runs that use the feature.
+    *_short_runs("core", {
+        "apps": 8, "jobs": 7, "leases": 7, "sessions": 6, "collections": 6, "caches": 5, "messages": 5, "floods": 4,
+        "limiters": 4, "scripts": 3, "backups": 3, "pops": 3,
+    }),
+    *_short_runs("wire", {"reconnects": 14, "remote-clients": 7, "full-disks": 6, "moments": 4, "failover": 2}),
+    # Long runs under load: 20,000 events per run.
+    Rotation("core", 10 * SECOND, DEFAULT_PROFILES, 3),
+    Rotation("wire", 10 * SECOND, ("moves", "swarm", "flaky-net", "disk", "programs", "churn"), 2),
 )
-SHORT_API: Final = Rotation(
-    "core",
-    5 * SECOND,
-    (
-        *("apps", "leases", "sessions", "apps", "leases", "floods", "sessions"),
-        *("limiters", "messages", "collections", "scripts", "pops"),
-    ),
-)
-SHORT_REMOTE: Final = Rotation("wire", 5 * SECOND, ("remote-clients",))
-SHORT_WIRE: Final = Rotation("wire", 5 * SECOND, ("reconnects", "moments", "reconnects", "full-disks", "reconnects"))
+"""The parts of the mix. One cycle takes about a million events, which is the budget of the fresh mutation score."""
+# fmt: on
 
-MIX: Final = (
-    *(SHORT_CORE, SHORT_CORE, SHORT_API, SHORT_CORE, CORE, SHORT_CORE, SHORT_API, SHORT_CORE, SHORT_WIRE),
-    *(SHORT_CORE, SHORT_CORE, SHORT_API, SHORT_CORE, SHORT_REMOTE, SHORT_CORE, SHORT_WIRE, WIRE),
-)
-"""Consecutive seeds use these rotations in turn. A short run costs about a quarter of the events of a long one."""
+
+def _interleave(rotations: Sequence[Rotation]) -> tuple[tuple[Rotation, int], ...]:
+    """Return every run of one cycle as (rotation, turn), with the runs of each rotation evenly spaced."""
+    runs = [(rotation, turn) for rotation in rotations for turn in range(rotation.runs)]
+    return tuple(sorted(runs, key=lambda run: (run[1] + 0.25) / run[0].runs))
+
+
+MIX: Final = _interleave(ROTATIONS)
+"""Consecutive seeds use these runs in turn."""
 
 
 def fresh_settings(seed: int) -> tuple[str, str, int]:
     """Return the profile, the tier and the duration of *seed* in the default mix."""
     cycles, position = divmod(seed, len(MIX))
-    rotation = MIX[position]
-    turn = cycles * MIX.count(rotation) + MIX[:position].count(rotation)
-    return rotation.profiles[turn % len(rotation.profiles)], rotation.tier, rotation.duration_ns
+    rotation, turn = MIX[position]
+    profile = rotation.profiles[(cycles * rotation.runs + turn) % len(rotation.profiles)]
+    return profile, rotation.tier, rotation.duration_ns
 
 
 def fresh_schedule(seed: int) -> Schedule:

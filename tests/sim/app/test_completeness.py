@@ -106,7 +106,7 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
     for query in queries:
         spy_on(query)
     runs: dict[str, int] = {}
-    for seed in range(20 * len(MIX)):
+    for seed in range(len(MIX)):
         schedule = fresh_schedule(seed)
         kinds = client_kinds(schedule.options.workload)
         # To save time, run each kind of client only a few times, and only where all commands are available.
