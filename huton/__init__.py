@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from huton.api.collections.views_and_transactions import TransactionDict as TransactionDict
     from huton.api.collections.views_and_transactions import TransactionRanking as TransactionRanking
     from huton.api.collections.views_and_transactions import TransactionSet as TransactionSet
+    from huton.api.fencing import JobToken as JobToken
     from huton.api.locks import Lock as Lock
     from huton.api.memoize import AsyncMemoized as AsyncMemoized
     from huton.api.memoize import Memoized as Memoized
@@ -60,6 +61,10 @@ if TYPE_CHECKING:
     from huton.api.protocols import WatchedBucketProtocol as WatchedBucketProtocol
     from huton.api.protocols import WatchesProtocol as WatchesProtocol
     from huton.api.protocols import WatchProtocol as WatchProtocol
+    from huton.api.queues.job import Job as Job
+    from huton.api.queues.queue import Queue as Queue
+    from huton.api.queues.status import JobStatus as JobStatus
+    from huton.api.queues.transaction_queue import TransactionQueue as TransactionQueue
     from huton.api.rate_limits import RateLimitResult as RateLimitResult
     from huton.api.simulation_hook import process_local as process_local
     from huton.api.status import BackupStatus as BackupStatus
@@ -121,6 +126,7 @@ if TYPE_CHECKING:
     from huton.eventloop.thread_guard import Closed as Closed
     from huton.kv.buckets import BucketUsage as BucketUsage
     from huton.kv.machine import KeyValue as KeyValue
+    from huton.kv.queues.reads import QueueCounts as QueueCounts
 
     __version__: str
 
@@ -159,10 +165,13 @@ _HOMES = {
     "Histogram": "huton.api.metrics",
     "HutonError": "huton.errors",
     "InvalidRequest": "huton.errors",
+    "Job": "huton.api.queues.job",
+    "JobStatus": "huton.api.queues.status",
+    "JobToken": "huton.api.fencing",
     "KeyValue": "huton.kv.machine",
+    "LeaseLost": "huton.errors",
     "LocalReadsProtocol": "huton.api.protocols",
     "Lock": "huton.api.locks",
-    "LeaseLost": "huton.errors",
     "LockLost": "huton.errors",
     "LockProtocol": "huton.api.protocols",
     "LockTaken": "huton.errors",
@@ -192,6 +201,8 @@ _HOMES = {
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
     "PermissionDenied": "huton.errors",
+    "Queue": "huton.api.queues.queue",
+    "QueueCounts": "huton.kv.queues.reads",
     "RankingView": "huton.api.collections.views_and_transactions",
     "RateLimitResult": "huton.api.rate_limits",
     "RemoteError": "huton.errors",
@@ -213,6 +224,7 @@ _HOMES = {
     "TransactionDeque": "huton.api.collections.views_and_transactions",
     "TransactionDict": "huton.api.collections.views_and_transactions",
     "TransactionProtocol": "huton.api.protocols",
+    "TransactionQueue": "huton.api.queues.transaction_queue",
     "TransactionRanking": "huton.api.collections.views_and_transactions",
     "TransactionSet": "huton.api.collections.views_and_transactions",
     "TransactionsProtocol": "huton.api.protocols",

@@ -30,6 +30,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
+from huton.api import arguments
 from huton.api import bucket as inner_bucket
 from huton.api import bucket_view as inner_bucket_view
 from huton.api import locks as inner_locks
@@ -58,7 +59,7 @@ from huton.api.collections.views_and_transactions import (
     TransactionRanking,
     TransactionSet,
 )
-from huton.api.fencing import FencingToken
+from huton.api.fencing import FencingToken, JobToken
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
 from huton.api.locks import as_leadership_term
@@ -66,6 +67,12 @@ from huton.api.metrics import Metrics
 from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.open import make_client_config
 from huton.api.publishing import Patterns, encode_message
+from huton.api.queues import job as inner_job
+from huton.api.queues import queue as inner_queue
+from huton.api.queues import transaction_queue as inner_transaction_queue
+from huton.api.queues.arguments import Backoff
+from huton.api.queues.status import JobStatus
+from huton.api.queues.worker import StopEvent
 from huton.api.rate_limits import RateLimitResult
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.subscriptions import Message
@@ -74,6 +81,7 @@ from huton.base.declined import DECLINED
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
 from huton.bridge.forks import NodeLoop, pin_to_process
+from huton.bridge.queues import TaskJobBlock, work_in_tasks
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType
@@ -81,6 +89,7 @@ from huton.eventloop.thread_guard import Closed
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
+from huton.kv.queues.reads import QueueCounts
 
 if TYPE_CHECKING:
     from huton.api.memoize import Memoizer
@@ -95,9 +104,11 @@ __all__ = [
     "CodedWatch",
     "DequeView",
     "DictView",
+    "Job",
     "Lock",
     "Mirror",
     "Node",
+    "Queue",
     "RankingView",
     "SetView",
     "StoredDeque",
@@ -109,6 +120,7 @@ __all__ = [
     "TransactionBucket",
     "TransactionDeque",
     "TransactionDict",
+    "TransactionQueue",
     "TransactionRanking",
     "TransactionSet",
     "View",
@@ -490,32 +502,139 @@ class Node(AsyncClosable):
             invalid.__traceback__ = None
             raise
 
-    def transaction(self, *, holding: FencingToken | None = None) -> Transaction:
+    @overload
+    def queue(
+        self, name: str | bytes, *, lease: Seconds = 30.0, tries: int = 5, backoff: Backoff = (1.0, 600.0)
+    ) -> Queue[bytes]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["text"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[str]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack", "pickle"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[Any]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Codec[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[V]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[V]: ...
+
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[Any]:
+        """Return the work queue *name*. This does not write anything.
+
+        Each job keeps the *lease*, *tries* and *backoff* of the object that put it, so workers need not repeat them.
+
+        Args:
+            name: 1 to 200 bytes; a str is encoded as UTF-8. Queue names are independent of buckets and keys.
+            codec, type: how to convert the values of jobs; see ``bucket``.
+            lease: how long a job stays with a worker that has crashed, in seconds or as a ``timedelta``. A running
+                worker renews the lease three times in that period, so it does not limit how long a job may run. Choose
+                a lease longer than a leader failover.
+            tries: after how many failed tries a job moves to the dead-letter list. An expired lease counts as one.
+            backoff: the delay after the first failed try, and the limit up to which it doubles. A single number is a
+                constant delay.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        try:
+            queue: Callable[..., inner_queue.Queue[Any]] = self._inner.queue
+            return Queue(queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff), self._loop)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def queues(self) -> dict[str, QueueCounts]:
+        """Return the counts of every queue that has had a job since it was last purged, by name.
+
+        Raises:
+            NoLeader, Overloaded: the read can't be served.
+        """
+        return await call(self._loop, self._inner.queues)
+
+    def transaction(self, *, holding: FencingToken | None = None, finishing: Job[Any] | None = None) -> Transaction:
         """Return a transaction that can span all buckets. Use it as a context manager.
 
         If other clients may write the same keys, use ``transact``, which retries on conflict.
 
         Args:
             holding: commit only if this lock is still held; otherwise the end of the block raises ``LockLost``.
+            finishing: acknowledge this job in the same command as the writes. If its lease is lost, nothing is written,
+                and the block raises ``LeaseLost``.
         """
         try:
-            return Transaction(self._inner.transaction(holding=holding), pin_to_process(self._loop))
+            inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+            return Transaction(inner, pin_to_process(self._loop))
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
 
     @overload
     async def transact(
-        self, function: Callable[[Transaction, *Ts], Awaitable[V]], *args: *Ts, holding: FencingToken | None = None
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[V]],
+        *args: *Ts,
+        holding: FencingToken | None = None,
+        finishing: Job[Any] | None = None,
     ) -> V: ...
 
     @overload
     async def transact(
-        self, function: Callable[[Transaction, *Ts], V], *args: *Ts, holding: FencingToken | None = None
+        self,
+        function: Callable[[Transaction, *Ts], V],
+        *args: *Ts,
+        holding: FencingToken | None = None,
+        finishing: Job[Any] | None = None,
     ) -> V: ...
 
     async def transact(
-        self, function: Callable[[Transaction, *Ts], Any], *args: *Ts, holding: FencingToken | None = None
+        self,
+        function: Callable[[Transaction, *Ts], Any],
+        *args: *Ts,
+        holding: FencingToken | None = None,
+        finishing: Job[Any] | None = None,
     ) -> Any:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
@@ -526,11 +645,12 @@ class Node(AsyncClosable):
             function: may be async.
             args: further arguments for *function*.
             holding: commit only if this lock is still held.
+            finishing: acknowledge this job in the same command as the writes, so that they happen exactly once.
 
         Raises:
             Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
             InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
-            LockLost: the lock is no longer held.
+            LockLost, LeaseLost: the lock, or the job's lease, is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
         retry_policy = self._inner.tries()
@@ -538,7 +658,7 @@ class Node(AsyncClosable):
             while True:
                 loop = pin_to_process(self._loop)
                 try:
-                    async with Transaction(retry_policy.new_attempt(holding), loop) as transaction:
+                    async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
                         return await call_async(function, transaction, *args)
                 except Conflict as conflict:
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
@@ -1589,6 +1709,76 @@ class Transaction:
             invalid.__traceback__ = None
             raise
 
+    @overload
+    def queue(
+        self, name: str | bytes, *, lease: Seconds = 30.0, tries: int = 5, backoff: Backoff = (1.0, 600.0)
+    ) -> TransactionQueue[bytes]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["text"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[str]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack", "pickle"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[Any]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Codec[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[V]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[V]: ...
+
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[Any]:
+        """Return the queue *name* within this transaction; the arguments are those of ``Node.queue``."""
+        try:
+            queue: Callable[..., inner_transaction_queue.TransactionQueue[Any]] = self._inner.queue
+            return TransactionQueue(
+                queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff), self._loop
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
         with suppress(Closed, WrongProcess):
@@ -2119,6 +2309,333 @@ class Subscription(Generic[V]):
             if not self._inner.is_finished:
                 raise
             raise StopAsyncIteration from None
+
+
+class Queue(Generic[V]):
+    """A durable queue of jobs, each of which one worker in the cluster holds at a time. Returned by ``Node.queue``.
+
+    A job is delivered at least once. It stays in the queue until a worker acknowledges it, or until it has used all its
+    tries and moves to the dead-letter list.
+
+    All methods can raise ``NotUpgraded`` if a member runs an older version, and ``Closed`` if the node is closed.
+    """
+
+    def __init__(self, inner: inner_queue.Queue[V], loop: Loop) -> None:
+        self._inner: inner_queue.Queue[V] = inner
+        self._loop = loop
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+    @property
+    def name(self) -> str:
+        """The queue's name."""
+        return self._inner.name
+
+    async def put(self, value: V, *, delay: Seconds = 0, priority: int = 0, key: str | bytes | None = None) -> int:
+        """Add a job, and return its id. Ids increase, and never repeat in the cluster.
+
+        Args:
+            value: bytes, or a value that the codec converts. The size limit is that of a stored value, at most 8 MiB.
+            delay: how long to wait before the job is ready, in seconds or as a ``timedelta``.
+            priority: from -1,000 to 1,000. Workers take the highest priority first, and then the job that has been
+                ready for longest.
+            key: 1 to 400 bytes. If a ready, delayed or leased job of this queue has the same key, the call adds nothing
+                and returns that job's id.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+            NoLeader, Overloaded, StorageFull: the job was not added.
+            OutcomeUnknown: the job may have been added.
+        """
+        try:
+            return await call(
+                self._loop, self._inner._put, self._inner._put_command(value, delay=delay, priority=priority, key=key)
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> list[int]:
+        """Add a job for each of up to 10,000 *values* atomically, and return their ids. See ``put``."""
+        try:
+            return await call(
+                self._loop, self._inner._put_many, self._inner._put_many_command(values, delay=delay, priority=priority)
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def take(self, *, timeout: float | None = None) -> Job[V] | None:
+        """Wait for a ready job, lease it and return it. The call keeps waiting while the cluster has no leader.
+
+        If the caller stops waiting while a job is being taken for it, the job is released.
+
+        Args:
+            timeout: after how many seconds to return None, if no job is ready; 0 does not wait for a job.
+
+        Raises:
+            NoLeader, Overloaded: the timeout has passed, and the cluster cannot confirm that no job is ready.
+        """
+        try:
+            job = await call(self._loop, partial(self._inner.take, timeout=timeout))
+            return None if job is None else Job(job, self._loop)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def jobs(self, *, timeout: float | None = None) -> AsyncIterator[Job[V]]:
+        """Return an iterator that calls ``take`` for each job. It ends if no job is ready for *timeout* seconds."""
+        try:
+            return inner_queue.JobIterator(partial(self.take, timeout=arguments.check_timeout(timeout)))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def work(
+        self,
+        function: Callable[[Job[V]], object],
+        *,
+        concurrency: int = 1,
+        stop: StopEvent | None = None,
+        grace: Seconds = 30.0,
+        burst: bool = False,
+    ) -> None:
+        """Take jobs and call *function* with each one, as if inside the job's block, until the worker is stopped.
+
+        If the function raises an exception, the worker logs it to the logger ``huton.queues``, and the try counts as
+        failed. The worker also continues after a lost lease, a leader change or a loss of quorum.
+
+        Cancelling the call cancels the running functions, and releases their jobs.
+
+        Args:
+            function: an async function. A plain function runs in the event loop, so it must not block.
+            concurrency: how many jobs run at the same time, from 1 to 10,000.
+            stop: an ``asyncio.Event``. Once it is set, the worker starts no more jobs, and returns when the running
+                jobs have finished.
+            grace: how long running jobs may continue after *stop* is set. They then lose their leases, and return to
+                the queue without using a try.
+            burst: also return as soon as no job is ready and none is running. Delayed jobs stay in the queue.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+            PermissionDenied: the client's credential does not allow it to take jobs from this queue.
+        """
+        worker, loop = (
+            self._inner._new_worker(
+                function, concurrency=concurrency, stop=stop, grace=grace, burst=burst, is_async=True
+            ),
+            pin_to_process(self._loop),
+        )
+        await work_in_tasks(loop, worker, lambda job: function(Job(job, loop)))
+
+    async def counts(self) -> QueueCounts:
+        """Return the number of jobs in each state. This is a linearizable read."""
+        return await call(self._loop, self._inner.counts)
+
+    async def get(self, job_id: int) -> JobStatus[V] | None:
+        """Return the job *job_id* without taking it, or None if it was acknowledged or deleted."""
+        try:
+            return await call(self._loop, self._inner.get, job_id)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def dead(self, *, after: int = 0, limit: int = 100) -> list[JobStatus[V]]:
+        """Return the first *limit* dead jobs whose ids are above *after*, in the order of their ids.
+
+        For the next page, pass the last job's id as *after*. Only the last page has fewer than *limit* jobs.
+        """
+        try:
+            return await call(self._loop, self._inner.dead, after=after, limit=limit)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def revive(self, job_id: int) -> bool:
+        """Make the dead job *job_id* ready again with all its tries. Return False if there is no such dead job."""
+        try:
+            return await call(self._loop, self._inner.revive, job_id)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def revive_all(self) -> int:
+        """Revive all dead jobs, and return their number. Each batch of 1,000 jobs is one write."""
+        return await call(self._loop, self._inner.revive_all)
+
+    async def delete(self, job_id: int) -> bool:
+        """Delete the job *job_id* in any state, and return whether it existed. Its worker loses the lease."""
+        try:
+            return await call(self._loop, self._inner.delete, job_id)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def purge(self, *, dead_only: bool = False) -> int:
+        """Delete all jobs atomically, including leased and dead ones, and return their number.
+
+        Args:
+            dead_only: delete only the dead jobs. Each batch of 1,000 jobs is then one write.
+        """
+        try:
+            return await call(self._loop, self._inner.purge, dead_only=dead_only)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+
+@guard_exit
+class Job(Generic[V]):
+    """A job that this worker has taken from a queue. Its lease is renewed in the background until the job is finished.
+
+    Process it in an ``async with`` block. A normal end acknowledges the job. An exception counts as a failed try, and
+    is raised. Cancellation, ``KeyboardInterrupt`` and ``SystemExit`` release the job. The end of the block does nothing
+    if the job is already finished, by one of its methods or by a transaction.
+
+    If the lease is lost, the block is cancelled and raises ``LeaseLost``. To be safe against pauses of the process too,
+    pass ``holding=job.token`` to writes, or ``finishing=job`` to a transaction.
+
+    If the program drops its last reference to an unfinished job, the lease is no longer renewed, and expires.
+    """
+
+    def __init__(self, inner: inner_job.Job[V], loop: Loop) -> None:
+        self._inner: inner_job.Job[V] = inner
+        self._loop = loop
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+    @property
+    def id(self) -> int:
+        """The id that ``put`` returned. It is the same for every delivery of the job."""
+        return self._inner.id
+
+    @property
+    def queue(self) -> str:
+        """The name of the job's queue."""
+        return self._inner.queue
+
+    @property
+    def value(self) -> V:
+        """The job's value, decoded on first use. Raises ``InvalidRequest`` if the queue's codec cannot decode it."""
+        return self._inner.value
+
+    @property
+    def data(self) -> bytes:
+        """The job's value as it is stored, without the codec."""
+        return self._inner.data
+
+    @property
+    def attempt(self) -> int:
+        """The number of this try, from 1 to ``tries``. A delivery that was released does not count."""
+        return self._inner.attempt
+
+    @property
+    def priority(self) -> int:
+        """The priority that was passed to ``put``."""
+        return self._inner.priority
+
+    @property
+    def key(self) -> str | None:
+        """The deduplication key that was passed to ``put``, or None."""
+        return self._inner.key
+
+    @property
+    def token(self) -> JobToken:
+        """The fencing token of this delivery. A write with ``holding=job.token`` needs the lease to be valid."""
+        return self._inner.token
+
+    def check(self) -> None:
+        """Check that this worker still holds the lease. This is a local check that does not wait.
+
+        Raises:
+            LeaseLost: the lease is lost, or the job is finished.
+        """
+        return self._inner.check()
+
+    async def ack(self) -> None:
+        """Acknowledge the job, which deletes it.
+
+        Like ``retry``, ``fail`` and ``release``, this call waits through a leader change while the lease lasts.
+        If the caller stops waiting, the request continues in the background. Repeating the call has no further effect.
+
+        Raises:
+            LeaseLost: the lease is lost, or the job was finished in another way.
+            OutcomeUnknown: the cluster has not confirmed the request. The job may be delivered again.
+        """
+        return await call(self._loop, self._inner.ack)
+
+    async def retry(self, delay: Seconds | None = None, *, reason: str = "") -> None:
+        """Count this try as failed. The job is delivered again later, or is dead if this was its last try.
+
+        Args:
+            delay: when to deliver the job again, in seconds or as a ``timedelta``; by default after its backoff.
+            reason: why the try failed. The first 2,000 characters are stored with the job.
+        """
+        try:
+            return await call(self._loop, self._inner.retry, delay, reason=reason)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def fail(self, reason: str = "") -> None:
+        """Move the job to the dead-letter list, without using its remaining tries. See ``retry`` for *reason*."""
+        try:
+            return await call(self._loop, self._inner.fail, reason)
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    async def release(self) -> None:
+        """Return the job to its old position in the queue, without counting a try."""
+        return await call(self._loop, self._inner.release)
+
+    async def __aenter__(self) -> Job[V]:
+        guard, block = (current_guard(self), TaskJobBlock(self._inner, self._loop))
+        try:
+            guard.cleanup = block.abort
+            block.enter()
+            return self
+        except BaseException:
+            guard.fire()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        return await TaskJobBlock.exit_block(self._inner, error)
+
+
+class TransactionQueue(Generic[V]):
+    """A queue within a transaction. Its jobs are added if and when the transaction commits, and get their ids then."""
+
+    def __init__(self, inner: inner_transaction_queue.TransactionQueue[V], loop: Loop) -> None:
+        self._inner: inner_transaction_queue.TransactionQueue[V] = inner
+        self._loop = loop
+
+    @property
+    def name(self) -> str:
+        """The queue's name."""
+        return self._inner.name
+
+    def put(self, value: V, *, delay: Seconds = 0, priority: int = 0, key: str | bytes | None = None) -> None:
+        """Add a job at commit; see ``Queue.put``. If *key* is in use, the other writes are still committed."""
+        try:
+            self._loop.run_sync(
+                self._inner._add, self._inner._put_command(value, delay=delay, priority=priority, key=key)
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
+    def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> None:
+        """Add a job for each of *values* at commit. Each job counts towards the transaction's 10,000 writes."""
+        try:
+            self._loop.run_sync(self._inner._add, self._inner._put_many_command(values, delay=delay, priority=priority))
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
 
 
 class CodedBucket(Generic[V, K]):

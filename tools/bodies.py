@@ -53,6 +53,50 @@ def _handles(owner: str, name: str, access: str) -> dict[str, str]:
     return bodies
 
 
+def _queue(name: str, module: str) -> str:
+    """Return the body of a ``queue`` method that returns the class *name*, whose trio class is in *module*."""
+    return f"""
+queue: Callable[..., {module}.{name}[Any]] = self._inner.queue
+return {name}(queue(ARGUMENTS), self._loop)
+"""
+
+
+def _queue_methods(flavour: str) -> dict[str, str]:
+    """Return the bodies of the methods of ``Queue`` and ``Job`` that differ between the two modules."""
+    is_async = flavour == "aio"
+    wait, block, work = (
+        ("await ", "TaskJobBlock", "work_in_tasks") if is_async else ("", "ThreadJobBlock", "work_in_threads")
+    )
+    timeout, no_timeout = ("", "") if is_async else ("timeout, ", "None, ")
+    take = "partial(self.take, timeout=arguments.check_timeout(timeout))"
+    return {
+        "Queue.put": f"return {wait}call(self._loop, {timeout}self._inner._put, self._inner._put_command(ARGUMENTS))",
+        "Queue.put_many": f"""
+return {wait}call(self._loop, {timeout}self._inner._put_many, self._inner._put_many_command(ARGUMENTS))
+""",
+        "Queue.take": f"""
+job = {wait}call(self._loop, {no_timeout}partial(self._inner.take, timeout=timeout))
+return None if job is None else Job(job, self._loop)
+""",
+        "Queue.jobs": f"return inner_queue.JobIterator({take})" if is_async else f"return iter({take}, None)",
+        "Queue.work": f"""
+worker, loop = self._inner._new_worker(ARGUMENTS, is_async={is_async}), pin_to_process(self._loop)
+{wait}{work}(loop, worker, lambda job: function(Job(job, loop)))
+""",
+        "Job.__aenter__": f"""
+guard, block = current_guard(self), {block}(self._inner, self._loop)
+try:
+    guard.cleanup = block.abort
+    block.enter()
+    return self
+except BaseException:
+    guard.fire()
+    raise
+""",
+        "Job.__aexit__": f"return {wait}{block}.exit_block(self._inner, error)",
+    }
+
+
 _GET_ITEM: Final = """
 value = self.get(key)
 if value is None:
@@ -93,7 +137,16 @@ with suppress(Closed, WrongProcess):
 return leadership_terms(lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop))
 """,
     "Lock.__repr__": "return repr(self._inner)",
-    "Node.transaction": "return Transaction(self._inner.transaction(holding=holding), pin_to_process(self._loop))",
+    "Node.transaction": """
+inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+return Transaction(inner, pin_to_process(self._loop))
+""",
+    "Node.queue": _queue("Queue", "inner_queue"),
+    "Transaction.queue": _queue("TransactionQueue", "inner_transaction_queue"),
+    "Queue.__repr__": "return repr(self._inner)",
+    "Job.__repr__": "return repr(self._inner)",
+    "TransactionQueue.put": "self._loop.run_sync(self._inner._add, self._inner._put_command(ARGUMENTS))",
+    "TransactionQueue.put_many": "self._loop.run_sync(self._inner._add, self._inner._put_many_command(ARGUMENTS))",
     "BucketView.__reversed__": "return self.keys(reverse=True)",
     "BucketView.__getitem__": _GET_ITEM,
     "BucketView.__contains__": _CONTAINS,
@@ -148,6 +201,7 @@ with suppress(Closed, WrongProcess):
 
 BODIES_BY_FLAVOUR: Final = {
     "aio": {
+        **_queue_methods("aio"),
         "Bucket.get": """
 value = self._inner._try_get(key, min_revision)
 if value is DECLINED:
@@ -165,7 +219,7 @@ try:
     while True:
         loop = pin_to_process(self._loop)
         try:
-            async with Transaction(retry_policy.new_attempt(holding), loop) as transaction:
+            async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
                 return await call_async(function, transaction, *args)
         except Conflict as conflict:
             await call(self._loop, retry_policy.wait_before_retry, conflict)
@@ -224,6 +278,7 @@ return message
         "Watch.__anext__": _next_or_stop("await ", "StopAsyncIteration"),
     },
     "sync": {
+        **_queue_methods("sync"),
         "Bucket.set": """
 if ttl is None and only_if is None and holding is None and timeout is None:
     return set_key(self._loop, self._inner, key, value)
@@ -258,7 +313,7 @@ try:
     while True:
         loop = pin_to_process(self._loop)
         try:
-            with Transaction(retry_policy.new_attempt(holding), loop) as transaction:
+            with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
                 return cast("V", call_blocking(function, transaction, *args))
         except Conflict as conflict:
             call(self._loop, None, retry_policy.wait_before_retry, conflict)

@@ -36,8 +36,15 @@ CLASSES: Final = {
     "Watch": "watch",
     "Mirror": "mirror",
     "Subscription": "subscriptions",
+    "Queue": "queues/queue",
+    "Job": "queues/job",
+    "TransactionQueue": "queues/transaction_queue",
 }
 """The trio classes that get a counterpart, and their modules in ``huton/api``."""
+
+TYPE_PARAMETERS: Final = {"Mirror": "[KeyT, V]"} | dict.fromkeys(
+    ("Subscription", "Queue", "Job", "TransactionQueue"), "[V]"
+)
 
 FROM_ANY_THREAD: Final = (
     "name",
@@ -114,6 +121,7 @@ from huton.bridge.trio_thread import Loop, enter_block
 from huton.kv.commands import OnlyIf
 from huton.kv.buckets import BucketUsage
 from huton.kv.machine import KeyValue
+from huton.api import arguments
 from huton.api import bucket as inner_bucket
 from huton.api import bucket_view as inner_bucket_view
 from huton.api import locks as inner_locks
@@ -131,13 +139,20 @@ from huton.api.collections.access import BlockingAccess
 from huton.api.collections.handle import NO_CODEC
 from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
 from huton.eventloop.thread_guard import Closed
-from huton.api.fencing import FencingToken
+from huton.api.fencing import FencingToken, JobToken
 from huton.api.locks import as_leadership_term
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, key_bytes, keys_bytes
 from huton.api.metrics import Metrics
 from huton.api.rate_limits import RateLimitResult
 from huton.base.declined import DECLINED
 from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
+from huton.api.queues import job as inner_job
+from huton.api.queues import queue as inner_queue
+from huton.api.queues import transaction_queue as inner_transaction_queue
+from huton.api.queues.arguments import Backoff
+from huton.api.queues.status import JobStatus
+from huton.api.queues.worker import StopEvent
+from huton.kv.queues.reads import QueueCounts
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 """
 
@@ -147,14 +162,15 @@ from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_
 from huton.api.transact import call_async
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
+from huton.bridge.queues import TaskJobBlock, work_in_tasks
 """,
     "sync": """
-from huton.api import arguments
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, value_of
 from huton.api.transact import call_blocking
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton.bridge.threads import set_key
 from huton.bridge.lifetime import Closable, NodeContext
+from huton.bridge.queues import ThreadJobBlock, work_in_threads
 """,
 }
 
@@ -175,9 +191,11 @@ __all__ = [
     "CodedWatch",
     "DequeView",
     "DictView",
+    "Job",
     "Lock",
     "Mirror",
     "Node",
+    "Queue",
     "RankingView",
     "SetView",
     "StoredDeque",
@@ -189,6 +207,7 @@ __all__ = [
     "TransactionBucket",
     "TransactionDeque",
     "TransactionDict",
+    "TransactionQueue",
     "TransactionRanking",
     "TransactionSet",
     "View",
@@ -260,7 +279,10 @@ def connect(
 BLOCKING_IN_SYNC: Final = ("Bucket.keys", "Bucket.values", "Bucket.items", "Bucket.mirror")
 """The methods that are not async, but get a *timeout* in ``huton.sync``, because they or their iterators block."""
 
-FULL_TRACEBACK_METHODS: Final = ("transact", "__aexit__", "__exit__")
+WITHOUT_TIMEOUT: Final = ("work",)
+"""The async methods that get no *timeout* in ``huton.sync``, because another argument ends them."""
+
+FULL_TRACEBACK_METHODS: Final = ("transact", "work", "__aexit__", "__exit__")
 """The methods whose ``InvalidRequest`` errors keep their traceback, because it may include the application's frames."""
 
 SYNC_DUNDERS: Final = {
@@ -333,8 +355,8 @@ class Facade:
         bodies = BODIES | BODIES_BY_FLAVOUR[self.flavour]
         yield self.docstring(class_def)
         loop_type = "NodeLoop" if class_def.name == "Node" else "Loop"
-        parameters = {"Mirror": "[KeyT, V]", "Subscription": "[V]"}.get(class_def.name, "")
-        inner_type = f"inner_{module}.{class_def.name}{parameters}"
+        parameters = TYPE_PARAMETERS.get(class_def.name, "")
+        inner_type = f"inner_{module.rpartition('/')[2]}.{class_def.name}{parameters}"
         yield from parse(
             f"def __init__(self, inner: {inner_type}, loop: {loop_type}) -> None:\n"
             f"    self._inner: {inner_type} = inner\n    self._loop = loop"
@@ -390,7 +412,8 @@ class Facade:
             return ast.FunctionDef(name, method.args, body, method.decorator_list, method.returns, lineno=0)
         if isinstance(method, ast.FunctionDef) or self.flavour == "aio":
             return method
-        add_timeout(method)
+        if method.name not in WITHOUT_TIMEOUT:
+            add_timeout(method)
         return ast.FunctionDef(method.name, method.args, body, method.decorator_list, method.returns, lineno=0)
 
     def docstring(self, documented: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> ast.stmt:

@@ -20,6 +20,21 @@ REPLACEMENTS: Final = (
         "If the lock is lost, the block is cancelled and raises ``LockLost``.",
         "A thread cannot be cancelled, so if the lock is lost, ``check`` and the end of the block raise ``LockLost``.",
     ),
+    _sync_only(
+        "If the lease is lost, the block is cancelled and raises ``LeaseLost``.",
+        "A thread cannot be cancelled, so after a loss, ``check`` and the end of the block raise ``LeaseLost``.",
+    ),
+    _sync_only("Cancellation, ``KeyboardInterrupt`` and", "``KeyboardInterrupt`` and"),
+    _sync_only(
+        "Cancelling the call cancels the running functions, and releases their jobs.",
+        "``KeyboardInterrupt`` acts like *stop*, and is raised when the worker has stopped. A second one releases the "
+        "running jobs at once.",
+    ),
+    _sync_only(
+        "function: an async function. A plain function runs in the event loop, so it must not block.",
+        "function: a plain function. It runs in one of *concurrency* daemon threads.",
+    ),
+    ("stop: a ``trio.Event``.", "stop: an ``asyncio.Event``.", "stop: a ``threading.Event``."),
     _sync_only("``async with`` waits for the lock", "``with`` waits for the lock"),
     _sync_only("``async with`` calls both methods.", "``with`` calls both methods."),
     _sync_only("``async for term in", "``for term in"),

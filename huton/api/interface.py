@@ -154,6 +154,10 @@ class NodeBackend(Backend, Protocol):
         """Join the node's queues for *keys*, whose type has the tag *kind*. The node must belong to a cluster."""
         ...
 
+    def new_job_waiter(self, name: bytes) -> PopWaiter:
+        """Join the consumers that wait on the node for a job of the queue *name*, like ``new_waiter``."""
+        ...
+
     def new_message_source(self, channels: tuple[bytes, ...], patterns: tuple[bytes, ...]) -> MessageSource:
         """Return the object from which a new ``Subscription`` gets its messages. The arguments are validated."""
         ...

@@ -15,6 +15,7 @@ from huton.api.interface import Membership
 from huton.api.lock_lease import LockLease, local_lease
 from huton.api.lock_tasks import HeldLocks, TaskSleeper
 from huton.api.metrics import Metrics
+from huton.api.queues.waiter import JobWaiter
 from huton.api.replica_backend import LocalReplica, ReplicaBackend
 from huton.api.server_context import log
 from huton.api.status import MemberReport, NodeStatus
@@ -74,6 +75,9 @@ class InProcessBackend(ReplicaBackend, ABC):
 
     def new_waiter(self, bucket: bytes, keys: Sequence[bytes], kind: int) -> Waiter:
         return Waiter(self.replica, bucket, keys, kind)
+
+    def new_job_waiter(self, name: bytes) -> JobWaiter:
+        return JobWaiter(self.replica, name)
 
     def new_snapshot(self) -> _LocalSnapshot:
         return _LocalSnapshot(self._core)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -21,16 +21,22 @@ RELEASE_TIMEOUT_S: Final = 1.0
 NODE_CLOSED_REASON: Final = "the node was closed"
 
 
+class _Consumer(Protocol):
+    def close(self) -> None: ...
+
+
 class HeldLocks:
     """The locks that are held or awaited through one node. Closing the node releases them.
 
     Attributes:
         turns: the queues in which conflicting transactions wait (``huton.api.turns.Turns``). These queues use locks,
             which are registered here too. None until ``transact`` first needs the queues.
+        consumers: the objects that hold the leases of jobs (``huton.api.queues.consumer``), by the name of the queue.
     """
 
     def __init__(self) -> None:
         self.turns: object = None
+        self.consumers: dict[bytes, _Consumer] = {}
         self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
         self._writes: dict[trio.Event, None] = {}
         self._closing = False
@@ -66,7 +72,7 @@ class HeldLocks:
         return finish
 
     async def release_all(self, has_leader: Callable[[], object]) -> None:
-        """Release all locks, even if the calling task is cancelled.
+        """Release all locks and jobs, even if the calling task is cancelled.
 
         Stop waiting for the releases after ``RELEASE_TIMEOUT_S``, or if the cluster has no leader.
         """
@@ -74,6 +80,8 @@ class HeldLocks:
         for lease, (cancel_scope, _) in tuple(self._leases.items()):
             cancel_scope.cancel()
             lease.mark_lost(NODE_CLOSED_REASON)
+        for consumer in tuple(self.consumers.values()):
+            consumer.close()
         with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
             while self._leases and has_leader():
                 await next(iter(self._leases.values()))[1].wait()

@@ -19,6 +19,9 @@ from huton.api.interface import NodeBackend
 from huton.api.locks import ClientLockService, Lock, as_leadership_term, leadership_terms
 from huton.api.metrics import Metrics
 from huton.api.publishing import Patterns, check_subscription, encode_message, publish_command
+from huton.api.queues.arguments import Backoff, QueueOptions
+from huton.api.queues.job import Job
+from huton.api.queues.queue import Queue, list_queues
 from huton.api.rate_limits import RateLimitResult, hit_command, submit_hit
 from huton.api.retries import RetryPolicy, run_with_retries
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
@@ -29,6 +32,7 @@ from huton.config import Address
 from huton.kv.commands import check_bucket_name
 from huton.kv.limits import check_integer, check_label, check_lock_name
 from huton.kv.queries import BucketsQuery
+from huton.kv.queues.reads import QueueCounts
 from huton.kv.results import CallResult
 from huton.kv.semaphores import PERMITS_MAX
 
@@ -320,28 +324,129 @@ class Node:
         """
         return Subscription(self._backend, *check_subscription(channels, patterns), make_coder(codec, type))
 
-    def transaction(self, *, holding: FencingToken | None = None) -> Transaction:
+    @overload
+    def queue(
+        self, name: str | bytes, *, lease: Seconds = 30.0, tries: int = 5, backoff: Backoff = (1.0, 600.0)
+    ) -> Queue[bytes]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["text"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[str]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack", "pickle"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[Any]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Codec[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[V]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[V]: ...
+
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[Any]:
+        """Return the work queue *name*. This does not write anything.
+
+        Each job keeps the *lease*, *tries* and *backoff* of the object that put it, so workers need not repeat them.
+
+        Args:
+            name: 1 to 200 bytes; a str is encoded as UTF-8. Queue names are independent of buckets and keys.
+            codec, type: how to convert the values of jobs; see ``bucket``.
+            lease: how long a job stays with a worker that has crashed, in seconds or as a ``timedelta``. A running
+                worker renews the lease three times in that period, so it does not limit how long a job may run. Choose
+                a lease longer than a leader failover.
+            tries: after how many failed tries a job moves to the dead-letter list. An expired lease counts as one.
+            backoff: the delay after the first failed try, and the limit up to which it doubles. A single number is a
+                constant delay.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        return Queue(self._backend, QueueOptions.parse(name, codec, type, lease, tries, backoff))
+
+    async def queues(self) -> dict[str, QueueCounts]:
+        """Return the counts of every queue that has had a job since it was last purged, by name.
+
+        Raises:
+            NoLeader, Overloaded: the read can't be served.
+        """
+        return await list_queues(self._backend)
+
+    def transaction(self, *, holding: FencingToken | None = None, finishing: Job[Any] | None = None) -> Transaction:
         """Return a transaction that can span all buckets. Use it as a context manager.
 
         If other clients may write the same keys, use ``transact``, which retries on conflict.
 
         Args:
             holding: commit only if this lock is still held; otherwise the end of the block raises ``LockLost``.
+            finishing: acknowledge this job in the same command as the writes. If its lease is lost, nothing is written,
+                and the block raises ``LeaseLost``.
         """
-        return Transaction(self._backend, holding)
+        return Transaction(self._backend, holding, finishing=finishing)
 
     @overload
     async def transact(
-        self, function: Callable[[Transaction, *Ts], Awaitable[V]], *args: *Ts, holding: FencingToken | None = None
+        self,
+        function: Callable[[Transaction, *Ts], Awaitable[V]],
+        *args: *Ts,
+        holding: FencingToken | None = None,
+        finishing: Job[Any] | None = None,
     ) -> V: ...
 
     @overload
     async def transact(
-        self, function: Callable[[Transaction, *Ts], V], *args: *Ts, holding: FencingToken | None = None
+        self,
+        function: Callable[[Transaction, *Ts], V],
+        *args: *Ts,
+        holding: FencingToken | None = None,
+        finishing: Job[Any] | None = None,
     ) -> V: ...
 
     async def transact(
-        self, function: Callable[[Transaction, *Ts], Any], *args: *Ts, holding: FencingToken | None = None
+        self,
+        function: Callable[[Transaction, *Ts], Any],
+        *args: *Ts,
+        holding: FencingToken | None = None,
+        finishing: Job[Any] | None = None,
     ) -> Any:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
@@ -352,14 +457,15 @@ class Node:
             function: may be async.
             args: further arguments for *function*.
             holding: commit only if this lock is still held.
+            finishing: acknowledge this job in the same command as the writes, so that they happen exactly once.
 
         Raises:
             Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
             InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
-            LockLost: the lock is no longer held.
+            LockLost, LeaseLost: the lock, or the job's lease, is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
-        return await run_with_retries(self.tries(), holding, function, *args)
+        return await run_with_retries(self.tries(), holding, finishing, function, *args)
 
     def tries(self, timeout: float | None = None) -> RetryPolicy:
         """Return the retry policy for ``transact``. It gives up after *timeout* seconds."""

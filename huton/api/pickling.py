@@ -1,6 +1,6 @@
 """How nodes and buckets are pickled, so that they can be sent to other processes.
 
-A node or bucket is pickled attribute by attribute, and its backend is replaced by a ``NodeHandle``. The receiving
+Each object is pickled attribute by attribute, and its backend is replaced by a ``NodeHandle``. The receiving
 process connects on first use: see ``huton.bridge.received``. A handle contains no token or key, because schedulers
 store and log the tasks that they receive.
 """
@@ -22,6 +22,8 @@ from huton.api.collections.access import TransactionAccess, ViewAccess
 from huton.api.interface import NodeBackend
 from huton.api.locks import Lock
 from huton.api.mirror import Mirror
+from huton.api.queues.job import Job
+from huton.api.queues.transaction_queue import TransactionQueue
 from huton.api.subscriptions import Subscription
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.transactions import Transaction
@@ -50,12 +52,14 @@ LIMITS: Final = (
 """The settings that travel with a shared node. They apply if the receiver has to start the node's process."""
 
 REFUSALS: Final[dict[type, tuple[str, str]]] = {
+    Job: ("a job", "send job.value, and job.token if the other process must write on behalf of the job"),
     Lock: ("a lock", "send the node and the lock's name, and call node.lock(name) in the other process"),
     Mirror: ("a mirror", "send mirror.copy(), or send the bucket and call bucket.mirror() in the other process"),
     Subscription: ("a subscription", "send the node, and call node.subscribe() in the other process"),
     Transaction: ("a transaction", "send the node, and call node.transact() in the other process"),
     TransactionBucket: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
     TransactionAccess: ("a transaction's collection", "send the node, and call node.transact() in the other process"),
+    TransactionQueue: ("a transaction's queue", "send the node, and call node.transact() in the other process"),
     View: ("a view", "send the values that you read, or send the node and call node.view() in the other process"),
     BucketView: ("a view's bucket", "send the values that you read, or send node.bucket(name)"),
     ViewAccess: ("a view's collection", "send the values that you read, or send the handle from node.bucket(name)"),

@@ -15,14 +15,13 @@ from typing import Any, Final
 import trio
 
 from huton.api.arguments import check_timeout
-from huton.api.fencing import FencingToken
+from huton.api.fencing import Fence, FencingToken
 from huton.api.interface import NodeBackend, TransactionBackend
 from huton.api.transact import call_async
 from huton.api.transaction_buffer import TransactionBuffer
 from huton.api.transactions import Transaction
 from huton.api.turns import POLL_INTERVAL_NS, Turn, Turns
 from huton.errors import Conflict
-from huton.kv.conditions import LockHeld
 from huton.kv.turns import Subject, turn_lock_name
 
 __all__ = ["RetryPolicy", "run_with_retries"]
@@ -59,13 +58,13 @@ TURN_S_MAX: Final = 10.0
 
 
 async def run_with_retries(
-    retry_policy: RetryPolicy, holding: FencingToken | None, function: Callable[..., Any], *args: Any
+    retry_policy: RetryPolicy, holding: FencingToken | None, finishing: object, function: Callable[..., Any], *args: Any
 ) -> Any:
     """Implement ``Node.transact`` on trio."""
     try:
         while True:
             try:
-                async with retry_policy.new_attempt(holding) as transaction:
+                async with retry_policy.new_attempt(holding, finishing) as transaction:
                     return await call_async(function, transaction, *args)
             except Conflict as conflict:
                 await retry_policy.wait_before_retry(conflict)
@@ -98,11 +97,11 @@ class RetryPolicy:
     def _turns(self) -> Turns:
         return Turns.of(self._backend)
 
-    def new_attempt(self, holding: FencingToken | None) -> Transaction:
+    def new_attempt(self, holding: FencingToken | None, finishing: object) -> Transaction:
         """Return the transaction for the next attempt. Any thread may call this method."""
-        return Transaction(self._backend, holding, self._new_buffer)
+        return Transaction(self._backend, holding, self._new_buffer, finishing)
 
-    def _new_buffer(self, backend: TransactionBackend, fence_condition: LockHeld | None) -> _Attempt:
+    def _new_buffer(self, backend: TransactionBackend, fence_condition: Fence | None) -> _Attempt:
         self._attempt = _Attempt(backend, fence_condition, self)
         return self._attempt
 
@@ -229,7 +228,7 @@ class _Attempt(TransactionBuffer):
             the attempt did not commit.
     """
 
-    def __init__(self, backend: TransactionBackend, fence_condition: LockHeld | None, policy: RetryPolicy) -> None:
+    def __init__(self, backend: TransactionBackend, fence_condition: Fence | None, policy: RetryPolicy) -> None:
         super().__init__(backend, fence_condition)
         self.began_at = 0
         self.deferred_for: list[bytes] = []

@@ -19,11 +19,12 @@ from typing import Any, TypeVar
 import attrs
 
 from huton.api.backend import require_version, submit_transaction, supports_transactions
-from huton.api.fencing import lock_lost_error
+from huton.api.fencing import Fence, fencing_condition, lock_lost_error
 from huton.api.interface import TransactionBackend
 from huton.api.pending_operations import Elements, PendingOperations
+from huton.api.queues.ledger import REFUSED_REASON, Lease
 from huton.api.read_set import ReadSet
-from huton.errors import Conflict, InvalidRequest, NotUpgraded, command_failed
+from huton.errors import Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown, RequestError, command_failed
 from huton.kv.commands import (
     KEYS_MAX,
     Clear,
@@ -34,7 +35,7 @@ from huton.kv.commands import (
     TransactionCommand,
     check_value,
 )
-from huton.kv.conditions import AtRevision, LockHeld, RangeUnchanged
+from huton.kv.conditions import AtRevision, RangeUnchanged
 from huton.kv.keyspace import prefix_end
 from huton.kv.machine import KeyValue
 from huton.kv.preview import Preview
@@ -51,6 +52,7 @@ from huton.kv.queries import (
     TtlQuery,
     ValueQuery,
 )
+from huton.kv.queues.commands import PutJobs, QueueOperation, SettleJobs, Settlement
 from huton.kv.results import CommandResult, FailureResult
 from huton.kv.turns import Subject
 
@@ -80,7 +82,7 @@ class TransactionBuffer:
 
     Args:
         backend: the node that serves the reads and receives the commit.
-        fence_condition: a lock that must still be held at commit, if any.
+        fence_condition: a lock or a lease that must still be held at commit, if any.
 
     Attributes:
         revision: the commit revision; None before the commit, or if nothing was written.
@@ -88,7 +90,7 @@ class TransactionBuffer:
         changed: the key or range whose change caused a ``Conflict``, if any.
     """
 
-    def __init__(self, backend: TransactionBackend, fence_condition: LockHeld | None) -> None:
+    def __init__(self, backend: TransactionBackend, fence_condition: Fence | None) -> None:
         self.revision: int | None = None
         self._backend = backend
         self._fence_condition = fence_condition
@@ -113,6 +115,8 @@ class TransactionBuffer:
         self._stored_ttls: dict[tuple[bytes, bytes], float] = {}
         # A key that has such an operation is in neither ``_writes`` nor ``_new_ttls``.
         self._pending = PendingOperations()
+        self._queue_operations: list[QueueOperation] = []
+        self._finishing: Lease | None = None
         self._write_count = 0
 
     @property
@@ -146,35 +150,55 @@ class TransactionBuffer:
 
         Raises:
             Conflict: a key or range that was read has changed.
-            LockLost: the fencing lock is no longer held.
+            LockLost, LeaseLost: the fencing lock, or the lease of a job, is no longer held.
             RequestError: as for every write.
         """
         if not self._write_count or not self.is_open:
             return
         self.is_open = False
-        await require_version(self._backend, max([operation.since for operation in self._pending], default=0))
-        conditions, fence_condition = (
-            tuple(self._conditions),
-            () if self._fence_condition is None else (self._fence_condition,),
-        )
+        versions = [operation.since for operation in (*self._pending, *self._queue_operations)]
+        await require_version(self._backend, max(versions, default=0))
+        lease = self._finishing
+        if lease is None:
+            await self._submit()
+            return
+        lease.begin_commit()
+        try:
+            await self._submit()
+        except BaseException as error:
+            lease.in_doubt |= isinstance(error, OutcomeUnknown) or not isinstance(error, RequestError)
+            raise
+        finally:
+            lease.end_commit(committed=self.revision is not None)
+
+    async def _submit(self) -> None:
+        conditions = tuple(self._conditions)
+        fence_condition = self._fences()
         result = await submit_transaction(
             self._backend, TransactionCommand((*conditions, *fence_condition), self._operations())
         )
         if result.unmet is not None:
-            raise (
-                lock_lost_error(*fence_condition)
-                if result.unmet == len(conditions)
-                else self._conflict(conditions[result.unmet])
-            )
+            if result.unmet < len(conditions):
+                raise self._conflict(conditions[result.unmet])
+            unmet = fence_condition[result.unmet - len(conditions)]
+            if self._finishing is not None and unmet is fence_condition[-1]:
+                self._finishing.lose(REFUSED_REASON)
+            raise lock_lost_error(unmet)
         self.revision = result.revision
 
-    def _operations(self) -> tuple[Operation, ...]:
+    def _fences(self) -> list[Fence]:
+        """Return the conditions for *holding* and for the job to finish, in this order."""
+        fences = [] if self._fence_condition is None else [self._fence_condition]
+        return fences if self._finishing is None else [*fences, fencing_condition(self._finishing.token)]
+
+    def _operations(self) -> tuple[Operation | QueueOperation, ...]:
         """Return the operations that commit the buffered writes."""
         return (
             *[Clear(bucket) for bucket in self._cleared],
             *build_operations(self._writes),
             *[Expire(bucket, key, ttl) for (bucket, key), ttl in self._new_ttls.items()],
             *self._pending,
+            *self._queue_operations,
         )
 
     def overwritten(self) -> list[Subject]:
@@ -483,6 +507,25 @@ class TransactionBuffer:
         for operation in operations:
             self._pending.add(operation, key, elements)
         self._count_writes(len(operations))
+
+    def add_jobs(self, command: PutJobs) -> None:
+        """Buffer a put of jobs, which may have no values."""
+        self.check_open()
+        if self._write_count + len(command.values) > KEYS_MAX:
+            raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys; each job counts")
+        if command.values:
+            self._queue_operations.append(command)
+            self._count_writes(len(command.values))
+
+    def finish_job(self, lease: Lease) -> None:
+        """Make the commit depend on *lease*, and acknowledge its job. Call this before any write.
+
+        The acknowledgement precedes the transaction's puts, so one of them can use the job's deduplication key.
+        """
+        self._finishing = lease
+        settlement = Settlement(lease.delivery.id, lease.delivery.fence)
+        self._queue_operations.append(SettleJobs(lease.ledger.name, (settlement,)))
+        self._count_writes(1)
 
     def _write(self, bucket: bytes, key: bytes, pending: PendingPut | None) -> None:
         if self._pending.has_key(bucket, key):

@@ -6,19 +6,22 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
+from huton.api.arguments import Seconds
 from huton.api.changes import K
 from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedTransactionBucket
-from huton.api.fencing import FencingToken, fencing_condition
+from huton.api.fencing import Fence, FencingToken, fencing_condition
 from huton.api.interface import TransactionBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.publishing import encode_message, publish_command
+from huton.api.queues.arguments import Backoff, QueueOptions
+from huton.api.queues.job import unwrap_job
+from huton.api.queues.transaction_queue import TransactionQueue
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.transaction_buffer import TransactionBuffer
 from huton.kv.commands import (
     check_bucket_name,
 )
-from huton.kv.conditions import LockHeld
 
 __all__ = ["Transaction", "TransactionBucket"]
 
@@ -42,9 +45,13 @@ class Transaction:
         self,
         backend: TransactionBackend,
         holding: FencingToken | None = None,
-        new_buffer: Callable[[TransactionBackend, LockHeld | None], TransactionBuffer] = TransactionBuffer,
+        new_buffer: Callable[[TransactionBackend, Fence | None], TransactionBuffer] = TransactionBuffer,
+        finishing: object = None,
     ) -> None:
         self._buffer = new_buffer(backend, None if holding is None else fencing_condition(holding))
+        self._job = None if finishing is None else unwrap_job(finishing)
+        if self._job is not None:
+            self._buffer.finish_job(self._job._lease)
 
     @property
     def revision(self) -> int | None:
@@ -108,11 +115,77 @@ class Transaction:
         command = publish_command(channel, encode_message(value, codec, type), self._buffer.value_bytes_max)
         self._buffer.add_operations((command,))
 
+    @overload
+    def queue(
+        self, name: str | bytes, *, lease: Seconds = 30.0, tries: int = 5, backoff: Backoff = (1.0, 600.0)
+    ) -> TransactionQueue[bytes]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["text"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[str]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack", "pickle"],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[Any]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Codec[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[V]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: Literal["json", "msgpack"] = "json",
+        type: type[V],
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[V]: ...
+
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> TransactionQueue[Any]:
+        """Return the queue *name* within this transaction; the arguments are those of ``Node.queue``."""
+        return TransactionQueue(self._buffer, QueueOptions.parse(name, codec, type, lease, tries, backoff))
+
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
         self._buffer.close()
 
     async def __aenter__(self) -> Transaction:
+        if self._job is not None:
+            self._job.check()
+            self._job._guard.check_task()
         await self._buffer.begin()
         return self
 

@@ -89,7 +89,7 @@ class Waiter:
                     self._has_read = True
                     if self.is_closed:
                         break
-                    counts = [self._count(queue) for queue in self._queues]
+                    counts = [self._count(queue.key) for queue in self._queues]
                     if self._claim() or (is_first and WRONG_TYPE in counts):
                         return True
                     if is_last:
@@ -133,15 +133,15 @@ class Waiter:
     def _claim(self) -> bool:
         """Claim an element that no earlier waiter is entitled to, and return whether there was one."""
         for queue in self._queues:
-            if queue.first_idle() is self and self._count(queue) > queue.claims:
+            if queue.first_idle() is self and self._count(queue.key) > queue.claims:
                 queue.claims += 1
                 self._claimed = queue
                 return True
         return False
 
-    def _count(self, queue: _KeyQueue) -> int:
-        """Return the number of elements of the queue's key in the local copy, or ``WRONG_TYPE``."""
-        record = get_record(self._backend.state(), self._bucket, queue.key)
+    def _count(self, key: bytes) -> int:
+        """Return the number of elements of *key* in the local copy, or ``WRONG_TYPE``."""
+        record = get_record(self._backend.state(), self._bucket, key)
         if record is None:
             return 0
         return record_length(record) if record_kind(record) == self._kind else WRONG_TYPE

@@ -60,8 +60,8 @@ At this limit, the server stops reading from that client.
 AUTH_TIMEOUT_S: Final = 5.0
 """The timeout for a client to prove that it knows the token."""
 
-LONG_POLL_METHODS: Final = ("changes", "element", "messages", "turn")
-"""The RPC methods that are long polls: they wait for a watched change, an element, a message or a lock.
+LONG_POLL_METHODS: Final = ("changes", "element", "job", "messages", "turn")
+"""The RPC methods that are long polls: they wait for a watched change, an element, a job, a message or a lock.
 
 They do not count towards ``NODE_CALLS_MAX``.
 """

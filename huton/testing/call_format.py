@@ -77,7 +77,9 @@ def _format_receiver(receiver: object) -> str:
     kind = re.sub(
         r"(?<=[a-z])(?=[A-Z])", "_", re.sub("^(Coded|(Async)?(Page|Element))", "", type(receiver).__name__)
     ).lower()
-    kind = {"transaction_bucket": "transaction.bucket", "async_map": "iterator"}.get(kind, kind)
+    if kind == "job":
+        return f"job({getattr(receiver, 'id', '')})"
+    kind = "iterator" if kind == "async_map" else kind.replace("transaction_", "transaction.")
     name = None if kind == "node" else getattr(receiver, "name", None)
     if isinstance(name, bytes):
         name = name.decode(errors="replace")

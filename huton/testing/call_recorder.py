@@ -25,9 +25,10 @@ from huton import aio, sync
 from huton.api import iteration, memoize
 from huton.api.collections import pages
 from huton.api.interrupt_cleanup import _GuardedExit
+from huton.api.queues.queue import Queue
 from huton.api.simulation_hook import simulated_process
 from huton.bridge.trio_thread import LoopCall
-from huton.errors import LockLost, LockTaken
+from huton.errors import LeaseLost, LockLost, LockTaken
 from huton.testing.call_format import format_call, format_error, format_result
 from huton.testing.calls import Call, SourceLine, current_call, is_library_file
 from huton.testing.cooperative_thread import CooperativeThread, activity, current
@@ -51,6 +52,8 @@ IGNORED_METHODS: Final = (
     "as_set",
     "bucket",
     "lock",
+    "queue",
+    "jobs",
     "semaphore",
     "transaction",
     "memoize",
@@ -275,6 +278,8 @@ class _CallRecorder:
             ttl = self._ttl.total_seconds() if isinstance(self._ttl, timedelta) else self._ttl
             if isinstance(ttl, int | float):
                 aimed_faults.note_ttl(call.member, ttl)
+            if isinstance(queue := getattr(self._receiver, "_inner", self._receiver), Queue):
+                aimed_faults.note_ttl(call.member, queue._options.settings.lease / 1e9)
         if not self._thread.terminating:
             self._simulation.event_log.begin_call(self._thread.now, call)
         self._token = current_call.set(call)
@@ -308,7 +313,7 @@ class _CallRecorder:
         if isinstance(error, TimeoutError) and not isinstance(error, LockTaken):
             # The request may have been answered while the call was being cancelled.
             return outcome, "timed out" if self._simulation.world.injected_faults else ""
-        return outcome, "failed" if isinstance(error, (*FAULT_ERRORS, LockLost)) else ""
+        return outcome, "failed" if isinstance(error, (*FAULT_ERRORS, LockLost, LeaseLost)) else ""
 
     def _note_staleness(self) -> None:
         """Add a remark to a local read if its member has not applied all committed writes."""

@@ -9,18 +9,23 @@ from functools import partial
 from inspect import iscoroutine, iscoroutinefunction, signature
 from itertools import count
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast
 
 from huton import aio, sync
+from huton.api.arguments import Seconds
 from huton.api.bucket import Bucket
+from huton.api.codecs import Codec, CodecName
+from huton.api.interface import NodeBackend
 from huton.api.open import open_node
+from huton.api.queues.arguments import Backoff, QueueOptions
+from huton.api.queues.queue import Queue
 from huton.api.replica_backend import ReplicaBackend
 from huton.config import Config
 from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
 from huton.sim.model.member import SimMember
 from huton.testing.call_recorder import record_calls
-from huton.testing.cooperative_thread import DriverThread
+from huton.testing.cooperative_thread import DriverThread, NotSimulated
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.handles import Programs, SyncPrograms, poll_until_ended
 from huton.testing.loops import LOOP_ADAPTERS, LoopKind
@@ -248,6 +253,26 @@ class Cluster(BaseCluster[Programs]):
         loop = process.loop()
         return aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop)
 
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> Queue[Any] | aio.Queue[Any]:
+        """Return a queue for the test's own use, like ``bucket``. The arguments are those of ``Node.queue``.
+
+        The test can put, count and inspect jobs. Only programs can take them.
+        """
+        process, options = self._process, QueueOptions.parse(name, codec, type, lease, tries, backoff)
+        if self._loop_kind == "trio":
+            return _make_test_queue(process, process.main, options)
+        loop = process.loop()
+        return aio.Queue(_make_test_queue(process, loop.thread, options), loop)
+
     def serve(
         self,
         app: str | Callable[[], object],
@@ -300,6 +325,20 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         loop = self._process.loop()
         return sync.Bucket(_make_test_bucket(self._process, loop.thread, check_bucket_name(name)), loop)
 
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        lease: Seconds = 30.0,
+        tries: int = 5,
+        backoff: Backoff = (1.0, 600.0),
+    ) -> sync.Queue[Any]:
+        """Like ``Cluster.queue``, but return a ``huton.sync.Queue``."""
+        loop, options = self._process.loop(), QueueOptions.parse(name, codec, type, lease, tries, backoff)
+        return sync.Queue(_make_test_queue(self._process, loop.thread, options), loop)
+
     def serve(
         self,
         app: str | Callable[[], object],
@@ -324,10 +363,25 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         return SyncPrograms(self._simulation, programs, results, self.sleep)
 
 
+class _TestBackend(ReplicaBackend):
+    """The backend of the buckets and queues that the test itself uses."""
+
+    def __init__(self, process: UserProcess, thread: Any) -> None:
+        simulation = process.simulation
+        super().__init__(LeaderReplica(tuple(simulation.world.members.values()), thread, simulation.requests))
+
+    @property
+    def guard(self) -> NoReturn:
+        """Refuse to take jobs. Of a queue's methods, only those need more than a ``Backend``, starting with this."""
+        raise NotSimulated("the test itself cannot take jobs: use cluster.start to run a worker")
+
+
 def _make_test_bucket(process: UserProcess, thread: Any, name: bytes) -> Bucket:
-    simulation = process.simulation
-    members = tuple(simulation.world.members.values())
-    return Bucket(ReplicaBackend(LeaderReplica(members, thread, simulation.requests)), name)
+    return Bucket(_TestBackend(process, thread), name)
+
+
+def _make_test_queue(process: UserProcess, thread: Any, options: QueueOptions) -> Queue[Any]:
+    return Queue(cast("NodeBackend", _TestBackend(process, thread)), options)
 
 
 def _name_of(function: object) -> str:

@@ -132,7 +132,10 @@ class RpcBackend:
         return RpcCursor(self.connection, (bucket, prefix, previous), since, cluster_id)
 
     def new_waiter(self, bucket: bytes, keys: Sequence[bytes], kind: int) -> RpcWaiter:
-        return RpcWaiter(self.connection, bucket, keys, kind)
+        return RpcWaiter(self.connection, "element", (bucket, keys, kind))
+
+    def new_job_waiter(self, name: bytes) -> RpcWaiter:
+        return RpcWaiter(self.connection, "job", (name,))
 
     def new_message_source(self, channels: tuple[bytes, ...], patterns: tuple[bytes, ...]) -> RpcMessageSource:
         return RpcMessageSource(self.connection, channels, patterns)

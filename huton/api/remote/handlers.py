@@ -23,6 +23,7 @@ from huton.api.backend import linearizable_state
 from huton.api.changes import Batch, Change
 from huton.api.lock_lease import wait_until_available
 from huton.api.lock_tasks import TaskSleeper
+from huton.api.queues.waiter import JobWaiter
 from huton.api.remote.local_clients import serve_http_client, wants_http
 from huton.api.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
 from huton.api.remote.subscriptions import MessagePoll, ServedSubscription
@@ -45,6 +46,7 @@ from huton.errors import (
 )
 from huton.kv.field_types import BucketName, Keys, LockName, LockToken, RangeBound, Revision
 from huton.kv.queries import ReadContext, decode_query
+from huton.kv.queues.fields import QueueName
 from huton.node.backend import TaskBackend
 from huton.node.core import NodeCore
 from huton.node.error_log import ErrorLog
@@ -87,6 +89,7 @@ _WaitNs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_NS_MAX)]
 _lock_wait_decoder: Final = msgspec.msgpack.Decoder(tuple[LockName, LockToken, _WaitNs])
 _watch_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, BucketName, RangeBound, bool, WatchPosition, _WaitNs])
 _waiter_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, BucketName, Keys, int, bool, _WaitNs])
+_job_waiter_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, QueueName, bool, _WaitNs])
 _message_poll_decoder: Final = msgspec.msgpack.Decoder(MessagePoll)
 _view_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Revision | None])
 _view_query_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, bytes])
@@ -189,6 +192,7 @@ class RpcConnectionState:
         self._waiters: dict[bytes, ServedWaiter] = {}
         self.handlers: Final = {
             "element": self._handle_element_wait,
+            "job": self._handle_job_wait,
             "turn": self._handle_lock_wait,
             "changes": self._handle_watch_poll,
             "messages": self._handle_message_poll,
@@ -243,16 +247,25 @@ class RpcConnectionState:
             await wait_until_available(self._backend, TaskSleeper(self._backend, self._core.env.clock), name, token)
         return b""
 
-    # ------------------------------------------------------------------ blocking pops
+    # ------------------------------------------------------------------ blocking pops and queues
 
     async def _handle_element_wait(self, arguments: bytes) -> bytes:
         """Reply with one byte once the client should attempt its pop, or with no byte if its wait time has passed."""
         handle, bucket, keys, kind, is_expired, wait_ns = _waiter_decoder.decode(arguments)
         self._permissions.check(rpc_rule("element"), "a blocking pop", bucket)
+        return await self._poll_waiter(handle, partial(Waiter, self._backend, bucket, keys, kind), is_expired, wait_ns)
+
+    async def _handle_job_wait(self, arguments: bytes) -> bytes:
+        """Like ``_handle_element_wait``, for a client that wants to take jobs from a queue."""
+        handle, name, is_expired, wait_ns = _job_waiter_decoder.decode(arguments)
+        self._permissions.check(rpc_rule("job"), "waiting for a job", name)
+        return await self._poll_waiter(handle, partial(JobWaiter, self._backend, name), is_expired, wait_ns)
+
+    async def _poll_waiter(self, handle: bytes, join: Callable[[], Waiter], is_expired: bool, wait_ns: int) -> bytes:
         if handle not in self._waiters:
             if len(self._waiters) >= HANDLES_MAX:
-                raise Overloaded(f"this client already has {HANDLES_MAX} blocking pops, which is the limit")
-            self._waiters[handle] = ServedWaiter(self._core, Waiter(self._backend, bucket, keys, kind))
+                raise Overloaded(f"this client already has {HANDLES_MAX} blocking pops and queues, which is the limit")
+            self._waiters[handle] = ServedWaiter(self._core, join())
         return b"1" if await self._waiters[handle].poll(is_expired, wait_ns) else b""
 
     # ------------------------------------------------------------------ watches
@@ -355,7 +368,7 @@ INSPECTION_CONNECTIONS_MAX: Final = 64
 READ_ONLY_METHODS: Final = ("report",)
 """The async node methods that change nothing, and whose results any client may see."""
 
-SELF_CHECKED_METHODS: Final = ("changes", "element", "turn")
+SELF_CHECKED_METHODS: Final = ("changes", "element", "job", "turn")
 """The methods whose handlers check the client's permissions themselves, with a bucket or name from the arguments."""
 
 ADMIN_METHODS: Final = ("add_member", "promote_member", "remove_member", "replace_member", "transfer_leadership")

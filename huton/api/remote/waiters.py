@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -25,19 +24,24 @@ CLAIM_S: Final = 1.0
 
 
 class RpcWaiter:
-    """The client's side. Its handle keeps its place between polls; after a failover it joins another node's queue."""
+    """The client's side. Its handle keeps its place between polls; after a failover it joins another node's queue.
 
-    def __init__(self, connection: RpcConnection, bucket: bytes, keys: Sequence[bytes], kind: int) -> None:
+    Args:
+        method, subject: the node's handler, and its arguments that say what to wait for.
+    """
+
+    def __init__(self, connection: RpcConnection, method: str, subject: tuple[object, ...]) -> None:
         self.is_expired = False
         self._connection = connection
         self._handle = connection.new_handle()
-        self._arguments = (self._handle, bucket, keys, kind)
+        self._method = method
+        self._arguments = (self._handle, *subject)
 
     async def wait_for_turn(self) -> bool:
         connection = self._connection
         while True:
             arguments = msgspec.msgpack.encode((*self._arguments, self.is_expired, connection.long_poll_ns))
-            if await connection.client.call_node("element", arguments, WAITERS_MIN_VERSION):
+            if await connection.client.call_node(self._method, arguments, WAITERS_MIN_VERSION):
                 return True
             if self.is_expired:
                 return False

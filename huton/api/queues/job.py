@@ -1,0 +1,294 @@
+"""``Job``: one delivery of a job to a worker, and the ``with`` block that ends it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import TracebackType
+from typing import Any, Final, Generic, Literal, TypeVar
+from weakref import ref
+
+import trio
+
+from huton.api.arguments import Seconds
+from huton.api.codecs import Coder
+from huton.api.fencing import JobToken
+from huton.api.interrupt_cleanup import current_guard, guard_exit
+from huton.api.lock_tasks import RELEASE_TIMEOUT_S
+from huton.api.queues.arguments import check_reason, decode_name, delay_ns, describe_failure
+from huton.api.queues.ledger import Lease
+from huton.errors import InvalidRequest
+from huton.eventloop.thread_guard import ThreadGuard
+from huton.kv.limits import describe_value
+from huton.kv.queues.commands import Settlement
+
+__all__ = ["Job", "JobBlock", "ending_after", "unwrap_job"]
+
+V = TypeVar("V")
+
+Action = Literal["ack", "retry", "fail", "release"]
+
+IN_DOUBT_REASON: Final = "the transaction that finishes the job had an unknown outcome"
+
+_UNDECODED: Final[Any] = object()
+
+
+@guard_exit
+class Job(Generic[V]):
+    """A job that this worker has taken from a queue. Its lease is renewed in the background until the job is finished.
+
+    Process it in an ``async with`` block. A normal end acknowledges the job. An exception counts as a failed try, and
+    is raised. Cancellation, ``KeyboardInterrupt`` and ``SystemExit`` release the job. The end of the block does nothing
+    if the job is already finished, by one of its methods or by a transaction.
+
+    If the lease is lost, the block is cancelled and raises ``LeaseLost``. To be safe against pauses of the process too,
+    pass ``holding=job.token`` to writes, or ``finishing=job`` to a transaction.
+
+    If the program drops its last reference to an unfinished job, the lease is no longer renewed, and expires.
+    """
+
+    def __init__(self, lease: Lease, coder: Coder[V, Any], guard: ThreadGuard) -> None:
+        self._lease: Final = lease
+        self._coder = coder
+        self._guard: Final = guard
+        self._value: V = _UNDECODED
+        self._blocks: list[JobBlock] = []
+        self._is_done: trio.Event | None = None
+        lease.owner = ref(self)
+
+    def __repr__(self) -> str:
+        return f"<huton {self._lease}, attempt {self.attempt}>"
+
+    @property
+    def id(self) -> int:
+        """The id that ``put`` returned. It is the same for every delivery of the job."""
+        return self._lease.delivery.id
+
+    @property
+    def queue(self) -> str:
+        """The name of the job's queue."""
+        return decode_name(self._lease.ledger.name)
+
+    @property
+    def value(self) -> V:
+        """The job's value, decoded on first use. Raises ``InvalidRequest`` if the queue's codec cannot decode it."""
+        if self._value is _UNDECODED:
+            self._value = self._coder.decode(b"job %d" % self.id, self.data)
+        return self._value
+
+    @property
+    def data(self) -> bytes:
+        """The job's value as it is stored, without the codec."""
+        return self._lease.delivery.value
+
+    @property
+    def attempt(self) -> int:
+        """The number of this try, from 1 to ``tries``. A delivery that was released does not count."""
+        return self._lease.delivery.attempt
+
+    @property
+    def tries(self) -> int:
+        """The number of failed tries after which the job is dead."""
+        return self._lease.delivery.tries
+
+    @property
+    def priority(self) -> int:
+        """The priority that was passed to ``put``."""
+        return self._lease.delivery.priority
+
+    @property
+    def key(self) -> str | None:
+        """The deduplication key that was passed to ``put``, or None."""
+        return decode_name(self._lease.delivery.key) or None
+
+    @property
+    def token(self) -> JobToken:
+        """The fencing token of this delivery. A write with ``holding=job.token`` needs the lease to be valid."""
+        return self._lease.token
+
+    def check(self) -> None:
+        """Check that this worker still holds the lease. This is a local check that does not wait.
+
+        Raises:
+            LeaseLost: the lease is lost, or the job is finished.
+        """
+        self._guard.check_process()
+        self._lease.check()
+
+    async def ack(self) -> None:
+        """Acknowledge the job, which deletes it.
+
+        Like ``retry``, ``fail`` and ``release``, this call waits through a leader change while the lease lasts.
+        If the caller stops waiting, the request continues in the background. Repeating the call has no further effect.
+
+        Raises:
+            LeaseLost: the lease is lost, or the job was finished in another way.
+            OutcomeUnknown: the cluster has not confirmed the request. The job may be delivered again.
+        """
+        await self._finish("ack")
+
+    async def retry(self, delay: Seconds | None = None, *, reason: str = "") -> None:
+        """Count this try as failed. The job is delivered again later, or is dead if this was its last try.
+
+        Args:
+            delay: when to deliver the job again, in seconds or as a ``timedelta``; by default after its backoff.
+            reason: why the try failed. The first 2,000 characters are stored with the job.
+        """
+        await self._finish("retry", check_reason(reason), None if delay is None else delay_ns(delay))
+
+    async def fail(self, reason: str = "") -> None:
+        """Move the job to the dead-letter list, without using its remaining tries. See ``retry`` for *reason*."""
+        await self._finish("fail", check_reason(reason))
+
+    async def release(self) -> None:
+        """Return the job to its old position in the queue, without counting a try."""
+        await self._finish("release")
+
+    async def __aenter__(self) -> Job[V]:
+        await trio.lowlevel.cancel_shielded_checkpoint()
+        guard, block = current_guard(self), _TrioBlock(self)
+        try:
+            guard.cleanup = block.abort
+            block.enter()
+            return self  # noqa: TRY300  # an interrupt can arrive on this line too
+        except BaseException:
+            guard.fire()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        block = self._blocks[0] if self._blocks else None
+        return isinstance(block, _TrioBlock) and await block.exit_block(error)
+
+    # ------------------------------------------------------------------ in the node's event loop
+
+    async def _finish(self, action: Action, reason: str = "", delay: int | None = None) -> None:
+        lease = self._lease
+        self._guard.check_process()
+        if lease.ending is None:
+            self._guard.check_task()
+            lease.end(Settlement(self.id, lease.delivery.fence, action, reason, delay))
+        if lease.loss_reason or lease.ending is None or lease.ending.action != action:
+            raise lease.lost_error()
+        await self._wait_until_done()
+        if lease.error is not None:
+            raise lease.error
+
+    async def _wait_until_done(self) -> None:
+        lease = self._lease
+        if self._is_done is None:
+            is_done = self._is_done = trio.Event()
+            if lease.is_done:
+                is_done.set()
+            lease.on_done.append(lambda _: is_done.set())
+        await self._is_done.wait()
+
+    async def _end_block(self, ending: Settlement) -> None:
+        """End the delivery at the end of its block. Only the failure of an acknowledgement is raised."""
+        if ending.action == "ack":
+            await self._finish("ack")
+        else:
+            self._lease.end(ending)
+            with trio.move_on_after(RELEASE_TIMEOUT_S):
+                await self._wait_until_done()
+
+
+def ending_after(lease: Lease, error: BaseException | None) -> Settlement:
+    """Return the settlement for a delivery whose block ended with *error*."""
+    id, fence = lease.delivery.id, lease.delivery.fence
+    if error is None:
+        # A retry has no effect if the transaction was committed. An acknowledgement would lose the job if it was not.
+        return Settlement(id, fence, "retry", IN_DOUBT_REASON) if lease.in_doubt else Settlement(id, fence)
+    failure = error.subgroup(Exception) if isinstance(error, BaseExceptionGroup) else error
+    if isinstance(failure, Exception):
+        return Settlement(id, fence, "retry", describe_failure(failure))
+    return Settlement(id, fence, "release")
+
+
+def unwrap_job(finishing: object) -> Job[Any]:
+    """Return the trio object of *finishing*, a ``Job`` of any of the three APIs, or raise ``InvalidRequest``."""
+    job = getattr(finishing, "_inner", finishing)
+    if not isinstance(job, Job):
+        raise InvalidRequest(f"finishing is {describe_value(finishing)}: expected a job that this process has taken")
+    return job
+
+
+class JobBlock:
+    """Tracks one ``with`` block on *job*. There is one subclass each for trio, asyncio and threads."""
+
+    def __init__(self, job: Job[Any]) -> None:
+        self.job: Final = job
+        self.lease: Final = job._lease
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the caller is inside this block."""
+        return self in self.job._blocks
+
+    @property
+    def must_end(self) -> bool:
+        """Whether the end of the block has to end the delivery. A forked child leaves that to its parent."""
+        return self.lease.ending is None and not self.job._guard.is_forked
+
+    def register(self) -> None:
+        """Record that the caller has entered this block.
+
+        Raises:
+            LeaseLost: the lease is not held.
+            InvalidRequest: the job is in another block.
+        """
+        self.job.check()
+        self.job._blocks.append(self)
+        if self.job._blocks[0] is not self or self.lease.is_watched:
+            self.job._blocks.remove(self)
+            raise InvalidRequest(f"{self.lease} is already in a with block, or in a call of work, which finishes it")
+
+    def unregister(self) -> bool:
+        """Record that the caller has left this block, and return whether it was open."""
+        was_open = self.is_open
+        if was_open:
+            self.lease.watch(None)
+            self.job._blocks.remove(self)
+        return was_open
+
+    def resolve_exit(self, error: BaseException | None, *, cancelled: bool = False) -> bool:
+        """Return whether to suppress *error*. *cancelled* says whether it is the cancellation for a lost lease.
+
+        Raises:
+            LeaseLost: the lease was lost, and the block raised no other error.
+        """
+        if self.lease.loss_reason and (cancelled or error is None):
+            raise self.lease.lost_error()
+        return cancelled
+
+
+class _TrioBlock(JobBlock):
+    """The ``async with`` block of a job in a trio task. Losing the lease cancels the block."""
+
+    def __init__(self, job: Job[Any]) -> None:
+        super().__init__(job)
+        self._scope = trio.CancelScope()
+        self._was_entered = False
+
+    def enter(self) -> None:
+        self.job.check()
+        self.job._guard.check_task()
+        self.register()
+        self._was_entered = True
+        self._scope.__enter__()
+        self.lease.watch(self._scope.cancel)
+
+    async def exit_block(self, error: BaseException | None) -> bool:
+        try:
+            self.unregister()
+            cancelled = self._scope.__exit__(None if error is None else type(error), error, None)
+        finally:
+            if self.must_end:
+                await self.job._end_block(ending_after(self.lease, error))
+        return self.resolve_exit(error, cancelled=error is not None and bool(cancelled))
+
+    def abort(self) -> None:
+        if (self.unregister() or self._was_entered) and self.must_end:
+            self.lease.release()
+        with suppress(RuntimeError):  # The scope was not entered, or has been left already.
+            self._scope.__exit__(None, None, None)

@@ -1,0 +1,378 @@
+"""The state of one process's consumers of one queue: the callers that want a job, and the leases that they hold.
+
+This module does no I/O. Its driver (``huton.api.queues.consumer``) has at most one command in flight:
+
+    while (batch := ledger.next_batch()) is not None:
+        ledger.on_reply(batch, submit(batch.command))    # or on_error
+
+A command carries all acknowledgements and renewals that have accumulated, and takes a job for each waiting caller. So
+the number of commands does not grow with the number of workers in the process.
+
+A lease is measured on the local clock from the moment at which its take or renewal was *sent*. It therefore ends here
+before it ends in the cluster, unless the process is paused or the clocks drift by more than 1 %.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final, Protocol
+
+import attrs
+
+from huton.api.fencing import JobToken
+from huton.api.lock_lease import CLOCK_DRIFT_DIVISOR, RENEWALS_PER_TTL, TRANSIENT_ERRORS
+from huton.base.text import quote_bytes
+from huton.errors import LeaseLost, OutcomeUnknown
+from huton.kv.limits import INTEGER_MAX
+from huton.kv.queues.commands import SettleJobs, Settlement, TakeJobs
+from huton.kv.queues.fields import BATCH_JOBS_MAX
+from huton.kv.results import Delivery, SettleResult, TakeResult
+
+__all__ = ["NEVER", "Batch", "Lease", "Ledger", "Taker"]
+
+NEVER: Final = INTEGER_MAX
+
+EXPIRED_REASON: Final = "it could not be renewed in time"
+REFUSED_REASON: Final = "it has expired, or the job was deleted"
+
+_PARTICIPLES: Final = {"ack": "acknowledged", "retry": "retried", "fail": "failed", "release": "released"}
+
+
+class Taker(Protocol):
+    """A caller that waits for one job."""
+
+    def deliver(self, outcome: Lease | Exception) -> None:
+        """Receive the job's lease, or the error that ends the wait."""
+        ...
+
+
+class Lease:
+    """One delivery of a job, from the take until the cluster has confirmed how it ended.
+
+    Other threads may read the attributes, and call ``check`` and ``watch``. All other methods must run in the node's
+    event loop.
+
+    Attributes:
+        ending: the settlement that ends the delivery, once there is one.
+        loss_reason: why the lease was lost before its holder ended it, or "".
+        is_done: whether *ending* has an outcome.
+        error: why *ending* had no effect, or may have had none.
+        in_doubt: whether a command that ends the delivery had an unknown outcome.
+        on_done: the functions to call once when *is_done* becomes true.
+        owner: a weak reference to the caller's ``Job``. Once that object is gone, the lease is no longer renewed.
+        renewed_at: the local time at which the take or the last successful renewal was sent.
+        is_renewing: whether a renewal is waiting to be sent, or for its reply.
+    """
+
+    def __init__(self, ledger: Ledger, delivery: Delivery, sent_at: int) -> None:
+        self.ledger: Final = ledger
+        self.delivery: Final = delivery
+        self.ending: Settlement | None = None
+        self.loss_reason = ""
+        self.is_done = self.in_doubt = self.is_renewing = False
+        self.error: Exception | None = None
+        self.on_done: list[Callable[[Lease], object]] = []
+        self.owner: Callable[[], object] | None = None
+        self.renewed_at = sent_at
+        self._on_loss: Callable[[], object] | None = None
+        self._commits = 0
+        self._deferred_loss = ""
+
+    def __str__(self) -> str:
+        return f"job {self.delivery.id} of the queue {quote_bytes(self.ledger.name)}"
+
+    @property
+    def token(self) -> JobToken:
+        """The token for writes that depend on this lease."""
+        return JobToken(self.ledger.name, self.delivery.fence, self.delivery.id)
+
+    @property
+    def expires_at(self) -> int:
+        """The local time at which the lease ends unless it is renewed."""
+        return self.renewed_at + self.delivery.lease - self.delivery.lease // CLOCK_DRIFT_DIVISOR
+
+    @property
+    def renew_at(self) -> int:
+        """The local time at which the next renewal is due."""
+        return self.renewed_at + self.delivery.lease // RENEWALS_PER_TTL
+
+    @property
+    def is_held(self) -> bool:
+        """Whether no other worker can have the job at this moment."""
+        return self.ending is None and self.ledger.now() < self.expires_at
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether ``watch`` has set a function."""
+        return self._on_loss is not None
+
+    def check(self) -> None:
+        """Raise ``LeaseLost`` unless the lease is held."""
+        if not self.is_held:
+            raise self.lost_error()
+
+    def lost_error(self) -> LeaseLost:
+        """Return the error that says why the lease is not held."""
+        if self.ending is not None and not self.loss_reason:
+            return LeaseLost(f"the lease of {self} has ended: this worker {_PARTICIPLES[self.ending.action]} the job")
+        return LeaseLost(f"the lease of {self} was lost: {self.loss_reason or EXPIRED_REASON}")
+
+    def watch(self, on_loss: Callable[[], object] | None) -> None:
+        """Call *on_loss* when the lease is lost, or at once if it is lost already. A race can cause a second call."""
+        self._on_loss = on_loss
+        if self.loss_reason and on_loss is not None:
+            on_loss()
+
+    # ------------------------------------------------------------------ ending the delivery
+
+    def end(self, settlement: Settlement) -> None:
+        """Send *settlement* in the background, unless the delivery has ended or the lease is lost."""
+        if self.is_held:
+            self.ending, self._on_loss = settlement, None
+            self.ledger.send(self, settlement)
+        else:
+            self.lose(EXPIRED_REASON)
+
+    def release(self) -> None:
+        """Return the job to the queue without counting a try, unless the delivery has ended."""
+        self.end(Settlement(self.delivery.id, self.delivery.fence, "release"))
+
+    def lose(self, reason: str) -> None:
+        """Stop the holder's work, unless the delivery has ended.
+
+        The job is released, in case the cluster still considers the lease valid. That happens after an outage, during
+        which cluster time stands still, and the outage then costs the job no try.
+        """
+        if self.ending is not None:
+            return
+        if self._commits:
+            self._deferred_loss = reason
+            return
+        self.loss_reason, self.ending = reason, Settlement(self.delivery.id, self.delivery.fence, "release")
+        self.ledger.send(self, self.ending)
+        on_loss, self._on_loss = self._on_loss, None
+        if on_loss is not None:
+            on_loss()
+
+    def finish(self, error: Exception | None) -> None:
+        """Record the outcome of ``ending``. Only the first call counts."""
+        if not self.is_done:
+            self.is_done, self.error = True, error
+            self.ledger.forget(self)
+            while self.on_done:
+                self.on_done.pop()(self)
+
+    def begin_commit(self) -> None:
+        """Record that a transaction that acknowledges the job is about to be submitted.
+
+        Until ``end_commit``, a loss is not reported: the cluster also refuses a renewal that follows the commit.
+
+        Raises:
+            LeaseLost: the lease is not held.
+        """
+        self.check()
+        self._commits += 1
+
+    def end_commit(self, *, committed: bool) -> None:
+        """Record that the transaction has ended."""
+        self._commits -= 1
+        if committed and self.ending is None:
+            self.ending, self._on_loss = Settlement(self.delivery.id, self.delivery.fence), None
+            self.finish(None)
+        elif self._deferred_loss:
+            self.lose(self._deferred_loss)
+
+
+@attrs.frozen
+class Batch:
+    """One command, the leases that its settlements belong to, and the local time at which it is sent."""
+
+    command: TakeJobs | SettleJobs
+    leases: list[Lease]
+    sent_at: int
+
+
+class Ledger:
+    """The takers and the leases of the queue *name*.
+
+    Args:
+        now: returns the local time in nanoseconds.
+        on_change: called when ``has_work`` or ``needs_turn`` may have changed, or ``deadline`` has become earlier.
+
+    Attributes:
+        has_turn: whether a take is likely to get a job.
+        deadline: the local time at which the driver must call ``on_timer``.
+    """
+
+    def __init__(self, name: bytes, now: Callable[[], int], on_change: Callable[[], object]) -> None:
+        self.name: Final = name
+        self.now: Final = now
+        self.has_turn = False
+        self.deadline = NEVER
+        self._on_change = on_change
+        self._takers: dict[Taker, None] = {}
+        self._leases: dict[Lease, None] = {}
+        self._outbox: dict[Lease, Settlement] = {}
+        self._was_late = False
+
+    @property
+    def has_takers(self) -> bool:
+        """Whether any caller waits for a job."""
+        return bool(self._takers)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether ``next_batch`` would return a command."""
+        return bool(self._outbox) or (self.has_turn and bool(self._takers))
+
+    @property
+    def needs_turn(self) -> bool:
+        """Whether the driver must wait for a ready job, and then call ``give_turn``."""
+        return bool(self._takers) and not self.has_turn
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether there are no takers, no leases and nothing to send."""
+        return not (self._takers or self._leases or self._outbox)
+
+    def add_taker(self, taker: Taker) -> None:
+        """Deliver one job to *taker*, after those for earlier takers."""
+        self._takers[taker] = None
+        self._on_change()
+
+    def remove_taker(self, taker: Taker) -> None:
+        """Deliver nothing to *taker*. If a take is in flight, its job goes to another taker or is released."""
+        if taker in self._takers:
+            del self._takers[taker]
+            self._on_change()
+
+    def fail_takers(self, error: Exception) -> None:
+        """End the wait of every taker with *error*."""
+        takers, self._takers = self._takers, {}
+        for taker in takers:
+            taker.deliver(error)
+        self._on_change()
+
+    def give_turn(self) -> None:
+        """Record that a job is ready."""
+        self.has_turn = True
+        self._on_change()
+
+    def send(self, lease: Lease, settlement: Settlement) -> None:
+        """Add *settlement* to the next command. It replaces an unsent renewal."""
+        self._outbox[lease] = settlement
+        self._on_change()
+
+    def forget(self, lease: Lease) -> None:
+        """Stop the timers of *lease*. An unsent ending is still sent."""
+        self._leases.pop(lease, None)
+        if lease in self._outbox and self._outbox[lease].action == "renew":
+            del self._outbox[lease]
+
+    def lose_all(self, reason: str) -> None:
+        """Lose and release every lease that is still held."""
+        for lease in list(self._leases):
+            lease.lose(reason)
+
+    def abandon(self, reason: str) -> None:
+        """End all leases without the cluster, because no further command can be sent."""
+        self.lose_all(reason)
+        for lease in list(self._leases):
+            lease.finish(OutcomeUnknown(f"the cluster has not confirmed the end of {lease}: {reason}"))
+        self._outbox.clear()
+
+    # ------------------------------------------------------------------ commands
+
+    def next_batch(self) -> Batch | None:
+        """Return the next command, or None if there is nothing to send."""
+        if not self.has_work:
+            return None
+        leases = list(islice(self._outbox, BATCH_JOBS_MAX))
+        settlements = tuple([self._outbox.pop(lease) for lease in leases])
+        count = min(len(self._takers), BATCH_JOBS_MAX)
+        command = TakeJobs(self.name, count, settlements) if count else SettleJobs(self.name, settlements)
+        return Batch(command, leases, self.now())
+
+    def on_reply(self, batch: Batch, result: TakeResult | SettleResult) -> None:
+        """Process the *result* of *batch*."""
+        for lease, settlement, is_settled in zip(batch.leases, batch.command.settlements, result.settled, strict=True):
+            if settlement.action != "renew":
+                lease.finish(None if is_settled else _refusal(lease))
+            elif not is_settled:
+                lease.lose(REFUSED_REASON)
+            elif lease.is_held:  # Once ``check`` may have failed, the lease must stay lost.
+                lease.renewed_at, lease.is_renewing = batch.sent_at, False
+                self.deadline = min(self.deadline, lease.renew_at)
+        if isinstance(result, TakeResult):
+            self.has_turn = result.ready > 0
+            self._deliver([Lease(self, delivery, batch.sent_at) for delivery in result.jobs])
+        self._on_change()
+
+    def _deliver(self, leases: list[Lease]) -> None:
+        """Give each of the new *leases* to a taker, or release it."""
+        now, was_late, self._was_late = self.now(), self._was_late, False
+        for lease in leases:
+            # A lease that leaves no time for a renewal is released and taken again, but not twice in a row: that would
+            # never end if the lease is shorter than a round trip.
+            is_late = not was_late and lease.expires_at - now < lease.delivery.lease // RENEWALS_PER_TTL
+            self._was_late |= is_late
+            self._leases[lease] = None
+            self.deadline = min(self.deadline, lease.renew_at)
+            if is_late or not self._takers:
+                lease.release()
+            else:
+                taker = next(iter(self._takers))
+                del self._takers[taker]
+                taker.deliver(lease)
+
+    def on_error(self, batch: Batch, error: Exception) -> None:
+        """Process the failure of *batch*. After a transient error, the next command repeats it."""
+        is_transient = isinstance(error, TRANSIENT_ERRORS)
+        for lease, settlement in zip(batch.leases, batch.command.settlements, strict=True):
+            if settlement.action == "renew":
+                if not is_transient:
+                    lease.lose(str(error))
+                elif lease.ending is None:
+                    self._outbox[lease] = settlement
+            elif is_transient:
+                lease.in_doubt |= isinstance(error, OutcomeUnknown)
+                self._outbox[lease] = settlement
+            else:
+                lease.finish(error)
+        if not is_transient and isinstance(batch.command, TakeJobs):
+            self.fail_takers(error)
+
+    # ------------------------------------------------------------------ time
+
+    def on_timer(self) -> None:
+        """Renew the leases that are due, end those that have expired, and set ``deadline``."""
+        now, deadline = self.now(), NEVER
+        for lease in list(self._leases):
+            if now >= lease.expires_at:
+                self._expire(lease)
+                continue
+            if lease.ending is None and not lease.is_renewing:
+                # Renewing early gives the leases common deadlines, which limits the number of commands and scans.
+                if now < (lease.renewed_at + lease.renew_at) // 2:
+                    deadline = min(deadline, lease.renew_at)
+                elif lease.owner is None or lease.owner() is not None:
+                    lease.is_renewing = True
+                    self.send(lease, Settlement(lease.delivery.id, lease.delivery.fence, "renew"))
+                else:
+                    self.forget(lease)
+                    continue
+            deadline = min(deadline, lease.expires_at)
+        self.deadline = deadline
+
+    def _expire(self, lease: Lease) -> None:
+        lease.lose(EXPIRED_REASON)
+        if lease.ending is not None:
+            lease.finish(OutcomeUnknown(f"the cluster has not confirmed the end of {lease} before its lease expired"))
+
+
+def _refusal(lease: Lease) -> Exception:
+    """Return the error for a delivery whose ending the cluster has refused."""
+    if lease.in_doubt:
+        return OutcomeUnknown(f"the lease of {lease} has ended, possibly through an earlier write whose reply was lost")
+    return LeaseLost(f"the lease of {lease} was lost: {REFUSED_REASON}")

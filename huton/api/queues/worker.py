@@ -1,0 +1,342 @@
+"""The state of one call of ``Queue.work``, and its implementation for trio.
+
+A worker has one ``Slot`` for each job that may run at the same time. A slot is a long-lived trio task, asyncio task or
+thread (``huton.bridge.queues``) with this loop:
+
+    while True:
+        slot.advance()      # in the node's event loop: end the previous job, and ask for the next one
+        ...                 # wait for ``wake``
+        if (job := slot.start(on_loss)) is not None:
+            slot.finish(error_of(function(job)))
+
+A slot does not wait for its acknowledgement, so the command that acknowledges a job also takes the next one.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
+from typing import Any, Final, Protocol
+
+import trio
+
+from huton.api.arguments import check_flag
+from huton.api.interface import NodeBackend
+from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
+from huton.api.lock_tasks import RELEASE_TIMEOUT_S
+from huton.api.queues.arguments import QueueOptions, delay_ns
+from huton.api.queues.consumer import Consumer, log
+from huton.api.queues.job import Job, ending_after
+from huton.api.queues.ledger import Lease
+from huton.errors import HutonError, InvalidRequest
+from huton.eventloop.thread_guard import Closed
+from huton.eventloop.wakeup import Wakeup
+from huton.kv.limits import check_integer, describe_value
+from huton.kv.queues.commands import Settlement
+
+__all__ = ["Slot", "StopEvent", "Worker", "work_on_trio"]
+
+CONCURRENCY_MAX: Final = 10_000
+"""The most jobs that one call of ``Queue.work`` runs at the same time."""
+
+STOPPED_REASON: Final = "the worker was stopped"
+
+
+class StopEvent(Protocol):
+    """A ``trio.Event``, an ``asyncio.Event`` or a ``threading.Event``, whichever matches the API in use."""
+
+    def is_set(self) -> bool: ...
+
+    def wait(self) -> object: ...
+
+
+class Worker:
+    """Coordinates the slots of one call of ``Queue.work``, whose arguments it validates.
+
+    Any thread may create it. Its methods must run in the node's event loop, unless they say otherwise.
+
+    Args:
+        is_async: whether the caller uses trio or asyncio.
+
+    Attributes:
+        is_stopping: whether the worker starts no more jobs.
+        error: the exception that the call must raise.
+    """
+
+    def __init__(
+        self,
+        backend: NodeBackend,
+        options: QueueOptions,
+        function: object,
+        *,
+        concurrency: object,
+        stop: StopEvent | None,
+        grace: object,
+        burst: object,
+        is_async: bool,
+    ) -> None:
+        _check_function(function, is_async=is_async)
+        _check_stop(stop, is_async=is_async)
+        self.concurrency: Final = check_integer("concurrency", concurrency, 1, CONCURRENCY_MAX)
+        self.stop_event: Final = stop
+        self.options: Final = options
+        self.is_stopping = False
+        self.error: BaseException | None = None
+        self.consumer: Consumer
+        self._backend = backend
+        self._grace_s = delay_ns(grace, "grace") / 1e9
+        self._is_burst = check_flag("burst", burst)
+        self._is_started = False
+        self._idle: dict[Slot, None] = {}
+        # The jobs that are running, or whose ending the cluster has not confirmed yet.
+        self._open: dict[Lease, None] = {}
+        self._delivery_count = 0
+        self._changed = Wakeup()
+        self._stop_scope, self._grace_scope = trio.CancelScope(), trio.CancelScope()
+        self._done = trio.Event()
+
+    async def start(self) -> None:
+        """Start to supervise the slots in the background. Raises the errors of ``Consumer.of``."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self.consumer = Consumer.of(self._backend, self.options.name)
+        self.consumer.users += 1
+        self._is_started = True
+        self._backend.start_soon(self._supervise)
+
+    async def wait(self) -> None:
+        """Wait until the worker has stopped, and each of its jobs is finished or released."""
+        if self._is_started:
+            await self._done.wait()
+
+    def stop(self) -> None:
+        """Take no more jobs, and start the grace period."""
+        self.is_stopping = True
+        self._stop_scope.cancel()
+        idle, self._idle = self._idle, {}
+        for slot in idle:
+            self.consumer.ledger.remove_taker(slot)
+            slot.wake()
+
+    def abort(self, error: BaseException | None = None) -> None:
+        """Stop without a grace period, and release the running jobs. The call then raises *error*, if there is one."""
+        self.error = self.error or error
+        self.stop()
+        self._grace_scope.cancel()
+        for lease in list(self._open):
+            lease.lose(STOPPED_REASON)
+
+    def check_result(self, result: object) -> bool:
+        """Return whether *result*, which the function returned, shows that the function has run. For any thread."""
+        if not isinstance(result, Awaitable | Generator | AsyncGenerator):
+            return True
+        if isinstance(result, Coroutine):
+            result.close()  # Avoids the "never awaited" warning.
+        self.error = self.error or InvalidRequest(
+            f"the function passed to work returned an object of type {type(result).__name__}, which this API does not "
+            "run: use huton.sync for plain functions, and huton or huton.aio for async ones"
+        )
+        return False
+
+    async def _supervise(self) -> None:
+        try:
+            with self._stop_scope:
+                if self._is_burst:
+                    await self._wait_until_empty()
+                else:
+                    await trio.sleep_forever()
+            self.stop()
+            with self._grace_scope, trio.move_on_after(self._grace_s):
+                await self._wait_for_open_jobs()
+            self.abort()
+            with trio.move_on_after(RELEASE_TIMEOUT_S):
+                await self._wait_for_open_jobs()
+                await self.consumer.flush()
+        except (HutonError, trio.ClosedResourceError) as error:
+            self.abort(error)
+        except trio.Cancelled:
+            self.abort(None if self.is_stopping else Closed("this node is closed"))
+            raise
+        finally:
+            self.consumer.users -= 1
+            self._done.set()
+
+    async def _wait_for_open_jobs(self) -> None:
+        while self._open:
+            await self._changed.wait()
+
+    async def _wait_until_empty(self) -> None:
+        """Return once no job of this worker is running, and the queue has no ready job."""
+        while True:
+            while self._open or not self._idle:
+                await self._changed.wait()
+            count = self._delivery_count
+            try:
+                if await self.consumer.is_empty() and count == self._delivery_count:
+                    return
+            except TRANSIENT_ERRORS:
+                await trio.sleep(RETRY_NS / 1e9)
+
+    def _add_idle(self, slot: Slot) -> None:
+        if self.error is not None:
+            self.abort()
+        elif self.consumer.is_closed and not self.is_stopping:
+            self.abort(Closed("this node is closed"))
+        elif self.stop_event is not None and not self.is_stopping and self.stop_event.is_set():
+            self.stop()
+        if self.is_stopping:
+            slot.wake()
+        else:
+            self._idle[slot] = None
+            self.consumer.ledger.add_taker(slot)
+            if self._is_burst and not self._open:
+                self._changed.set()
+
+    def _on_delivery(self, slot: Slot, outcome: Lease | Exception) -> None:
+        if self._idle.pop(slot, self) is self:  # Another slot's error has stopped the worker.
+            return
+        if isinstance(outcome, Exception):
+            self.error = self.error or outcome
+            self.stop()
+        else:
+            self._open[outcome] = None
+            self._delivery_count += 1
+            outcome.on_done.append(self._on_done)
+            slot.job = Job(outcome, self.options.coder, self.consumer.guard)
+        slot.wake()
+
+    def _on_done(self, lease: Lease) -> None:
+        del self._open[lease]
+        if lease.loss_reason:
+            log.warning("%s", lease.lost_error())
+        elif lease.error is not None and lease.ending is not None and lease.ending.action == "ack":
+            log.warning("%s; the job may run again", lease.error)
+        if not self._open:
+            self._changed.set()
+
+
+class Slot:
+    """Runs one job of *worker* at a time. *wake* is called in the node's event loop, once for each ``advance``.
+
+    Attributes:
+        job: the job to run after *wake*; None if the slot must end.
+    """
+
+    def __init__(self, worker: Worker, wake: Callable[[], object]) -> None:
+        self.job: Job[Any] | None = None
+        self.wake: Final = wake
+        self._worker = worker
+        self._ending: Settlement | None = None
+
+    # ------------------------------------------------------------------ in the node's event loop
+
+    def advance(self) -> None:
+        """End the previous job, and ask for the next one."""
+        self.end_job()
+        self._worker._add_idle(self)
+
+    def end_job(self) -> None:
+        """End the current job, if any, as ``finish`` has decided. Without that call, release it."""
+        job, ending, self.job, self._ending = self.job, self._ending, None, None
+        if job is not None and ending is not None:
+            job._lease.end(ending)
+        elif job is not None:
+            job._lease.release()
+
+    def deliver(self, outcome: Lease | Exception) -> None:
+        """See ``Taker``."""
+        self._worker._on_delivery(self, outcome)
+
+    # ------------------------------------------------------------------ in the slot's task or thread
+
+    def start(self, job: Job[Any], on_loss: Callable[[], object]) -> bool:
+        """Return whether to call the function for *job*. If so, *on_loss* is called if the lease is lost."""
+        stop = self._worker.stop_event
+        if not job._lease.is_held or (stop is not None and stop.is_set()):
+            return False
+        job._lease.watch(on_loss)
+        return True
+
+    def finish(self, job: Job[Any], error: Exception | None) -> None:
+        """Record that the function has returned, or raised *error*."""
+        lease = job._lease
+        lease.watch(None)
+        if lease.ending is None:
+            self._ending = ending_after(lease, error)
+        if error is not None and not lease.loss_reason:
+            log.error("%s failed in attempt %d of %d", lease, job.attempt, job.tries, exc_info=error)
+
+
+def _check_function(function: object, *, is_async: bool) -> None:
+    if not callable(function):
+        raise InvalidRequest(f"work expected a function, got {type(function).__name__}")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise InvalidRequest("work does not run generator functions: use return instead of yield")
+    if not is_async and inspect.iscoroutinefunction(function):
+        raise InvalidRequest("huton.sync does not run async functions: pass a plain function, or use huton.aio")
+    with suppress(ValueError):  # Some built-in functions have no signature.
+        try:
+            inspect.signature(function, follow_wrapped=False).bind(None)
+        except TypeError as error:
+            raise InvalidRequest(f"work calls the function with one argument, the job: {error}") from None
+
+
+def _check_stop(stop: object, *, is_async: bool) -> None:
+    wait = getattr(stop, "wait", None)
+    is_event = callable(wait) and callable(getattr(stop, "is_set", None))
+    if stop is not None and not (is_event and inspect.iscoroutinefunction(wait) == is_async):
+        expected = "an Event of the running async library" if is_async else "a threading.Event"
+        raise InvalidRequest(f"stop is {describe_value(stop)} from {type(stop).__module__}: expected {expected}")
+
+
+# ---------------------------------------------------------------------- trio
+
+
+async def work_on_trio(worker: Worker, function: Callable[[Job[Any]], object]) -> None:
+    """Run the slots of *worker* in trio tasks until it has stopped."""
+    await worker.start()
+    try:
+        async with trio.open_nursery() as nursery:
+            for _ in range(worker.concurrency):
+                nursery.start_soon(_run_slot, worker, function)
+            if worker.stop_event is not None:
+                nursery.start_soon(_stop_when_set, worker, worker.stop_event)
+            await worker.wait()
+            nursery.cancel_scope.cancel()
+    finally:
+        if worker.consumer.guard.is_open:
+            worker.abort()
+            with trio.CancelScope(shield=True):
+                await worker.wait()
+    if worker.error is not None:
+        raise worker.error
+
+
+async def _stop_when_set(worker: Worker, stop: Any) -> None:  # Any: its ``wait`` is async
+    await stop.wait()
+    worker.stop()
+
+
+async def _run_slot(worker: Worker, function: Callable[[Job[Any]], object]) -> None:
+    wakeup = Wakeup()
+    slot = Slot(worker, wakeup.set)
+    try:
+        while True:
+            slot.advance()
+            await wakeup.wait()
+            if (job := slot.job) is None:
+                return
+            scope = trio.CancelScope()
+            if not slot.start(job, scope.cancel):
+                continue
+            try:
+                with scope:
+                    result = function(job)
+                    if isinstance(result, Awaitable):
+                        result = await result
+                    if worker.check_result(result):
+                        slot.finish(job, None)
+            except Exception as error:
+                slot.finish(job, error)
+    finally:
+        slot.end_job()
