@@ -2532,6 +2532,11 @@ class Job(Generic[V]):
         return self._inner.attempt
 
     @property
+    def tries(self) -> int:
+        """The number of failed tries after which the job is dead."""
+        return self._inner.tries
+
+    @property
     def priority(self) -> int:
         """The priority that was passed to ``put``."""
         return self._inner.priority

@@ -59,7 +59,7 @@ FROM_ANY_THREAD: Final = (
 )
 """The trio methods that are safe to call from any thread. All other methods are run in the node's event loop."""
 
-TRIO_ONLY_METHODS: Final = ("end", "state", "tries")
+TRIO_ONLY_METHODS: Final = ("end", "state", "Node.tries")
 """The methods that the generated modules omit: low-level access to views, and the retry policy of transactions."""
 
 HEADERS: Final = {
@@ -363,7 +363,9 @@ class Facade:
         )
         plain = None
         for method in class_def.body[1:]:
-            if not isinstance(method, (ast.FunctionDef, ast.AsyncFunctionDef)) or method.name in TRIO_ONLY_METHODS:
+            if not isinstance(method, (ast.FunctionDef, ast.AsyncFunctionDef)):
+                continue
+            if method.name in TRIO_ONLY_METHODS or f"{class_def.name}.{method.name}" in TRIO_ONLY_METHODS:
                 continue
             if method.name.startswith("_") and f"{class_def.name}.{method.name}" not in bodies:
                 continue
