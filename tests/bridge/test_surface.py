@@ -103,7 +103,8 @@ def definitions(source: str) -> list[str]:
 
 
 def public(exported: type) -> list[str]:
-    return sorted(name for name in dir(exported) if not name.startswith("_") and name not in TRIO_ONLY_METHODS)
+    omitted = [name.removeprefix(f"{exported.__name__}.") for name in TRIO_ONLY_METHODS]
+    return sorted(name for name in dir(exported) if not name.startswith("_") and name not in omitted)
 
 
 def returned(function: Any) -> Any:

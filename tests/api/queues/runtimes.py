@@ -68,6 +68,8 @@ def unwrap(value):
 
 
 class Runtime:
+    """What a scenario needs from its runtime, besides huton."""
+
     can_cancel = True
 
     async def until(self, condition):
@@ -85,6 +87,8 @@ class Runtime:
 
 
 class Trio(Runtime):
+    """Runs scenarios in trio tasks."""
+
     module = huton
     Event = trio.Event
 
@@ -118,6 +122,8 @@ class Trio(Runtime):
 
 
 class Asyncio(Trio):
+    """Runs scenarios in asyncio tasks."""
+
     module = huton.aio
     Event = asyncio.Event
 
@@ -143,12 +149,14 @@ class Asyncio(Trio):
 
 
 class Threads(Runtime):
+    """Runs scenarios in threads."""
+
     module = huton.sync
     can_cancel = False
     Event = threading.Event
 
     async def sleep(self, seconds):
-        time.sleep(seconds)
+        time.sleep(seconds)  # noqa: ASYNC251  # there is no event loop
 
     async def gather(self, *functions):
         with ThreadPoolExecutor(len(functions)) as pool:

@@ -72,6 +72,8 @@ async def has_states(queue, **expected):
 
 @dataclass
 class Mail:
+    """The value of a job."""
+
     to: str
 
 
