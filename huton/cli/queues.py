@@ -61,7 +61,7 @@ until it is purged. 'oldest' is how long the longest-waiting ready job has been 
 @client_options
 def list_(client: NodeClient, as_json: bool) -> None:
     """List the queues with their numbers of ready, delayed, leased and dead jobs."""
-    rows = [("queue", *STATES, "oldest", "finished")]
+    rows: list[tuple[str, ...]] = [("queue", *STATES, "oldest", "finished")]
     for queue in client.queues():
         if as_json:
             print_json(queue)

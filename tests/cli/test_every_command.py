@@ -9,7 +9,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +21,6 @@ import huton.cli.watch
 from huton.cli import main
 from huton.errors import MemberRemoved
 from tests.rpc.test_shared import wait_for
-from tests.support.jobs import add_dead_jobs
 
 pytestmark = pytest.mark.real_time
 
@@ -154,7 +152,9 @@ def test_every_command(kind: str, option: str, as_json: bool, tmp_path: Path, mo
             config = huton.Config(name=name, data_dir=tmp_path / name, bind="127.0.0.1:0", join=join, learner=True)
             names[name] = str(stack.enter_context(huton.sync.open_node(config)).address)
         assert node.lock("nightly").acquire()
-        huton.sync.call(node._loop, None, partial(add_dead_jobs, node._inner, b"mail", [b"hello"] * 3, "bounced"))
+        mail = node.queue("mail")
+        for _ in mail.put_many([b"hello"] * 3):
+            mail.take().fail("bounced")
         connection = [option, http if option == "--address" else str(tmp_path / "a")]
 
         for line, text, fields in STEPS:
