@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from math import inf
 from typing import Final
 
 from huton.api.backend import WriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
-from huton.errors import Overloaded, RemoteError
+from huton.errors import Overloaded, RemoteError, StorageFull
 from huton.kv.commands import (
     TTL_NS_MAX,
     Expire,
@@ -155,27 +156,31 @@ def _incremented_value(operation_result: object) -> int:
 # ------------------------------------------------------------------- sliding windows
 #
 # Two keys hold the counts of the previous and the current window. A window's key lives for two window lengths. Once the
-# current key is one window old, it counts as the previous window, and the next accepted hit moves it to the other key.
+# current key is one window old, it counts as the previous window, and the next call moves it to the other key. In a
+# cluster without Lua, only an accepted hit moves it.
 
-_ACQUIRE_SLIDING_WINDOW: Final = b"""
-local limit, window, hits = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
-local stored, left = redis.call('GET', KEYS[2]) or 0, redis.call('PTTL', KEYS[2])
-local has_ended = left > 0 and left < window
-local previous, overlap, current = stored, left, 0
-if not has_ended then
-  previous, overlap, current = redis.call('GET', KEYS[1]) or 0, math.max(redis.call('PTTL', KEYS[1]), 0), stored
+_SHIFT_WINDOWS: Final = b"""
+local window, left = tonumber(ARGV[1]), redis.call('PTTL', KEYS[2])
+if left > 0 and left < window then
+  redis.call('RENAME', KEYS[2], KEYS[1])
+  redis.call('SET', KEYS[2], 0, 'PX', left + window)
 end
-if math.floor(previous * overlap / window) + current + hits > limit then return false end
-if has_ended then
-  redis.call('SET', KEYS[1], stored, 'PX', left)
-  redis.call('SET', KEYS[2], hits, 'PX', left + window)
-elseif left == -2 then
+"""
+
+_ACQUIRE_SLIDING_WINDOW: Final = (
+    _SHIFT_WINDOWS
+    + b"""
+local limit, hits = tonumber(ARGV[2]), tonumber(ARGV[3])
+local previous, overlap = redis.call('GET', KEYS[1]) or 0, math.max(redis.call('PTTL', KEYS[1]), 0)
+if math.floor(previous * overlap / window) + (redis.call('GET', KEYS[2]) or 0) + hits > limit then return false end
+if left == -2 then
   redis.call('SET', KEYS[2], hits, 'PX', 2 * window)
 else
   redis.call('INCRBY', KEYS[2], hits)
 end
 return 1
 """
+)
 """``acquire_sliding_window`` as one log command, which needs no retries when many clients share the key."""
 
 
@@ -187,8 +192,10 @@ async def acquire_sliding_window(session: RedisSession, keys: Sequence[bytes], a
         parse_integer(arguments[2]),
     )
     previous_key, current_key = map(check_key, keys)
+    if hits > limit:
+        return None
     if session.backend.data_version >= SCRIPTS_SINCE:
-        numbers = [b"%d" % number for number in (limit, window_ns // MILLISECOND_NS, hits)]
+        numbers = [b"%d" % number for number in (window_ns // MILLISECOND_NS, limit, hits)]
         return await evaluate_script(session, [b"EVAL", _ACQUIRE_SLIDING_WINDOW, b"2", *keys, *numbers])
     for _ in range(ATTEMPTS_MAX):
         windows = await _read_windows(session, keys)
@@ -218,8 +225,16 @@ async def get_sliding_window(session: RedisSession, keys: Sequence[bytes], argum
 
     The reply is ``[previous count, previous TTL, current count, current TTL]``, with the TTLs in milliseconds.
     """
+    stored, window_ns = await _read_windows(session, keys), _parse_ttl(session, arguments[0], SECOND_NS)
+    windows = _shift_windows(stored, window_ns)
+    if windows is not stored and session.backend.data_version >= SCRIPTS_SINCE:
+        # The stored shift decides when the next window starts. The reply does not depend on it.
+        with suppress(StorageFull):
+            await evaluate_script(
+                session, [b"EVAL", _SHIFT_WINDOWS, b"2", *keys, b"%d" % (window_ns // MILLISECOND_NS)]
+            )
     reply: list[Reply] = []
-    for window in _shift_windows(await _read_windows(session, keys), _parse_ttl(session, arguments[0], SECOND_NS)):
+    for window in windows:
         left = -2 if window.value is None else -1 if window.ttl is None else window.ttl // MILLISECOND_NS
         reply += [window.value, left]
     return reply

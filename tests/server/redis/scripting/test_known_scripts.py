@@ -200,7 +200,7 @@ async def test_non_positive_lock_ttl_follows_the_redis_py_version(tmp_path: Path
 
 
 async def test_sliding_window_rate_limit(tmp_path: Path) -> None:
-    """The previous window's weight decays, and the next accepted hit shifts the windows."""
+    """The previous window's weight decays, and the next call shifts the windows."""
     take, inspect = "e8ac2a60cb040b0dbb56815a1e9c6fd032ce62e7", "e7a0a27d4101baabb124af209bb0245197a359a1"
     async with open_servers(tmp_path) as servers:
 
@@ -215,9 +215,11 @@ async def test_sliding_window_rate_limit(tmp_path: Path) -> None:
                 client.expire("now", 50)
                 before, left, now, more = reported()
                 assert (before, now, round(left / 1000), round(more / 1000)) == (b"6", b"0", 50, 150)
-                assert client.exists("before") == 0
+                assert client.mget("before", "now") == [b"6", b"0"]
                 assert (hit(5), hit(3), client.mget("before", "now")) == (None, 1, [b"6", b"3"])
                 assert (client.ttl("before"), client.ttl("now")) == (50, 150)
+                client.expire("now", 50)
+                assert (hit(6), client.mget("before", "now")) == (None, [b"3", b"0"])
                 client.delete("before", "now")
                 threads = [Thread(target=hit, args=(1,)) for _ in range(12)]
                 for thread in threads:
