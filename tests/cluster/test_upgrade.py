@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import shutil
 import signal
 import socket
@@ -15,6 +16,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import redis
 
 import huton.sync
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
@@ -247,3 +249,43 @@ def exchange(children: list[AgentProcess]) -> None:
         child.client.set("mixed", child.name.encode(), str(child.pid).encode())
         for other in children:
             assert other.client.get("mixed", child.name.encode()) == str(child.pid).encode()
+
+
+@pytest.mark.slow
+def test_scripts_of_the_last_release_work_until_the_upgrade_brings_lua(tmp_path: Path) -> None:
+    """Both versions give the same replies to the built-in scripts. Other scripts get an error that names the cause."""
+    new, old = children = make_agents(["new", "old"], tmp_path)
+    old.command = installed("d02a733", tmp_path / "released")
+    table = (tmp_path / "released/huton/redis/scripts.py").read_text()
+    scripts = re.findall(r'"([0-9a-f]{40})": \((\d), (\d),', table)
+    assert len(scripts) == 19
+    to_new, to_old = (redis.Redis(child.resp.host, child.resp.port, db) for db, child in enumerate(children))
+    with stop_on_exit(children), to_new, to_old:
+        for child in children:
+            child.start()
+        for child in children:
+            child.wait_ready(TIMEOUT_S)
+        assert wait_for(lambda: data_version(new) == data_version(old) == 7, TIMEOUT_S)
+        for name, key_count, argument_count in scripts:
+            outcomes = []
+            for client in (to_old, to_new):
+                client.delete("a", "b")
+                client.set("a", 600, ex=1_000)
+                arguments = ("a", "b")[: int(key_count)] + (600, 600_000, 1)[: int(argument_count)]
+                reply = client.evalsha(name, int(key_count), *arguments)
+                # In a list, the second item is a remaining TTL.
+                outcomes.append((reply[::2] if isinstance(reply, list) else reply, client.mget("a", "b")))
+            assert outcomes[0] == outcomes[1], name
+
+        unknown = to_new.register_script("return redis.call('INCR', 'count')")
+        for run in (unknown, lambda: to_new.eval(unknown.script, 0), to_new.pipeline().eval(unknown.script, 0).execute):
+            with pytest.raises(redis.ResponseError, match=r"older version of huton without .*: upgrade it first"):
+                run()
+
+        old.stop()
+        old.command = new.command
+        old.start()
+        old.wait_ready(TIMEOUT_S)
+        assert wait_for(lambda: data_version(new) == DATA_VERSION, TIMEOUT_S)
+        assert to_new.set("count", 1)  # After this write, the node has also applied the upgrade.
+        assert unknown() == 2
