@@ -9,17 +9,15 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from statistics import median
 from typing import Final
 
 import attrs
 import click
 
-from huton.bench.clusters import cpu_seconds, redis_server
 from huton.cli.agent_process import wait_for
-from huton.config import parse_address
 from tests.queues.applications import LIBRARIES, Application
 from tests.queues.brokers import Broker, Place, open_huton, open_sentinel
+from tests.queues.speed import TABLE_HEAD, compare, open_setups
 
 TIMEOUT_S: Final = 600.0
 """How long the applications may take to make the expected progress, in seconds."""
@@ -130,50 +128,18 @@ def _wait_until_idle(applications: Sequence[Application], idle_timeout: float) -
 @main.command()
 @click.option("--jobs", default=200, type=click.IntRange(min=1), help="Jobs in each round.")
 @click.option("--rounds", default=5, type=click.IntRange(min=1))
+@click.option(
+    "--compiled", metavar="PYTHON", help="Also measure the compiled wheel of this interpreter."
+)
 @keep_option
 @click.argument("libraries", nargs=-1, type=click.Choice(LIBRARIES))
-def speed(jobs: int, rounds: int, keep: Path | None, libraries: Sequence[str]) -> None:
-    """Compare the jobs per second of LIBRARIES (default: Celery and RQ) on three agents and on one Redis."""
-    with (
-        _directory(keep) as directory,
-        open_huton(directory, with_proxies=False) as huton,
-        redis_server(directory) as redis,
-    ):
-        redis_port = parse_address(redis.endpoints[0]).port
-        redis_pids, huton_pids = [redis.servers[0].pid], [agent.pid for agent in huton.agents.values()]
-        click.echo("| library | broker | jobs/s | ratio to Redis (range) | broker CPU per job |\n|---|---|---|---|---|")
+def speed(jobs: int, rounds: int, compiled: str | None, keep: Path | None, libraries: Sequence[str]) -> None:
+    """Compare the jobs per second of LIBRARIES (default: Celery and RQ) on one Redis, one agent and three agents."""
+    with _directory(keep) as directory, open_setups(directory, compiled) as setups:
+        click.echo(TABLE_HEAD)
         for library in libraries or ("celery", "rq"):
-            results: dict[str, list[tuple[float, float]]] = {"Redis": [], "huton, leader": [], "huton, follower": []}
-            with (
-                _warmed_up(library, directory / f"{library}-redis", redis_port) as on_redis,
-                _warmed_up(library, directory / f"{library}-huton", huton.port("workers")) as on_huton,
-            ):
-                for _ in range(rounds):
-                    results["Redis"].append(_measure(on_redis, jobs, redis_pids))
-                    huton.prepare("workers")
-                    results["huton, leader"].append(_measure(on_huton, jobs, huton_pids))
-                    huton.prepare("other")
-                    results["huton, follower"].append(_measure(on_huton, jobs, huton_pids))
-            for name, measured in results.items():
-                rates, costs = zip(*measured, strict=True)
-                ratios = [rate / reference for rate, (reference, _) in zip(rates, results["Redis"], strict=True)]
-                ratio = f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-                click.echo(f"| {library} | {name} | {median(rates):.0f} | {ratio} | {1000 * median(costs):.1f} ms |")
-
-
-@contextmanager
-def _warmed_up(library: str, directory: Path, port: int) -> Iterator[Application]:
-    with Application(library, directory, producer_port=port, worker_port=port) as application:
-        _measure(application, 10, ())
-        yield application
-
-
-def _measure(application: Application, jobs: int, pids: Sequence[int]) -> tuple[float, float]:
-    """Enqueue and finish *jobs* jobs. Return the jobs per second, and the CPU seconds per job of the *pids*."""
-    started, cpu_before = time.monotonic(), sum(map(cpu_seconds, pids))
-    application.enqueue(jobs)
-    _wait_for_all([application], Application.is_done)
-    return jobs / (time.monotonic() - started), (sum(map(cpu_seconds, pids)) - cpu_before) / jobs
+            for row in compare(library, setups, directory, jobs=jobs, rounds=rounds):
+                click.echo(row)
 
 
 @contextmanager

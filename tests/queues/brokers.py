@@ -83,9 +83,15 @@ class HutonBroker:
 
 
 @contextmanager
-def open_huton(directory: Path, *, with_proxies: bool) -> Iterator[HutonBroker]:
-    """Start three agents. ``cut_off`` needs *with_proxies*, which routes their traffic through this process."""
-    agents, links = make_agents(PLACES, directory), Links()
+def open_huton(
+    directory: Path, *, with_proxies: bool, places: Sequence[Place] = PLACES, command: Sequence[str] = ()
+) -> Iterator[HutonBroker]:
+    """Start an agent at each of *places*, with another *command* if one is given.
+
+    ``cut_off`` needs *with_proxies*, which routes the agents' traffic through this process.
+    """
+    directory.mkdir(exist_ok=True)
+    agents, links = make_agents(places, directory), Links()
     with ExitStack() as stack:
         stack.callback(links.close)
         stack.enter_context(stop_on_exit(agents))
@@ -96,10 +102,10 @@ def open_huton(directory: Path, *, with_proxies: bool) -> Iterator[HutonBroker]:
                 proxy = _free_address_except([agent.peer for agent in agents])
                 links.open(agent.name, proxy, agent.peer)
                 variables.append(f"HUTON_ADVERTISE={proxy}")
-            agent.command = ("/usr/bin/env", *variables, *agent.command)
+            agent.command = ("/usr/bin/env", *variables, *(command or agent.command))
             agent.start()
-        broker = HutonBroker(dict(zip(PLACES, agents, strict=True)), links)
-        broker.prepare("other")
+        broker = HutonBroker(dict(zip(places, agents, strict=True)), links)
+        broker.prepare(places[-1])
         yield broker
 
 
