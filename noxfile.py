@@ -434,6 +434,13 @@ def lua(session: nox.Session) -> None:
     session.run("python", "-m", "tests.lua.oracle", *session.posargs)
 
 
+@nox.session(name="library-scripts")
+def library_scripts(session: nox.Session) -> None:
+    """Compare all Lua scripts of task queues, locks and rate limiters with the Redis 7.2 of ``REDIS_SERVER``."""
+    session.install("-e", ".", *group("queues"), "channels-redis>=4.3", "limits>=5.8", "python-redis-lock>=4")
+    session.run("python", "-m", "tests.conformance.library_scripts", *session.posargs)
+
+
 @nox.session(name="redis-suite")
 def redis_suite(session: nox.Session) -> None:
     """Run Redis' own tests of collections and pub/sub. Pass a source tree of Redis 7.2, or set ``REDIS_SOURCE``."""
