@@ -128,9 +128,7 @@ def _wait_until_idle(applications: Sequence[Application], idle_timeout: float) -
 @main.command()
 @click.option("--jobs", default=200, type=click.IntRange(min=1), help="Jobs in each round.")
 @click.option("--rounds", default=5, type=click.IntRange(min=1))
-@click.option(
-    "--compiled", metavar="PYTHON", help="Also measure the compiled wheel of this interpreter."
-)
+@click.option("--compiled", metavar="PYTHON", help="Also measure the compiled wheel of this interpreter.")
 @keep_option
 @click.argument("libraries", nargs=-1, type=click.Choice(LIBRARIES))
 def speed(jobs: int, rounds: int, compiled: str | None, keep: Path | None, libraries: Sequence[str]) -> None:
