@@ -24,7 +24,7 @@ import click
 from coverage import Coverage
 
 from huton.sim.campaign import reduce_gc_frequency
-from huton.sim.mix import MIX, fresh_schedule, fresh_settings
+from huton.sim.mix import ROTATIONS, fresh_schedule, fresh_settings
 from huton.sim.runner import simulate
 
 ROOT: Final = Path(__file__).parents[1]
@@ -54,7 +54,7 @@ NOT_COUNTED: Final = (
 @click.option("--data", type=click.Path(dir_okay=False), help="Add to the measurement in this file, or create it.")
 def main(events: int, first: int, missing: tuple[str, ...], profile: str | None, data: str | None) -> None:
     """Simulate fresh runs, and print their branch coverage. Exits with 1 if a run fails."""
-    if profile is not None and not any(profile in rotation.profiles for rotation in MIX):
+    if profile is not None and not any(profile in rotation.profiles for rotation in ROTATIONS):
         raise click.BadParameter(f"the default mix has no profile {profile!r}", param_hint="--profile")
     files = {part: sorted(file for glob in globs for file in ROOT.glob(glob)) for part, globs in PARTS.items()}
     coverage = Coverage(

@@ -10,7 +10,6 @@ import builtins
 import sys
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cache
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -22,7 +21,7 @@ from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.mix import fresh_schedule
 from huton.sim.mutant_probes import TRIGGERED, probed_sources
 from huton.sim.mutants import Mutant, mutated_package, package_copy
-from huton.sim.mutation import run_in_copy
+from huton.sim.mutation import fails_without_mutant, run_in_copy
 from huton.sim.rng import KeyedRandom
 from huton.sim.runner import simulate
 
@@ -31,8 +30,8 @@ __all__ = ["BUDGET_EVENTS", "FreshResult", "run_fresh", "sample_mutants", "summa
 BUDGET_EVENTS: Final = 1_000_000
 """The number of simulator events after which no further run is started for a mutant."""
 
-FIRST_ROUND_FRACTION: Final = 0.03
-"""The part of the budget that is spent without probes. It is enough for most mutants."""
+FIRST_ROUND_FRACTION: Final = 0.005
+"""The part of the budget that is spent without probes. It is enough for the mutants that break most runs."""
 
 PROBED_MUTANTS_MIN: Final = 3
 """The number of remaining mutants from which probed runs of the real code cost less than they save."""
@@ -104,7 +103,7 @@ def _search(result: FreshResult, budget: int, unchanged: dict[int, int]) -> Fres
         while result.events < budget:
             runs = _ask_worker(directory, _Request(result.seed, budget - result.events, unchanged)).runs
             last, events = runs[-1], result.events + sum(run.events for run in runs)
-            if last.check is not None and not _fails_without_mutant(last.seed):
+            if last.check is not None and not fails_without_mutant(fresh_schedule(last.seed)):
                 return FreshResult(result.mutant, last.seed, events, last.check)
             result = FreshResult(result.mutant, last.seed + 1, events)
     return result
@@ -121,11 +120,6 @@ def _find_unchanged_runs(searches: Sequence[FreshResult], budget: int) -> dict[s
         for name in (search.mutant.name for search in searches)
         if name not in (*unprobed, *reply.triggered_by_imports)
     }
-
-
-@cache
-def _fails_without_mutant(seed: int) -> bool:
-    return simulate(fresh_schedule(seed)).failure is not None
 
 
 # ------------------------------------------------------------------ the worker process

@@ -11,7 +11,7 @@ from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND
 from huton.sim.schedule import Schedule
 
-__all__ = ["DEFAULT_PROFILES", "MIX", "fresh_schedule", "fresh_settings"]
+__all__ = ["DEFAULT_PROFILES", "MIX", "ROTATIONS", "fresh_schedule", "fresh_settings"]
 
 DEFAULT_PROFILES: Final = (
     *("contest", "locks", "swarm", "members", "flaky-net", "disk", "churn", "tiny-queues", "comebacks", "long-tails"),
@@ -44,8 +44,8 @@ def _short_runs(tier: str, runs_by_profile: dict[str, int]) -> list[Rotation]:
 ROTATIONS: Final = (
     # Raft and storage: 2,000 events per run. Their bugs need rare timing, and therefore many runs.
     *_short_runs("core", {
-        "elections": 40, "reconfigurations": 38, "full-disks": 26, "versions": 24, "catch-ups": 20, "moments": 18,
-        "restarts": 14, "tails": 12, "recoveries": 7, "members": 3,
+        "elections": 40, "reconfigurations": 38, "full-disks": 26, "versions": 20, "catch-ups": 20, "moments": 18,
+        "restarts": 14, "tails": 12, "recoveries": 7, "mixed-elections": 7, "members": 3,
     }),
     # The API: 6,000 events per run. Most of its bugs show in the first few runs that use the feature.
     *_short_runs("core", {

@@ -14,8 +14,8 @@ Each mutant is a TOML file in ``tests/mutants`` of a checkout::
 
 ``in`` is the qualified name of a function or class, or empty for the whole module, and ``old`` must occur exactly once
 in it. An edit has no line numbers and no context, so it survives changes to the code around it. The optional keys are
-``tier`` (``"wire"`` for bugs in connections), ``kept_run`` (the saved run to try first), ``source`` (where another
-project had this bug) and ``note``.
+``tier`` (``"wire"`` for bugs in connections), ``kept_run`` (the saved run to try first), ``profile`` (the profile
+of the default mix whose workload reaches the bug), ``source`` (where another project had this bug) and ``note``.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ from typing import Final, Literal
 
 import attrs
 import msgspec
+
+from huton.sim.mix import ROTATIONS
 
 __all__ = [
     "PACKAGE_DIR",
@@ -95,6 +97,7 @@ class _MutantFile(msgspec.Struct, forbid_unknown_fields=True):
     edit: tuple[MutantEdit, ...]
     tier: Literal["core", "wire"] = "core"
     kept_run: str = ""
+    profile: str = ""
     source: str = ""
     note: str = ""
 
@@ -108,6 +111,7 @@ class Mutant:
         checks: the checks that should catch the bug; one is enough.
         tier: the simulator tier ("core" or "wire") in which the bug has an effect.
         saved_run: the name of a saved run that triggers the bug, or "".
+        profile: the profile of the default mix whose workload reaches the bug, or "".
     """
 
     name: str
@@ -117,6 +121,7 @@ class Mutant:
     edits: tuple[MutantEdit, ...]
     tier: str = "core"
     saved_run: str = ""
+    profile: str = ""
 
 
 def find_mutants(names: Sequence[str] = ()) -> list[Mutant]:
@@ -143,7 +148,9 @@ def read_mutant(path: Path) -> Mutant:
         file = msgspec.convert(tomllib.loads(path.read_text(encoding="utf-8")), _MutantFile)
     except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
         raise ValueError(f"{path}: {error}") from error
-    return Mutant(path.stem, path, file.about, file.caught_by, file.edit, file.tier, file.kept_run)
+    if file.profile and not any(file.profile in rotation.profiles for rotation in ROTATIONS):
+        raise ValueError(f"{path}: the default mix has no profile {file.profile!r}")
+    return Mutant(path.stem, path, file.about, file.caught_by, file.edit, file.tier, file.kept_run, file.profile)
 
 
 def mutated_sources(mutant: Mutant) -> dict[Path, str]:

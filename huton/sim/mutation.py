@@ -10,10 +10,10 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
-from itertools import chain, count, islice
+from itertools import count, islice
 from pathlib import Path
 from resource import RUSAGE_SELF, getrusage
 from statistics import median
@@ -35,6 +35,7 @@ __all__ = [
     "MutationResults",
     "cpu_seconds",
     "failing_schedule",
+    "fails_without_mutant",
     "mutant_runner",
     "run_in_copy",
     "run_mutants",
@@ -52,8 +53,8 @@ CONFIG_BY_TIER: Final = {
 The runs are short, because many short runs hit rare race conditions more often than a few long runs do.
 """
 
-MIX_RUNS_PER_ROUND: Final = 2
-"""How many runs of the default mix, which are mostly short, follow each pair of a generated and a saved run."""
+MIX_RUNS_PER_ROUND: Final = 8
+"""How many runs of the default mix, which are mostly short, precede each pair of a saved and a long run."""
 
 SAVED_SCHEDULES_DIR: Final = PACKAGE_DIR.parent / "sim" / "schedules"
 
@@ -150,22 +151,17 @@ def failing_schedule(result: MutantResult) -> Schedule:
 
 def _run_mutant(mutant: Mutant, saved: Sequence[Path], first_seed: int, budget_s: int) -> MutantResult:
     saved = sorted(saved, key=lambda file: file.name != mutant.saved_run)
+    false_alarms: list[str] = []
     with mutated_package(mutant) as directory:
         while True:
-            result = _run_in_subprocess(mutant, directory, saved, first_seed, budget_s)
-            caught_by = next((file for file in saved if result.run.startswith(file.name)), None)
-            # If a saved run also fails on the unmodified code, its failure does not count as catching the mutant.
-            if result.check is None or caught_by is None or not _fails_without_mutant(caught_by):
+            arguments = (str(mutant.path), str(first_seed), str(budget_s), *map(str, saved))
+            output = run_in_copy(directory, "-m", "huton.sim.mutation", *arguments, stdin=json.dumps(false_alarms))
+            result = MutantResult(mutant, **json.loads(output))
+            if result.check is None or not fails_without_mutant(failing_schedule(result)):
                 return result
-            saved = [file for file in saved if file != caught_by]
-
-
-def _run_in_subprocess(
-    mutant: Mutant, directory: Path, saved: Sequence[Path], first_seed: int, budget_s: int
-) -> MutantResult:
-    """Run the simulator from the mutated package in *directory*, and return the result."""
-    arguments = (str(mutant.path), str(first_seed), str(budget_s), *map(str, saved))
-    return MutantResult(mutant, **json.loads(run_in_copy(directory, "-m", "huton.sim.mutation", *arguments)))
+            false_alarms.append(result.run)
+            if result.run.partition(" ")[0].endswith(".jsonl"):
+                saved = [file for file in saved if not result.run.startswith(file.name)]
 
 
 def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
@@ -192,9 +188,9 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
 
 
 @cache
-def _fails_without_mutant(file: Path) -> bool:
-    """Return whether the saved run in *file* fails on the unmodified code."""
-    return simulate(read_schedule(read_text(file))).failure is not None
+def fails_without_mutant(schedule: Schedule) -> bool:
+    """Return whether *schedule* fails on the unmodified code. Such a failure does not count as catching a mutant."""
+    return simulate(schedule).failure is not None
 
 
 def cpu_seconds() -> float:
@@ -203,35 +199,48 @@ def cpu_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def _iter_schedules(saved: Sequence[Path], tier: str, first_seed: int) -> Iterator[tuple[str, Schedule]]:
+def _iter_schedules(saved: Sequence[Path], mutant: Mutant, first_seed: int) -> Iterator[tuple[str, Schedule]]:
     """Yield (name, schedule) pairs forever. A schedule holds the options and faults of one run.
 
-    Newly generated schedules alternate with the *saved* ones. Each saved schedule is used once unchanged, and is then
-    repeated with new seeds.
+    The mutant's own saved run comes first. Generated schedules then alternate with the other *saved* ones.
     """
-    schedules = [(file.name, read_schedule(read_text(file))) for file in saved]
-    replays = chain(
-        schedules,
-        (
-            (f"{name} with seed {seed}", attrs.evolve(schedule, seed=seed))
-            for seed in count(first_seed)
-            for name, schedule in schedules
-        ),
-    )
-    mix_seeds = (seed for seed in count(first_seed) if fresh_settings(seed)[1] == tier)
+    replays = _iter_replays(saved, first_seed)
+    if mutant.saved_run:
+        yield from islice(replays, 1)
+    mix_seeds = (seed for seed in count(first_seed) if _suits(mutant, seed))
     for seed in count(first_seed):
-        yield f"seed {seed}", CONFIG_BY_TIER[tier].schedule(seed)
-        if schedules:
-            yield next(replays)
         for mix_seed in islice(mix_seeds, MIX_RUNS_PER_ROUND):
             yield f"mix seed {mix_seed}", fresh_schedule(mix_seed)
+        yield from islice(replays, 1)
+        yield f"seed {seed}", CONFIG_BY_TIER[mutant.tier].schedule(seed)
 
 
-def _search_seeds(saved: Sequence[Path], mutant: Mutant, first_seed: int, budget_s: float) -> dict[str, object]:
-    """Run simulations until a check that should catch *mutant* fails, or until the CPU budget is spent."""
+def _suits(mutant: Mutant, mix_seed: int) -> bool:
+    """Return whether the run of *mix_seed* has the mutant's profile, or its tier if the mutant names no profile."""
+    profile, tier, _ = fresh_settings(mix_seed)
+    return profile == mutant.profile if mutant.profile else tier == mutant.tier
+
+
+def _iter_replays(saved: Sequence[Path], first_seed: int) -> Iterator[tuple[str, Schedule]]:
+    """Yield each *saved* schedule once unchanged, and then repeat all of them with new seeds."""
+    for file in saved:
+        yield file.name, read_schedule(read_text(file))
+    for seed in count(first_seed) if saved else ():
+        for file in saved:
+            yield f"{file.name} with seed {seed}", attrs.evolve(read_schedule(read_text(file)), seed=seed)
+
+
+def _search_seeds(
+    saved: Sequence[Path], mutant: Mutant, first_seed: int, budget_s: float, false_alarms: Container[str]
+) -> dict[str, object]:
+    """Run simulations until a check that should catch *mutant* fails, or until the CPU budget is spent.
+
+    The runs named in *false_alarms* are skipped.
+    """
     start_s = cpu_seconds()
     result: dict[str, object] = {}
-    for number, (name, schedule) in enumerate(_iter_schedules(saved, mutant.tier, first_seed), start=1):
+    runs = (run for run in _iter_schedules(saved, mutant, first_seed) if run[0] not in false_alarms)
+    for number, (name, schedule) in enumerate(runs, start=1):
         check = simulate(schedule).check
         spent = cpu_seconds() - start_s
         if check is not None or result.get("check") is None:
@@ -244,7 +253,6 @@ def _search_seeds(saved: Sequence[Path], mutant: Mutant, first_seed: int, budget
 if __name__ == "__main__":
     reduce_gc_frequency()
     _, mutant_file, first_seed, seconds, *files = sys.argv
-    found = _search_seeds(
-        [Path(name) for name in files], read_mutant(Path(mutant_file)), int(first_seed), float(seconds)
-    )
+    saved_files, skipped = [Path(name) for name in files], json.load(sys.stdin)
+    found = _search_seeds(saved_files, read_mutant(Path(mutant_file)), int(first_seed), float(seconds), skipped)
     sys.stdout.write(json.dumps(found) + "\n")

@@ -100,6 +100,15 @@ def test_a_mutant_of_an_unknown_tier_is_refused(tmp_path: Path) -> None:
         read_mutant(path)
 
 
+def test_a_mutant_of_a_profile_outside_the_mix_is_refused(tmp_path: Path) -> None:
+    """Otherwise the search for a seed with that profile would never end."""
+    path = tmp_path / "X1.toml"
+    path.write_text('about = "Nothing is wrong."\ncaught_by = ["witness"]\nprofile = "calm"\nedit = []\n')
+
+    with pytest.raises(ValueError, match="no profile 'calm'"):
+        read_mutant(path)
+
+
 @pytest.mark.slow
 def test_a_mutant_that_survives_is_a_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A mutant without edits is reported as surviving, even if a saved run fails both with and without it."""
@@ -111,7 +120,8 @@ def test_a_mutant_that_survives_is_a_failure(tmp_path: Path, monkeypatch: pytest
     kept.mkdir()
     (kept / "hopeless.jsonl").write_text(write_schedule(hopeless))
     monkeypatch.setattr("huton.sim.mutation.SAVED_SCHEDULES_DIR", kept)
-    (tmp_path / "X1-nothing.toml").write_text('about = "Nothing is wrong."\ncaught_by = ["witness"]\nedit = []\n')
+    hints = f'caught_by = ["{simulate(hopeless).check}"]\nkept_run = "hopeless.jsonl"\n'
+    (tmp_path / "X1-nothing.toml").write_text(f'about = "Nothing is wrong."\n{hints}edit = []\n')
     monkeypatch.setattr("huton.sim.mutants.MUTANTS_DIR", tmp_path)
 
     result = CliRunner().invoke(main, ["mutants", "--jobs", "1", "--budget", "1"])
