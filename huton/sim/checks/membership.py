@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -313,11 +313,26 @@ class RemovalNoticeTimely(Check):
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         self._started_at: dict[str, int] = {}
+        self._converged_at: int | None = None
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
         self._started_at[member.name] = self.world.now
 
+    def pending_work(self) -> str:
+        # A notice needs a working cluster. The run first calls this method when the members have converged, which may
+        # be just before its end.
+        now = self.world.now
+        if self._converged_at is None:
+            self._converged_at = now
+        if now >= self._converged_at + REMOVAL_NOTICE_TIMEOUTS * self.world.options.election_timeout_ns:
+            return ""
+        return next(self._problems(), "")
+
     def on_run_end(self, history: Sequence[Operation]) -> None:
+        for problem in self._problems():
+            raise self.violation(problem)
+
+    def _problems(self) -> Iterator[str]:
         world, options = self.world, self.world.options
         if not self.run_state.configurations or world.quorum_lost:
             return
@@ -332,9 +347,7 @@ class RemovalNoticeTimely(Check):
             state = member.replica.raft.state
             healthy_at = max(self._started_at[name], world.healed_at + options.grace_ns // 2)
             if healthy_at < since and (state.log.last_index or state.config.was_admitted):
-                raise self.violation(
-                    f"{name} was removed, but has been up since {healthy_at / SECOND:.3f}s without being notified"
-                )
+                yield f"{name} was removed, but has been up since {healthy_at / SECOND:.3f}s without being notified"
 
 
 class ReplicatesOnlyToMembers(Check):

@@ -117,6 +117,7 @@ class TcpNetwork(SimNetwork):
     def heal_all(self) -> None:
         super().heal_all()
         self.streams.retransmit_all()
+        self.streams.retry_connects()
 
     def _update_thresholds(self) -> None:
         super()._update_thresholds()

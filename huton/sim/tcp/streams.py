@@ -29,7 +29,7 @@ USER_TIMEOUT_NS: Final = 3_000_000_000
 """A connection breaks if sent data stays unacknowledged for this long."""
 
 CONNECT_TIMEOUT_NS: Final = 3_000_000_000
-"""A connection attempt to an unreachable host fails after this long."""
+"""A connection attempt to an unreachable host fails after this long, unless all faults end first."""
 
 LATENCY_MIN_NS: Final = 50_000
 """Minimum one-way latency."""
@@ -141,6 +141,8 @@ class SimTcp:
         self._sockets: dict[str, list[SimSocket]] = {}
         self._crash_counts: dict[str, int] = {}
         self._connections = 0
+        # The connection attempts that a partition has dropped, by number: the host, and a function that tries again.
+        self._unanswered: dict[int, tuple[str, Callable[[], None]]] = {}
 
     # ------------------------------------------------------------------ making connections
 
@@ -160,7 +162,13 @@ class SimTcp:
         target = self._listeners.get(address)
         latency = self._draw_latency("connect", number)
         if target is not None and not (self._links.allows(host, target[0]) and self._links.allows(target[0], host)):
-            self._schedule(CONNECT_TIMEOUT_NS, lambda: on_failed(f"no answer from {address}"))
+            self._unanswered[number] = (host, partial(self.connect, host, address, on_connected, on_failed))
+
+            def time_out() -> None:
+                if self._unanswered.pop(number, None) is not None:
+                    on_failed(f"no answer from {address}")
+
+            self._schedule(CONNECT_TIMEOUT_NS, time_out)
             return
 
         def arrive() -> None:
@@ -311,6 +319,15 @@ class SimTcp:
                 self._schedule_retransmit(sock)
                 self._schedule_retransmit(_peer_of(sock))
 
+    def retry_connects(self) -> None:
+        """Repeat the unanswered connection attempts, as TCP retransmits a SYN. Call this when all faults end.
+
+        Otherwise, links would stay down for longer than the time that a short run allows for recovery.
+        """
+        unanswered, self._unanswered = self._unanswered, {}
+        for _, retry in unanswered.values():
+            retry()
+
     def _schedule_retransmit(self, sock: SimSocket) -> None:
         if sock.undelivered and not sock.retransmit_scheduled:
             sock.retransmit_scheduled = True
@@ -332,6 +349,7 @@ class SimTcp:
         """
         self._crash_counts[host] = self._crash_counts.get(host, 0) + 1
         self._listeners = {address: target for address, target in self._listeners.items() if target[0] != host}
+        self._unanswered = {number: attempt for number, attempt in self._unanswered.items() if attempt[0] != host}
         for sock in self._sockets.pop(host, []):
             sock.is_open = False
             if noticed:

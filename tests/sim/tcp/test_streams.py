@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from huton.sim.tcp.streams import USER_TIMEOUT_NS, WINDOW_BYTES, SimSocket
+from huton.sim.tcp.streams import CONNECT_TIMEOUT_NS, USER_TIMEOUT_NS, WINDOW_BYTES, SimSocket
 from tests.peers.world import SECOND, PeerWorld
 
 
@@ -74,6 +74,26 @@ def test_connection_times_out_if_the_receiver_stops_reading() -> None:
     world.run(2 * USER_TIMEOUT_NS / SECOND)
 
     assert (here.close_reason, there.close_reason) == ("timed out: peer is not reading", "connection reset")
+
+
+def test_unanswered_connection_attempts_are_repeated_on_request() -> None:
+    """Each attempt has one outcome, and that of a crashed process has none."""
+    world = PeerWorld(names="")
+    outcomes: list[object] = []
+    world.streams.listen("b", "b:1", lambda end: None)
+    for host in "acd":
+        world.cuts.add(frozenset((host, "b")))
+        world.streams.connect(host, "b:1", lambda end: outcomes.append(end.host), outcomes.append)
+    world.run(1)
+    world.streams.crash_host("c", noticed=True)
+    world.cuts = {frozenset("db")}
+
+    world.streams.retry_connects()
+    world.run(0.1)
+    assert outcomes == ["a"]
+
+    world.run(2 * CONNECT_TIMEOUT_NS / SECOND)
+    assert outcomes == ["a", "no answer from b:1"]
 
 
 def test_data_of_a_crashed_process_can_arrive_after_its_successors() -> None:
