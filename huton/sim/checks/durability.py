@@ -216,6 +216,11 @@ class ReadConfirmed(Check):
         if any(entry.kind is EntryKind.CONFIGURATION for entry in persist.entries):
             before = self.run_state.configuration_at(state, Index(persist.first_index - 1))
             self._previous_configurations.setdefault((member.name, state.current_term), []).append(before)
+            if isinstance(self.run_state.event, Timeout):
+                # A version upgrade cancels a promotion that began its round in the same step. A read may then have
+                # started a later round.
+                is_read = bool(state.read_rounds) and state.read_rounds[0].round == state.round
+                self._unawaited_rounds.add((member.name, state.current_term, state.round - is_read))
 
     def on_event(
         self, member: SimMember, state: RaftState, event: SnapshotSent | PeerRestarted | ChangeMembers | Timeout
