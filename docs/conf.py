@@ -15,7 +15,7 @@ from sphinx.application import Sphinx
 SECTIONS = {
     "Tutorials": "tutorial tutorial-cluster testing ../examples/README",
     "Store data": "buckets collections expiry caching memoize import-export",
-    "Coordinate processes": "transactions locks rate-limits watch pubsub",
+    "Coordinate processes": "transactions locks rate-limits watch periodic-jobs pubsub",
     "Use huton in your program": "project runtimes workers processes remote-clients django fastapi flask diskcache",
     "Use Redis clients": "redis-libraries task-queues celery rq dramatiq huey blocking-pops scripting",
     "Test your code": "testing-web-apps testing-elsewhere",

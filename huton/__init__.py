@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from huton.api.protocols import WatchesProtocol as WatchesProtocol
     from huton.api.protocols import WatchProtocol as WatchProtocol
     from huton.api.queues.job import Job as Job
+    from huton.api.queues.periodic import PeriodicJob as PeriodicJob
     from huton.api.queues.queue import Queue as Queue
     from huton.api.queues.status import JobStatus as JobStatus
     from huton.api.queues.transaction_queue import TransactionQueue as TransactionQueue
@@ -200,6 +201,7 @@ _HOMES = {
     "OutcomeUnknown": "huton.errors",
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
+    "PeriodicJob": "huton.api.queues.periodic",
     "PermissionDenied": "huton.errors",
     "Queue": "huton.api.queues.queue",
     "QueueCounts": "huton.kv.queues.reads",

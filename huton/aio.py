@@ -68,9 +68,11 @@ from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.open import make_client_config
 from huton.api.publishing import Patterns, encode_message
 from huton.api.queues import job as inner_job
+from huton.api.queues import periodic as inner_periodic
 from huton.api.queues import queue as inner_queue
 from huton.api.queues import transaction_queue as inner_transaction_queue
 from huton.api.queues.arguments import Backoff
+from huton.api.queues.slots import TimeZone
 from huton.api.queues.status import JobStatus
 from huton.api.queues.worker import StopEvent
 from huton.api.rate_limits import RateLimitResult
@@ -108,6 +110,7 @@ __all__ = [
     "Lock",
     "Mirror",
     "Node",
+    "PeriodicJob",
     "Queue",
     "RankingView",
     "SetView",
@@ -2429,6 +2432,54 @@ class Queue(Generic[V]):
         )
         await work_in_tasks(loop, worker, lambda job: function(Job(job, loop)))
 
+    def periodic(
+        self,
+        name: str | bytes,
+        value: V,
+        *,
+        every: Seconds | None = None,
+        cron: str | None = None,
+        timezone: TimeZone | None = None,
+        catch_up: int = 1,
+        priority: int = 0,
+        key: str | bytes | None = None,
+    ) -> PeriodicJob:
+        """Return a context manager that adds a job with *value* at each *slot* (due time) of a schedule.
+
+        Any number of processes may run the schedule *name*. The cluster enqueues each slot once.
+
+        Args:
+            name: identifies the schedule within this queue; 1 to 200 bytes.
+            value: the value of each job, as for ``put``.
+            every: an interval of at least 0.1 seconds. The slots are its multiples in Unix time.
+            cron: instead of *every*, a cron expression with five fields. Needs the extra ``cron``.
+            timezone: the time zone of *cron*, such as "Europe/Berlin". The default is UTC.
+            catch_up: how many of the most recent missed slots to enqueue after an outage, up to 1,000.
+            priority: the priority of each job.
+            key: skip a slot while an unfinished job has this key. By default, a job's key is *name*, "@" and its slot
+                in ISO 8601 format.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        try:
+            return PeriodicJob(
+                self._inner.periodic(
+                    name,
+                    value,
+                    every=every,
+                    cron=cron,
+                    timezone=timezone,
+                    catch_up=catch_up,
+                    priority=priority,
+                    key=key,
+                ),
+                self._loop,
+            )
+        except InvalidRequest as invalid:
+            invalid.__traceback__ = None
+            raise
+
     async def counts(self) -> QueueCounts:
         """Return the number of jobs in each state. This is a linearizable read."""
         return await call(self._loop, self._inner.counts)
@@ -2610,6 +2661,43 @@ class Job(Generic[V]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
         return await TaskJobBlock.exit_block(self._inner, error)
+
+
+class PeriodicJob:
+    """Enqueues a job for each slot of a schedule, for the duration of its block. Returned by ``Queue.periodic``.
+
+    Entering the block can raise ``NotUpgraded``, ``PermissionDenied`` or ``Closed``. Outages, and all later errors, are
+    logged to the logger ``huton.queues``, and the schedule tries again.
+    """
+
+    def __init__(self, inner: inner_periodic.PeriodicJob, loop: Loop) -> None:
+        self._inner: inner_periodic.PeriodicJob = inner
+        self._loop = loop
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+    async def reset(self) -> bool:
+        """Make the cluster forget the last slot that was enqueued, and return whether there was one.
+
+        Call this after a host whose clock was far ahead has enqueued a future slot, which blocks all earlier slots.
+        """
+        return await call(self._loop, self._inner.reset)
+
+    def close(self) -> None:
+        """Stop the schedule in this process, as leaving the block does. Enqueued jobs remain. Idempotent."""
+        with suppress(Closed, WrongProcess):
+            self._loop.run_sync(self._inner.close)
+
+    async def __aenter__(self) -> PeriodicJob:
+        await call(self._loop, enter_block, self._inner)
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
 
 
 class TransactionQueue(Generic[V]):

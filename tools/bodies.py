@@ -83,6 +83,8 @@ return None if job is None else Job(job, self._loop)
 worker, loop = self._inner._new_worker(ARGUMENTS, is_async={is_async}), pin_to_process(self._loop)
 {wait}{work}(loop, worker, lambda job: function(Job(job, loop)))
 """,
+        "Queue.periodic": "return PeriodicJob(self._inner.periodic(ARGUMENTS), self._loop)",
+        "PeriodicJob.__aenter__": f"{wait}call(self._loop, {no_timeout}enter_block, self._inner)\nreturn self",
         "Job.__aenter__": f"""
 guard, block = current_guard(self), {block}(self._inner, self._loop)
 try:
@@ -180,6 +182,12 @@ with suppress(Closed, WrongProcess):
 """,
     "Subscription.__aiter__": "return self",
     "Subscription.__aexit__": "self.close()\nreturn False",
+    "PeriodicJob.close": """
+with suppress(Closed, WrongProcess):
+    self._loop.run_sync(self._inner.close)
+""",
+    "PeriodicJob.__repr__": "return repr(self._inner)",
+    "PeriodicJob.__aexit__": "self.close()\nreturn False",
     "Mirror.__repr__": "return repr(self._inner)",
     "Mirror.__getitem__": "return self._inner[key]",
     "Mirror.__iter__": "return iter(self._inner)",

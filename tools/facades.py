@@ -38,6 +38,7 @@ CLASSES: Final = {
     "Subscription": "subscriptions",
     "Queue": "queues/queue",
     "Job": "queues/job",
+    "PeriodicJob": "queues/periodic",
     "TransactionQueue": "queues/transaction_queue",
 }
 """The trio classes that get a counterpart, and their modules in ``huton/api``."""
@@ -147,9 +148,11 @@ from huton.api.rate_limits import RateLimitResult
 from huton.base.declined import DECLINED
 from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.queues import job as inner_job
+from huton.api.queues import periodic as inner_periodic
 from huton.api.queues import queue as inner_queue
 from huton.api.queues import transaction_queue as inner_transaction_queue
 from huton.api.queues.arguments import Backoff
+from huton.api.queues.slots import TimeZone
 from huton.api.queues.status import JobStatus
 from huton.api.queues.worker import StopEvent
 from huton.kv.queues.reads import QueueCounts
@@ -195,6 +198,7 @@ __all__ = [
     "Lock",
     "Mirror",
     "Node",
+    "PeriodicJob",
     "Queue",
     "RankingView",
     "SetView",

@@ -13,6 +13,8 @@ from huton.api.interface import Backend, NodeBackend
 from huton.api.queues.arguments import QueueOptions, check_job_id, decode_name
 from huton.api.queues.consumer import Consumer
 from huton.api.queues.job import Job
+from huton.api.queues.periodic import PeriodicJob
+from huton.api.queues.slots import TimeZone, parse_slots
 from huton.api.queues.status import JobStatus, job_status
 from huton.api.queues.worker import StopEvent, Worker, work_on_trio
 from huton.base.text import quote_bytes
@@ -127,6 +129,39 @@ class Queue(Generic[V]):
         """
         worker = self._new_worker(function, concurrency=concurrency, stop=stop, grace=grace, burst=burst, is_async=True)
         await work_on_trio(worker, function)
+
+    def periodic(
+        self,
+        name: str | bytes,
+        value: V,
+        *,
+        every: Seconds | None = None,
+        cron: str | None = None,
+        timezone: TimeZone | None = None,
+        catch_up: int = 1,
+        priority: int = 0,
+        key: str | bytes | None = None,
+    ) -> PeriodicJob:
+        """Return a context manager that adds a job with *value* at each *slot* (due time) of a schedule.
+
+        Any number of processes may run the schedule *name*. The cluster enqueues each slot once.
+
+        Args:
+            name: identifies the schedule within this queue; 1 to 200 bytes.
+            value: the value of each job, as for ``put``.
+            every: an interval of at least 0.1 seconds. The slots are its multiples in Unix time.
+            cron: instead of *every*, a cron expression with five fields. Needs the extra ``cron``.
+            timezone: the time zone of *cron*, such as "Europe/Berlin". The default is UTC.
+            catch_up: how many of the most recent missed slots to enqueue after an outage, up to 1,000.
+            priority: the priority of each job.
+            key: skip a slot while an unfinished job has this key. By default, a job's key is *name*, "@" and its slot
+                in ISO 8601 format.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        put = self._put_command(value, delay=0, priority=priority, key=key)
+        return PeriodicJob(self._backend, name, put, parse_slots(every, cron, timezone), catch_up)
 
     async def counts(self) -> QueueCounts:
         """Return the number of jobs in each state. This is a linearizable read."""

@@ -1,0 +1,155 @@
+"""Periodic jobs: a background task that enqueues one job for each slot of a schedule.
+
+Any number of processes may run the same schedule, and they need no leader. The cluster stores a *mark* for each
+schedule: the last slot that was enqueued. The command that adds a job also moves the mark, and has no effect unless its
+slot is later than the mark. So a slot is enqueued once, however often it is submitted.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from types import TracebackType
+from typing import Final, Literal
+
+import msgspec
+import trio
+
+from huton.api.backend import require_version, submit
+from huton.api.interface import NodeBackend
+from huton.api.lock_lease import TRANSIENT_ERRORS
+from huton.api.queues.arguments import check_name
+from huton.api.queues.slots import SECOND_NS, Slots, format_slot
+from huton.errors import InvalidRequest
+from huton.eventloop.thread_guard import Closed
+from huton.kv.limits import check_integer
+from huton.kv.queries import MarkQuery
+from huton.kv.queues.commands import DeleteMark, PutJobs
+from huton.kv.queues.fields import QUEUE_NAME_BYTES_MAX, QUEUES_SINCE
+from huton.kv.results import ChangeResult, PutResult
+
+__all__ = ["CATCH_UP_MAX", "PeriodicJob"]
+
+log: Final = logging.getLogger("huton.queues")
+
+CATCH_UP_MAX: Final = 1_000
+"""The highest number of missed slots that a schedule can enqueue after an outage."""
+
+LATE_NS: Final = 60 * SECOND_NS
+"""With ``catch_up=0``, a slot is skipped once it is this late. A mark this far in the future means a wrong clock."""
+
+SLEEP_NS_MAX: Final = 10 * SECOND_NS
+"""The task reads the wall clock at least this often, because the clock may be set while the task sleeps."""
+
+RETRY_NS: Final = SECOND_NS
+
+
+class PeriodicJob:
+    """Enqueues a job for each slot of a schedule, for the duration of its block. Returned by ``Queue.periodic``.
+
+    Entering the block can raise ``NotUpgraded``, ``PermissionDenied`` or ``Closed``. Outages, and all later errors, are
+    logged to the logger ``huton.queues``, and the schedule tries again.
+    """
+
+    def __init__(self, backend: NodeBackend, name: str | bytes, put: PutJobs, slots: Slots, catch_up: int) -> None:
+        self._backend = backend
+        self._put = msgspec.structs.replace(put, schedule=check_name("schedule name", name, QUEUE_NAME_BYTES_MAX))
+        self._slots = slots
+        self._catch_up = check_integer("catch_up", catch_up, 0, CATCH_UP_MAX)
+        self._scope: trio.CancelScope | None = None
+        self._started_at = 0
+        # This process has dealt with all slots up to this wall-clock time. None until it has read the mark.
+        self._done_until: int | None = None
+
+    def __repr__(self) -> str:
+        return f"<huton {self._label}>"
+
+    @property
+    def _label(self) -> str:
+        schedule, queue = (name.decode(errors="backslashreplace") for name in (self._put.schedule, self._put.name))
+        return f"periodic job {schedule!r} of the queue {queue!r}"
+
+    async def reset(self) -> bool:
+        """Make the cluster forget the last slot that was enqueued, and return whether there was one.
+
+        Call this after a host whose clock was far ahead has enqueued a future slot, which blocks all earlier slots.
+        """
+        return (await submit(self._backend, DeleteMark(self._put.name, self._put.schedule), ChangeResult)).changed
+
+    def close(self) -> None:
+        """Stop the schedule in this process, as leaving the block does. Enqueued jobs remain. Idempotent."""
+        if self._scope is not None:
+            self._scope.cancel()
+            self._scope = None
+
+    async def __aenter__(self) -> PeriodicJob:
+        self._backend.guard.check_task()
+        if self._scope is not None:
+            raise InvalidRequest(f"the {self._label} is already running: leave its block first")
+        self._scope = scope = trio.CancelScope()
+        self._started_at, self._done_until = self._backend.clock.utc(), None
+        try:
+            with suppress(*TRANSIENT_ERRORS):
+                await self._resume()
+            self._backend.start_soon(self._run, scope)
+        except BaseException:
+            self._scope = None
+            raise
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
+
+    async def _run(self, scope: trio.CancelScope) -> None:
+        """Enqueue slots until *scope* is cancelled or the node is closed. A node's background task must not raise."""
+        clock, last_error = self._backend.clock, None
+        with scope:
+            while True:
+                try:
+                    self._done_until = await self._enqueue_slots(await self._resume())
+                    slot, last_error = self._slots.next_after(self._done_until), None
+                    delay_ns = SLEEP_NS_MAX if slot is None else min(slot - clock.utc(), SLEEP_NS_MAX)
+                except (Closed, trio.ClosedResourceError):
+                    return
+                except Exception as error:
+                    if type(error) is not last_error:
+                        level = logging.WARNING if isinstance(error, TRANSIENT_ERRORS) else logging.ERROR
+                        log.log(level, "cannot enqueue the %s, and will try again: %s", self._label, error)
+                    delay_ns, last_error = RETRY_NS, type(error)
+                await clock.sleep_until(clock.now() + max(0, delay_ns))
+
+    async def _resume(self) -> int:
+        """Return the time after which slots remain to be enqueued."""
+        if self._done_until is None:
+            await require_version(self._backend, QUEUES_SINCE)
+            mark = await self._read_mark()
+            self._done_until = self._started_at if mark is None else mark
+        return self._done_until
+
+    async def _enqueue_slots(self, after: int) -> int:
+        """Enqueue the due slots that are later than *after*. Return the time up to which all slots are dealt with."""
+        now = self._backend.clock.utc()
+        if not self._catch_up:
+            after = max(after, now - LATE_NS)
+        if due := self._slots.latest(after, now, max(1, self._catch_up)):
+            # The read only saves writes. The state machine compares each slot with the mark again.
+            mark = await self._read_mark()
+            for slot in due:
+                if mark is None or slot > mark:
+                    key = self._put.key or b"%s@%s" % (self._put.schedule, format_slot(slot).encode())
+                    await submit(self._backend, msgspec.structs.replace(self._put, key=key, slot=slot), PutResult)
+        return now
+
+    async def _read_mark(self) -> int | None:
+        mark = await self._backend.query(MarkQuery(self._put.name, self._put.schedule))
+        if mark is not None and mark > self._backend.clock.utc() + LATE_NS:
+            log.warning(
+                "the %s is paused until %s, because that slot has been enqueued already: "
+                "correct the wrong clock, on this host or another, and call reset() if the slot lies in the future",
+                self._label,
+                format_slot(mark),
+            )
+        return mark
