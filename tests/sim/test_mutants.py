@@ -30,7 +30,7 @@ PACKAGE = Path(huton.__file__).parent
 
 ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen"),
-    *("messages", "session-owners"),
+    *("job-api", "messages", "session-owners"),
     *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "replies", "replies-kept", "client-gone"),
     *("program-reads", "bootstrap-once", "pop-wakeup", "pop-idle", "pop-order", "pop-timeout", "scripts"),
 )

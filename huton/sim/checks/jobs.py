@@ -42,6 +42,10 @@ class JobsCheck(Check):
 
     The model loses no job, and puts each slot once. The check also requires that a job has at most one valid lease,
     that its effect is written once, and that every job is finished or dead at the end of the run.
+
+    Attributes:
+        acknowledged: the fence with which each finished job was acknowledged, by the job's id.
+        effects: the expected number of effects of each job, by its id. Only jobs with an effect are listed.
     """
 
     name = "jobs"
@@ -60,7 +64,8 @@ class JobsCheck(Check):
         self._revisions, self._models = [0, 1], [QueuesModel(), stored_queues(initial_state)]
         self._results: dict[bytes, list[bytes]] = {}
         self._fences: dict[int, list[int]] = {}
-        self._effects = _stored_effects(initial_state)
+        self.acknowledged: dict[int, int] = {}
+        self.effects = _stored_effects(initial_state)
 
     def model_at(self, revision: int) -> QueuesModel:
         """Return the model as of *revision*. The caller must not change it."""
@@ -85,13 +90,16 @@ class JobsCheck(Check):
             model = self._execute(model, context, command, decode_outcome(result), state) or before
         self._revisions.append(context.revision)
         self._models.append(model)
+        for name, queue in before.queues.items():
+            if (after := model.queue(name)).finished > queue.finished:
+                self.acknowledged |= {id: job.fence for id, job in queue.jobs.items() if id not in after.jobs}
         for difference in differences(found, model):
             raise self.violation(f"after {command!r} at time {context.cluster_time}, {difference}")
-        if (effects := _stored_effects(state)) != self._effects:
-            wrong = [id for id in (*effects, *self._effects) if effects.get(id) != self._effects.get(id)]
+        if (effects := _stored_effects(state)) != self.effects:
+            wrong = [id for id in (*effects, *self.effects) if effects.get(id) != self.effects.get(id)]
             raise self.violation(
                 f"after {command!r}, the effect of job {wrong[0]} has happened {effects.get(wrong[0], 0)} times, but "
-                f"expected {self._effects.get(wrong[0], 0)}"
+                f"expected {self.effects.get(wrong[0], 0)}"
             )
         self._check_wakeups(before, model, context, state)
 
@@ -144,8 +152,9 @@ class JobsCheck(Check):
         for part, result in zip(command.then if all(holds) else (), results, strict=False):
             if isinstance(part, SettleJobs):
                 for settlement, settled in zip(part.settlements, result.settled, strict=True):
-                    if settled and settlement.action == "ack":
-                        self._effects[settlement.id] = 1
+                    if not settled:
+                        raise self.violation(f"{command!r} writes the effect of a job that it does not acknowledge")
+                    self.effects[settlement.id] = 1
         return TransactionResult(None if all(holds) else holds.index(False), context.revision, now, tuple(results))
 
     def _check_leases(self, name: bytes, taken: TakeResult, state: StateReader) -> None:

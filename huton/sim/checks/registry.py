@@ -37,6 +37,7 @@ from huton.sim.checks.durability import (
 )
 from huton.sim.checks.expiry import ExpiredKeysSwept, ExpiryConsistency, SweptUnderLoad
 from huton.sim.checks.follower_commit import FollowerCommitCheck
+from huton.sim.checks.job_leases import JobLeaseCheck
 from huton.sim.checks.jobs import JobsCheck
 from huton.sim.checks.legacy_prevote import LegacyPreVote
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
@@ -161,6 +162,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     RateLimitSafety,
     PopConservation,
     JobsCheck,
+    JobLeaseCheck,
     BackupScheduleCheck,
     SessionConsistency,
     SnapshotEqualsReplay,

@@ -15,6 +15,8 @@ from huton.kv import commands, conditions, rate_limits, results, semaphores
 from huton.kv.commands import decode_command
 from huton.kv.keyspace import record_expiry, record_value
 from huton.kv.locks import FREED
+from huton.kv.queues.commands import PutJobs, SettleJobs, TakeJobs
+from huton.kv.queues.state import QUEUE_NAMESPACE
 from huton.kv.ttl import unpack_time
 from huton.kv.values.messages import MESSAGES_NAMESPACE
 from huton.raft.effects import ChangeFinished
@@ -108,6 +110,8 @@ def format_change(change: ChangeRecord) -> str:
     kind, namespace, key, new, old = change.kind, change.namespace, change.key, change.new, change.old
     if kind == FREED:
         return f"lock {format_value(key)} is free"
+    if namespace == QUEUE_NAMESPACE:
+        return f"queue {format_value(key)} has ready jobs"
     if namespace == MESSAGES_NAMESPACE:
         return f"{format_value(new or b'')} is published on {format_value(key)}"
     if not new:
@@ -193,7 +197,7 @@ def _format_transaction(command: commands.TransactionCommand) -> str:
     return f"if {condition_text}: {then}{otherwise}" if condition_text else then
 
 
-def _format_condition(condition: Any) -> str:
+def _format_condition(condition: Any) -> str:  # noqa: PLR0911  # one for each type
     if isinstance(condition, conditions.AtRevision):
         revisions = " or ".join(map(str, condition.revisions))
         return f"{_format_key(condition)} is {'not ' if condition.negate else ''}at revision {revisions}"
@@ -206,9 +210,28 @@ def _format_condition(condition: Any) -> str:
         )
     if isinstance(condition, conditions.LockHeld):
         return f"lock {format_value(condition.name)} is held with fencing token {condition.fence}"
+    if isinstance(condition, conditions.LeaseHeld):
+        return f"job {condition.id} of {format_value(condition.name)} is leased with fence {condition.fence}"
     if isinstance(condition, conditions.StayedAbsent):
         return f"{_format_key(condition)} has been absent since revision {condition.revision}"
     return f"the expiry of {_format_key(condition)} is unchanged"
+
+
+def _format_put(command: PutJobs) -> str:
+    options = (
+        f" after {_format_rounded_duration(command.delay)}" if command.delay else "",
+        f" with priority {command.priority}" if command.priority else "",
+        f" with key {format_value(command.key)}" if command.key else "",
+        f" for slot {command.slot} of {format_value(command.schedule)}" if command.schedule else "",
+    )
+    values = format_list([format_value(value) for value in command.values])
+    return f"put {values} in queue {format_value(command.name)}{''.join(options)}"
+
+
+def _format_settle_or_take(command: SettleJobs | TakeJobs) -> str:
+    steps = [f"{each.action} job {each.id} with fence {each.fence}" for each in command.settlements]
+    take = [f"take {command.count}"] if isinstance(command, TakeJobs) else []
+    return f"queue {format_value(command.name)}: {format_list([*steps, *take]) or 'nothing'}"
 
 
 COMMAND_FORMATTERS: Final[Mapping[type, Callable[[Any], str]]] = {
@@ -238,6 +261,9 @@ COMMAND_FORMATTERS: Final[Mapping[type, Callable[[Any], str]]] = {
     ),
     semaphores.RenewPermit: lambda cmd: f"renew a permit of {format_value(cmd.name)}",
     semaphores.ReleasePermit: lambda cmd: f"release a permit of {format_value(cmd.name)}",
+    PutJobs: _format_put,
+    SettleJobs: _format_settle_or_take,
+    TakeJobs: _format_settle_or_take,
     rate_limits.Hit: lambda cmd: (
         f"hit rate limit {format_value(cmd.name)} ({cmd.limit} per {_format_rounded_duration(cmd.period)}) "
         f"with cost {cmd.cost}"

@@ -5,20 +5,32 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from huton.errors import CommandFailed, OutcomeUnknown
+from huton.eventloop.coroutines import CallbackFuture
 from huton.kv import queries
 from huton.kv.queries import Query
 from huton.replica import CommandSource
+from huton.replica.watchers import Watcher
 from huton.sim.app.backend import EncodingBackend
 from huton.sim.checks.jobs import JobsCheck
+from huton.sim.options import SECOND
 from huton.sim.workloads.process import ProcessBackend, ProcessSleeper
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["JobBackend", "JobProcess"]
+__all__ = ["FOREVER_NS", "JobBackend", "JobProcess"]
 
 R = TypeVar("R")
+
+FOREVER_NS: Final = 3_600 * SECOND
+"""A wait that outlasts every run."""
+
+LOST_REQUESTS_PERCENT: Final = 8
+"""Until the faults end, this share of the commands, or of their replies, is lost as on a client's broken connection.
+
+Other faults make an outcome unknown only after the request timeout, by which time every lease has expired.
+"""
 
 QUEUE_QUERIES: Final = (
     *(queries.QueueCountsQuery, queries.QueuesQuery, queries.DeadJobsQuery),
@@ -32,16 +44,38 @@ class JobProcess(ProcessBackend):
     Attributes:
         check: the check of the run, unless it is disabled.
         sleeper: the process's clock and timer.
+        sent: the commands that were submitted.
+        reply: the latest reply.
     """
 
     def __init__(self, world: BaseWorld, member: SimMember, client: str) -> None:
         super().__init__(world, member, client)
         self.check: Final = world.checks.find(JobsCheck)
         self.sleeper: Final = ProcessSleeper(world, member)
+        self.sent: Final[list[bytes]] = []
+        self.reply = b""
+
+    def sleep(self, duration_ns: int) -> CallbackFuture[None]:
+        """Wait for *duration_ns* on the process's clock."""
+        return self.sleeper.wake_at(self.sleeper.now() + duration_ns)
+
+    def wait_for_wakeup(self, watcher: Watcher) -> CallbackFuture[None]:
+        return self.sleeper.wake_at(self.sleeper.now() + FOREVER_NS, watcher)
 
     async def submit(self, command: CommandSource) -> bytes:
         self._check_alive()
         data = self.command = command if isinstance(command, bytes) else command()
+        self.sent.append(data)
+        world = self._world
+        luck = 100 if world.healed else world.rng.between(0, 99, "job loss", self._client, world.now, len(self.sent))
+        if luck < LOST_REQUESTS_PERCENT:
+            if luck % 2:
+                await self._send(data)
+            raise OutcomeUnknown("the simulator has dropped this write or its reply")
+        self.reply = await self._send(data)
+        return self.reply
+
+    async def _send(self, data: bytes) -> bytes:
         check, submitted = self.check, self._world.checks.run_state.queue_commands
         submitted[data] = submitted.get(data, 0) + 1
         earlier = 0 if check is None else check.applied_count(data)
@@ -58,15 +92,23 @@ class JobProcess(ProcessBackend):
 
 
 class JobBackend(EncodingBackend):
-    """The ``Backend`` of the Python API on *process*."""
+    """The ``Backend`` of the Python API on *process*.
+
+    Attributes:
+        results: the results of its queries on queues, in order.
+    """
 
     def __init__(self, process: JobProcess) -> None:
         super().__init__(process)
         self.process: Final = process
+        self.results: Final[list[Any]] = []
 
     def query_local(self, query: Query[R]) -> R:
         result, process = super().query_local(query), self.process
-        if process.check is not None and isinstance(query, QUEUE_QUERIES):
+        if not isinstance(query, QUEUE_QUERIES):
+            return result
+        self.results.append(result)
+        if process.check is not None:
             now = max(process.cluster_time, process.state().cluster_time)
             process.check.check_query(query, result, process.revision, now)
         return result

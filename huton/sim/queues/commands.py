@@ -20,7 +20,7 @@ from huton.sim.checks.jobs import EFFECTS_BUCKET
 from huton.sim.options import MS
 from huton.sim.queues.backend import JobBackend, JobProcess
 
-__all__ = ["FENCED_BUCKET", "QUEUE_NAMES", "CommandUser", "wait_for_jobs"]
+__all__ = ["FENCED_BUCKET", "QUEUE_NAMES", "CommandUser", "QueueUser", "wait_for_jobs"]
 
 T = TypeVar("T")
 
@@ -50,23 +50,19 @@ async def wait_for_jobs(process: JobProcess, deadline: int) -> list[bytes]:
         watchers.remove(watcher)
 
 
-class CommandUser:
-    """One operation of a client in *process*.
+class QueueUser:
+    """The random choices of one operation of a client in *process*.
 
     Args:
         label: a text that is unique to the operation, for the values of its jobs.
         draw: returns a random number below its argument.
-        deliveries: the recent deliveries to any client, with their queues. They become stale over time.
     """
 
-    def __init__(
-        self, process: JobProcess, label: str, draw: Callable[[int], int], deliveries: list[tuple[bytes, Delivery]]
-    ) -> None:
+    def __init__(self, process: JobProcess, label: str, draw: Callable[[int], int]) -> None:
         self._process = process
         self._backend = JobBackend(process)
         self._label = label.encode()
         self._draw = draw
-        self._deliveries = deliveries
 
     def _pick(self, *options: T) -> T:
         return options[self._draw(len(options))]
@@ -88,7 +84,21 @@ class CommandUser:
 
     async def _pause(self, *durations: int) -> None:
         if duration := self._pick(*durations):
-            await self._process.sleeper.wake_at(self._process.sleeper.now() + duration)
+            await self._process.sleep(duration)
+
+
+class CommandUser(QueueUser):
+    """One operation that submits commands directly.
+
+    Args:
+        deliveries: the recent deliveries to such operations, with their queues. They become stale over time.
+    """
+
+    def __init__(
+        self, process: JobProcess, label: str, draw: Callable[[int], int], deliveries: list[tuple[bytes, Delivery]]
+    ) -> None:
+        super().__init__(process, label, draw)
+        self._deliveries = deliveries
 
     # ------------------------------------------------------------------ producers
 

@@ -10,8 +10,10 @@ from huton.api.backend import submit
 from huton.errors import NotUpgraded, RequestError
 from huton.kv.queues.commands import Settlement, TakeJobs
 from huton.kv.results import Delivery, TakeResult
-from huton.sim.options import MS, SECOND
-from huton.sim.queues.backend import JobProcess
+from huton.sim.checks.job_leases import JobLeaseCheck
+from huton.sim.options import MS
+from huton.sim.queues.api import ApiUser
+from huton.sim.queues.backend import FOREVER_NS, JobProcess
 from huton.sim.queues.commands import CommandUser, wait_for_jobs
 from huton.sim.workloads.locks import LockClient
 
@@ -28,7 +30,8 @@ DRAIN_POLL_NS: Final = 100 * MS
 class JobClient(LockClient):
     """A client that repeatedly uses the queues, each time in a random member's process.
 
-    When the other operations end, each client drains the queues: it acknowledges every job that it gets.
+    Half of its operations use the Python API, and the others submit commands directly. When the operations end,
+    each client drains the queues: it acknowledges every job that it gets.
 
     Attributes:
         name: j1, j2, ...
@@ -47,11 +50,14 @@ class JobClient(LockClient):
         blocks = map(world.rng.series("jobs", self.name, numbers[0]), count())
         stream = (number for block in blocks for number in block)
         process = JobProcess(world, member, self.name)
-        user = CommandUser(process, f"{self.name}.{self._count}", lambda stop: next(stream) % stop, self._deliveries)
+        label, leases = f"{self.name}.{self._count}", world.checks.find(JobLeaseCheck)
+        direct = CommandUser(process, label, lambda stop: next(stream) % stop, self._deliveries)
+        api = ApiUser(process, label, lambda stop: next(stream) % stop, leases, self._spawn)
+        user = api if numbers[2] % 2 else direct
         actions = (
-            (user.produce, user.produce, user.produce, user.operate, user.act_late)
+            (user.produce, user.produce, user.produce, user.operate, direct.act_late)
             if self._number % 2
-            else (user.consume, user.consume, user.consume, user.act_late)
+            else (user.consume, user.consume, user.consume, direct.act_late)
         )
         try:
             await user.inspect()
@@ -79,7 +85,7 @@ class JobClient(LockClient):
             while True:
                 self.open -= 1  # The run may end during this wait.
                 try:
-                    names = await wait_for_jobs(process, process.sleeper.now() + 3_600 * SECOND)
+                    names = await wait_for_jobs(process, process.sleeper.now() + FOREVER_NS)
                 finally:
                     self.open += 1
                 for name in names[self._number % max(1, len(names)) :][:1]:

@@ -21,7 +21,16 @@ from huton.kv.commands import (
     decode_command,
     encode_command,
 )
-from huton.kv.conditions import AtRevision, Condition, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
+from huton.kv.conditions import (
+    AtRevision,
+    Condition,
+    ExpiryIs,
+    LeaseHeld,
+    LockHeld,
+    RangeUnchanged,
+    StayedAbsent,
+    ValueIs,
+)
 from huton.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch
 from huton.sim.checks import CHECKS
@@ -96,6 +105,7 @@ def test_every_transaction_condition_has_a_description() -> None:
         ExpiryIs(b"users", b"ada", 0): "the expiry of users/ada is unchanged",
         RangeUnchanged(b"users", b"a", b"b", 2, 7): "2 keys of users are unchanged since revision 7",
         LockHeld(b"nightly", 9): "lock nightly is held with fencing token 9",
+        LeaseHeld(b"mail", 4, 9): "job 4 of mail is leased with fence 9",
         StayedAbsent(b"users", b"ada", 9): "users/ada has been absent since revision 9",
     }
 

@@ -1,0 +1,142 @@
+"""Drive the production ``Ledger`` and ``JobWaiter`` in a simulated process, as ``huton.api.queues.consumer`` does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any, Final, cast
+
+from huton.api.backend import require_version
+from huton.api.codecs import Coder
+from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
+from huton.api.queues.job import Job
+from huton.api.queues.ledger import NEVER, Lease, Ledger
+from huton.api.queues.waiter import JobWaiter
+from huton.errors import RequestError
+from huton.eventloop.thread_guard import ThreadGuard
+from huton.kv.commands import decode_result, encode_command
+from huton.kv.queues.fields import QUEUES_SINCE
+from huton.kv.results import SettleResult, TakeResult
+from huton.replica.watchers import Watcher
+from huton.sim.queues.backend import FOREVER_NS, JobProcess
+from huton.sim.workloads.locks import run_in_background
+
+__all__ = ["SimConsumer", "SimJob"]
+
+
+class SimConsumer:
+    """Takes the jobs of the queue *name* for the callers in *process*, and renews and settles their leases.
+
+    Attributes:
+        users: the number of callers. The background tasks end once it is 0 and the ledger is idle.
+    """
+
+    def __init__(self, process: JobProcess, name: bytes, users: int) -> None:
+        self.ledger: Final = Ledger(name, process.sleeper.now, self.notify)
+        self.users = users
+        self._process = process
+        self._watchers = process.watchers
+        self._signals: dict[Watcher, None] = {}
+        self._waiter: JobWaiter | None = None
+
+    @property
+    def _has_ended(self) -> bool:
+        return not self.users and self.ledger.is_idle
+
+    def notify(self) -> None:
+        """Let every task that is in ``wait_until`` check its condition."""
+        for signal in self._signals:
+            signal.wake()
+
+    async def wait_until(self, condition: Callable[[], bool], deadline: int = NEVER) -> None:
+        """Wait until *condition* holds after a call of ``notify``, or until the local time *deadline*."""
+        sleeper, signal = self._process.sleeper, self._watchers.new_signal()
+        self._signals[signal] = None
+        try:
+            while not condition() and sleeper.now() < deadline:
+                await sleeper.wake_at(min(deadline, sleeper.now() + FOREVER_NS), signal)
+        finally:
+            del self._signals[signal]
+
+    async def take(self, deadline: int) -> Lease | None:
+        """Return the lease of the next job, or None at *deadline*."""
+        taker = _Taker()
+        self.ledger.add_taker(taker)
+        await self.wait_until(lambda: taker.outcome is not None, deadline)
+        self.ledger.remove_taker(taker)
+        if isinstance(taker.outcome, Exception):
+            raise taker.outcome
+        return taker.outcome
+
+    async def run(self) -> None:
+        """Send the ledger's commands, and run the other tasks, until the consumer is no longer used."""
+        ledger, process = self.ledger, self._process
+        run_in_background(self._run_timer())
+        run_in_background(self._wait_for_turns())
+        while not self._has_ended:
+            await self.wait_until(lambda: ledger.has_work or self._has_ended)
+            if (batch := ledger.next_batch()) is None:
+                continue
+            try:
+                await require_version(process, QUEUES_SINCE)
+                result = decode_result(await process.submit(encode_command(batch.command)))
+            except RequestError as error:
+                ledger.on_error(batch, error)
+                self.notify()
+                if isinstance(error, TRANSIENT_ERRORS):
+                    await process.sleep(RETRY_NS)
+            else:
+                assert isinstance(result, TakeResult | SettleResult)
+                ledger.on_reply(batch, result)
+        self.notify()
+        if self._waiter is not None:
+            self._waiter.close()
+
+    async def _run_timer(self) -> None:
+        while not self._has_ended:
+            await self._wait_for_deadline(self.ledger.deadline)
+            self.ledger.on_timer()
+            self.notify()
+
+    async def _wait_for_deadline(self, deadline: int) -> None:
+        await self.wait_until(lambda: self.ledger.deadline < deadline or self._has_ended, deadline)
+
+    async def _wait_for_turns(self) -> None:
+        ledger = self.ledger
+        with closing(JobWaiter(self._process, ledger.name)) as self._waiter:
+            while not self._has_ended:
+                try:
+                    if await self._waiter.wait_for_turn():
+                        ledger.give_turn()
+                except TRANSIENT_ERRORS:
+                    await self._process.sleep(RETRY_NS)
+                await self.wait_until(lambda: ledger.needs_turn or self._has_ended)
+
+
+class _Taker:
+    def __init__(self) -> None:
+        self.outcome: Lease | Exception | None = None
+
+    def deliver(self, outcome: Lease | Exception) -> None:
+        self.outcome = outcome
+
+
+class SimJob(Job[str]):
+    """The production ``Job``, except that it waits without trio."""
+
+    def __init__(self, lease: Lease, coder: Coder[str, Any], consumer: SimConsumer) -> None:
+        super().__init__(lease, coder, cast("ThreadGuard", _NoGuard()))
+        self._consumer = consumer
+
+    async def _wait_until_done(self) -> None:
+        self._consumer.notify()
+        await self._consumer.wait_until(lambda: self._lease.is_done)
+
+
+class _NoGuard:
+    """A simulated process has no other threads, and never forks."""
+
+    def check_process(self) -> None:
+        pass
+
+    check_task = check_process
