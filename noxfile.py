@@ -474,6 +474,16 @@ def django_backend(session: nox.Session) -> None:
         session.run("pytest", "tests/contrib/django/test_servers.py", "tests/contrib/django/celery_check.py")
 
 
+# Django 6 does not support the first of PYTHONS.
+@nox.session(name="django-tasks", python=next(filter(shutil.which, map(interpreter, PYTHONS[1:])), PYTHONS[1]))
+def django_tasks(session: nox.Session) -> None:
+    """Test the task backend with real workers, on Django 6.0 and the latest version. Arguments go to pytest."""
+    session.install("-e", ".", "gunicorn>=22", *group("quick"))
+    for requirement in ("django==6.0", "django"):
+        session.install("--upgrade", requirement)
+        session.run("pytest", "tests/contrib/django_tasks/tasks_check.py", *session.posargs)
+
+
 @nox.session(name="django-failover")
 def django_failover(session: nox.Session) -> None:
     """Kill the leader under a Django site with three members and twelve workers. Pass the number of kills."""

@@ -16,7 +16,9 @@ SECTIONS = {
     "Tutorials": "tutorial tutorial-cluster testing ../examples/README",
     "Store data": "buckets collections expiry caching memoize import-export",
     "Coordinate processes": "transactions locks rate-limits watch periodic-jobs pubsub",
-    "Use huton in your program": "project runtimes workers processes remote-clients django fastapi flask diskcache",
+    "Use huton in your program": (
+        "project runtimes workers processes remote-clients django django-tasks fastapi flask diskcache"
+    ),
     "Use Redis clients": "redis-libraries task-queues celery rq dramatiq huey blocking-pops scripting",
     "Test your code": "testing-web-apps testing-elsewhere",
     "Operations": "operating deploying command-line security monitoring membership backup disaster-recovery upgrading"

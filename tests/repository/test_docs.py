@@ -63,6 +63,8 @@ KUBECTL: Final = (
 SCALE_DOWN: Final = "kubectl exec huton-0 -- huton members remove huton-3 --address huton-0:7422 \\"
 DASK: Final = "$ dask scheduler --host 127.0.0.1 --port 8786 --no-dashboard --dashboard-address 127.0.0.1:0"
 
+NEEDS_DJANGO_6: Final = "it needs Django 6; `nox -s django-tasks` runs it"
+
 NOT_RUN: Final = {
     ("README.md", DEMO): "it installs from the network; tests/cli/demo/test_tour.py runs the same demo",
     ("README.md", CHECKS): "it runs this test; .ci/run calls it",
@@ -84,6 +86,8 @@ NOT_RUN: Final = {
     ("docs/simulator.md", "$ python -m huton.sim shrink failures/2-ack-durable.jsonl"): "that failure needs a mutant",
     ("docs/simulator.md", DASK): "it needs Dask; tests/sim/dask_check.py starts such a cluster",
     ("docs/deploying.md", "defaults"): "tests/deploying/test_haproxy.py runs it in front of agents",
+    ("docs/django-tasks.md", "python -m django startproject mysite ."): NEEDS_DJANGO_6,
+    ("docs/django-tasks.md", "$ ENQUEUE='from mysite.tasks import add; print(add.enqueue(2, 3).id)'"): NEEDS_DJANGO_6,
     **dict.fromkeys(
         (
             ("docs/celery.md", "from celery import Celery"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from django.utils.module_loading import import_string
 from huton.contrib.django.cache import SESSION_PREFIX, HutonCache
 from huton.contrib.django.options import IGNORED_OPTIONS, CacheOptions, parse_options
 
-__all__ = ["check_caches"]
+__all__ = ["check_caches", "check_directory", "valid_caches"]
 
 
 def check_caches(**_: object) -> list[checks.CheckMessage]:
@@ -34,7 +35,7 @@ def check_caches(**_: object) -> list[checks.CheckMessage]:
             messages.append(checks.Error(str(error), obj=name, id="huton.E001"))
             continue
         if (directory := options.nodes.location.directory) is not None:
-            messages.extend(_check_directory(name, directory))
+            messages.extend(check_directory(name, directory))
         messages.extend(_check_against_others(name, options, valid))
         if ignored := [option for option in IGNORED_OPTIONS if option in params.get("OPTIONS", {})]:
             hint = "Set 'size_limit' to a number of bytes instead."
@@ -45,6 +46,16 @@ def check_caches(**_: object) -> list[checks.CheckMessage]:
     return messages
 
 
+def valid_caches() -> dict[str, CacheOptions]:
+    """Return the options of the caches that use ``HutonCache`` and have valid settings, by alias."""
+    valid = {}
+    for alias, params in settings.CACHES.items():
+        if _uses_huton(params):
+            with suppress(ImproperlyConfigured):
+                valid[alias] = parse_options(params.get("LOCATION", ""), params)
+    return valid
+
+
 def _uses_huton(params: Mapping[str, Any]) -> bool:  # Any: the site's settings
     try:
         backend = import_string(params.get("BACKEND", ""))
@@ -53,7 +64,8 @@ def _uses_huton(params: Mapping[str, Any]) -> bool:  # Any: the site's settings
     return isinstance(backend, type) and issubclass(backend, HutonCache)
 
 
-def _check_directory(name: str, directory: Path) -> Iterator[checks.CheckMessage]:
+def check_directory(name: str, directory: Path) -> Iterator[checks.CheckMessage]:
+    """Yield the problems with *directory*, the ``LOCATION`` of the backend *name*."""
     if not directory.is_absolute():
         problem = "LOCATION is a relative path, so processes with different working directories use different data."
         yield checks.Warning(problem, 'Use an absolute path, such as BASE_DIR / "huton".', name, "huton.W001")
@@ -65,7 +77,7 @@ def _check_directory(name: str, directory: Path) -> Iterator[checks.CheckMessage
         yield checks.Warning(problem, "Choose another directory, or change its permissions.", name, "huton.W003")
     for setting, public in _public_directories():
         if resolved.is_relative_to(os.path.realpath(public)):
-            problem = f"LOCATION is inside {setting}, so visitors could download the sessions or upload files into it."
+            problem = f"LOCATION is inside {setting}, so visitors could download the data or upload files into it."
             yield checks.Error(problem, "Choose a directory that is not served.", name, "huton.E002")
 
 

@@ -1,8 +1,8 @@
-"""Parse one entry of Django's ``CACHES`` setting."""
+"""Parse one entry of Django's ``CACHES`` setting, and the settings that task backends have in common with caches."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import attrs
@@ -11,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from huton.contrib.django.locations import parse_location
 from huton.contrib.django.nodes import NodeSource
 
-__all__ = ["IGNORED_OPTIONS", "CacheOptions", "parse_options"]
+__all__ = ["IGNORED_OPTIONS", "CacheOptions", "options_of", "parse_bucket", "parse_nodes", "parse_options"]
 
 BUCKET: Final = "django"
 SIZE_LIMIT: Final = 256 << 20
@@ -51,21 +51,41 @@ def parse_options(location: object, params: Mapping[str, object]) -> CacheOption
     Raises:
         ImproperlyConfigured: a setting is invalid.
     """
-    options, test = params.get("OPTIONS", {}), params.get("TEST", {})
-    if not isinstance(options, Mapping):
-        raise ImproperlyConfigured(f"OPTIONS: expected a dict, got {type(options).__name__}")
-    bucket, size_limit = options.get("bucket", BUCKET), options.get("size_limit", SIZE_LIMIT)
-    if not isinstance(bucket, str) or not bucket.isprintable() or not 0 < len(bucket.encode()) <= BUCKET_BYTES_MAX:
-        raise ImproperlyConfigured(f"OPTIONS: bucket: expected a name of 1 to {BUCKET_BYTES_MAX} bytes, got {bucket!r}")
-    if bucket.endswith(SESSIONS_SUFFIX):
-        raise ImproperlyConfigured(f"OPTIONS: bucket: names that end in {SESSIONS_SUFFIX!r} are reserved for sessions")
+    options = options_of(params)
+    bucket, size_limit = parse_bucket(options.get("bucket", BUCKET)), options.get("size_limit", SIZE_LIMIT)
     if size_limit is not None and (type(size_limit) is not int or not 0 < size_limit < 1 << 63):
         raise ImproperlyConfigured(
             f"OPTIONS: size_limit: expected a positive number of bytes or None, got {size_limit!r}"
         )
-    site = parse_location(location, options, OWN_OPTIONS)
+    return CacheOptions(parse_nodes(location, params, OWN_OPTIONS), bucket, size_limit)
+
+
+def options_of(params: Mapping[str, object]) -> Mapping[str, object]:
+    """Return the ``OPTIONS`` of a backend's settings, *params*. Raises ``ImproperlyConfigured`` for a wrong type."""
+    options = params.get("OPTIONS", {})
+    if not isinstance(options, Mapping):
+        raise ImproperlyConfigured(f"OPTIONS: expected a dict, got {type(options).__name__}")
+    return options
+
+
+def parse_bucket(bucket: object) -> str:
+    """Validate the option ``bucket``. Raises ``ImproperlyConfigured`` if it is invalid."""
+    if not isinstance(bucket, str) or not bucket.isprintable() or not 0 < len(bucket.encode()) <= BUCKET_BYTES_MAX:
+        raise ImproperlyConfigured(f"OPTIONS: bucket: expected a name of 1 to {BUCKET_BYTES_MAX} bytes, got {bucket!r}")
+    if bucket.endswith(SESSIONS_SUFFIX):
+        raise ImproperlyConfigured(f"OPTIONS: bucket: names that end in {SESSIONS_SUFFIX!r} are reserved for sessions")
+    return bucket
+
+
+def parse_nodes(location: object, params: Mapping[str, object], own_options: Collection[str]) -> NodeSource:
+    """Validate *location*, ``TEST``, and the ``OPTIONS`` other than *own_options*, without opening anything.
+
+    Raises:
+        ImproperlyConfigured: a setting is invalid.
+    """
+    site, test = parse_location(location, options_of(params), own_options), params.get("TEST", {})
     if test == {}:
-        return CacheOptions(NodeSource(site), bucket, size_limit)
+        return NodeSource(site)
     if (
         not isinstance(test, Mapping)
         or test.keys() - {"OPTIONS"} != {"LOCATION"}
@@ -76,4 +96,4 @@ def parse_options(location: object, params: Mapping[str, object]) -> CacheOption
         test_site = parse_location(test["LOCATION"], test.get("OPTIONS", {}))
     except ImproperlyConfigured as error:
         raise ImproperlyConfigured(f"TEST: {error}") from None
-    return CacheOptions(NodeSource(site, test_site), bucket, size_limit)
+    return NodeSource(site, test_site)

@@ -1,0 +1,122 @@
+"""Parse one entry of Django's ``TASKS`` setting."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import attrs
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
+
+from huton.contrib.django.nodes import NodeSource
+from huton.contrib.django.options import options_of, parse_bucket, parse_nodes
+
+__all__ = ["CENTURY_S", "TaskOptions", "parse_task_options"]
+
+DEFAULTS: Final[Mapping[str, object]] = {
+    "bucket": "django.tasks",
+    "result_ttl": 7 * 86_400,
+    "lease": 30,
+    "tries": 3,
+    "retry_on": (),
+    "backoff": (1, 600),
+}
+
+TASK_TRIES_MAX: Final = 100
+"""The highest value of the option ``tries``. A result lists the error of every try."""
+
+QUEUE_BYTES_MAX: Final = 200
+
+DAY_S: Final = 86_400
+CENTURY_S: Final = 36_500 * DAY_S
+
+
+@attrs.frozen(eq=False)
+class TaskOptions:
+    """The validated settings of one task backend. Times are in seconds.
+
+    Attributes:
+        nodes: provides the node.
+        bucket: the name of the bucket for results, and the prefix of the queues' names.
+        result_ttl: how long the result of a finished task is kept; None for no limit.
+        lease: how long after a worker's death its tasks become available again.
+        tries: after how many errors a task has failed. A lost worker counts as an error.
+        retry_on: the exceptions after which a task is tried again.
+        backoff: the delay before the first retry, and the longest delay.
+    """
+
+    nodes: NodeSource
+    bucket: str
+    result_ttl: float | None
+    lease: float
+    tries: int
+    retry_on: tuple[type[BaseException], ...]
+    backoff: tuple[float, float]
+
+    def queue_name(self, name: object) -> str:
+        """Return the name of the huton queue for Django's queue *name*. Raises ``ValueError`` if it is invalid."""
+        room = QUEUE_BYTES_MAX - len(self.bucket.encode()) - 1
+        if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= room:
+            raise ValueError(f"expected a queue name of 1 to {room} bytes, got {name!r}")
+        return f"{self.bucket}/{name}"  # A credential for the bucket then also covers the queue.
+
+
+def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
+    """Validate a task backend's settings, *params*, without opening anything.
+
+    Raises:
+        ImproperlyConfigured: a setting is invalid.
+    """
+    given = {**DEFAULTS, **options_of(params)}
+    tries, result_ttl = given["tries"], given["result_ttl"]
+    if type(tries) is not int or not 1 <= tries <= TASK_TRIES_MAX:
+        raise ImproperlyConfigured(f"OPTIONS: tries: expected a whole number from 1 to {TASK_TRIES_MAX}, got {tries!r}")
+    options = TaskOptions(
+        nodes=parse_nodes(params.get("LOCATION", ""), params, DEFAULTS),
+        bucket=parse_bucket(given["bucket"]),
+        result_ttl=None if result_ttl is None else _parse_seconds("result_ttl", result_ttl, 1, CENTURY_S),
+        lease=_parse_seconds("lease", given["lease"], 1, DAY_S),
+        tries=tries,
+        retry_on=_parse_exceptions(given["retry_on"]),
+        backoff=_parse_backoff(given["backoff"]),
+    )
+    queues = params.get("QUEUES", ["default"])
+    if not isinstance(queues, list | tuple | set | frozenset):
+        raise ImproperlyConfigured(f"QUEUES: expected a list of names, got {queues!r}")
+    try:
+        for name in queues:
+            options.queue_name(name)
+    except ValueError as error:
+        raise ImproperlyConfigured(f"QUEUES: {error}") from None
+    return options
+
+
+def _parse_seconds(name: str, value: object, lowest: int, highest: int) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not lowest <= value <= highest:
+        raise ImproperlyConfigured(f"OPTIONS: {name}: expected {lowest} to {highest:,} seconds, got {value!r}")
+    return value
+
+
+def _parse_backoff(value: object) -> tuple[float, float]:
+    if isinstance(value, list | tuple) and len(value) == 2:
+        first, longest = (_parse_seconds("backoff", each, 0, DAY_S) for each in value)
+        if first <= longest:
+            return first, longest
+    raise ImproperlyConfigured(f"OPTIONS: backoff: expected the first and the longest delay, got {value!r}")
+
+
+def _parse_exceptions(value: object) -> tuple[type[BaseException], ...]:
+    expected = "OPTIONS: retry_on: expected a list of exception classes or their dotted paths"
+    if not isinstance(value, list | tuple):
+        raise ImproperlyConfigured(f"{expected}, got {value!r}")
+    classes = []
+    for item in value:
+        try:
+            found = import_string(item) if isinstance(item, str) else item
+        except ImportError as error:
+            raise ImproperlyConfigured(f"OPTIONS: retry_on: cannot import {item!r}: {error}") from None
+        if not (isinstance(found, type) and issubclass(found, BaseException)):
+            raise ImproperlyConfigured(f"{expected}, got {item!r}")
+        classes.append(found)
+    return tuple(classes)

@@ -1,0 +1,23 @@
+"""Three task backends and a cache in one directory, and a SQLite database."""
+
+import os
+from pathlib import Path
+
+BASE_DIR = Path(os.environ["SHOP"])
+HUTON = {"BACKEND": "huton.contrib.django.HutonTaskBackend", "LOCATION": BASE_DIR / "huton"}
+
+SECRET_KEY = "for tests"
+ALLOWED_HOSTS = ["*"]
+ROOT_URLCONF = "tests.contrib.django_tasks.shop.urls"
+INSTALLED_APPS = ["huton.contrib.django"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": BASE_DIR / "db.sqlite3"}}
+CACHES = {"default": {"BACKEND": "huton.contrib.django.HutonCache", "LOCATION": BASE_DIR / "huton"}}
+TASKS = {
+    "default": {
+        **HUTON,
+        "QUEUES": ["default", "mail"],
+        "OPTIONS": {"retry_on": [ConnectionError], "backoff": (0, 0)},
+    },
+    "brief": {**HUTON, "OPTIONS": {"bucket": "brief", "lease": 2, "tries": 2, "backoff": (0, 0)}},
+    "forgetful": {**HUTON, "QUEUES": [], "OPTIONS": {"bucket": "forgetful", "result_ttl": 1}},
+}

@@ -1,0 +1,105 @@
+"""Tasks that succeed, fail, wait and crash."""
+
+import asyncio
+import os
+import signal
+import sys
+import time
+from functools import reduce
+
+from django.conf import settings
+from django.core.cache import cache
+from django.db import connection
+from django.tasks import task
+
+seen = []
+"""What the tasks have recorded in this process."""
+
+UNSTORABLE = {
+    "object": object,
+    "bytes": lambda: b"\xff",
+    "large": lambda: "x" * (10 << 20),
+    "deep": lambda: reduce(lambda inner, _: [inner], range(100_000), []),
+    "digits": lambda: 10**5000,
+}
+
+
+@task
+def echo(*args, **kwargs):
+    seen.append(args)
+    return [args, kwargs]
+
+
+@task(takes_context=True)
+async def describe(context, number):
+    await asyncio.sleep(0)
+    return [context.attempt, context.task_result.id, context.task_result.status, number]
+
+
+@task
+def divide(number, message=""):
+    if message:
+        raise ValueError(message)
+    return 1 / number
+
+
+@task
+def leave():
+    sys.exit(3)
+
+
+@task
+def unstorable(kind):
+    return UNSTORABLE[kind]()
+
+
+@task(takes_context=True)
+def flaky(context, failures):
+    if context.attempt <= failures:
+        raise ConnectionError(f"attempt {context.attempt}")
+    return context.attempt
+
+
+@task
+def chain(remaining):
+    time.sleep(0.05)  # The other queue's burst ends meanwhile.
+    seen.append(remaining)
+    if remaining:
+        chain.using(queue_name="mail" if remaining % 2 else "default").enqueue(remaining - 1)
+
+
+@task
+def query():
+    with connection.cursor() as cursor:
+        cursor.execute("select 1")
+    seen.append(connection.connection)
+
+
+@task
+def wait_for_file(name):
+    while not (settings.BASE_DIR / name).exists():
+        time.sleep(0.02)
+    return os.getpid()
+
+
+@task
+async def wait_in_coroutine(name):
+    while not (settings.BASE_DIR / name).exists():
+        await asyncio.sleep(0.02)
+    return os.getpid()
+
+
+@task
+def kill_worker():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task
+def count(number):
+    cache.incr("count")
+    time.sleep(0.02)
+    return number
+
+
+def plain():
+    seen.append("plain")

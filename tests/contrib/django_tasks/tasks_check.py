@@ -1,0 +1,520 @@
+"""The task backend, in a real project with real workers. It needs Django 6, so ``nox -s django-tasks`` runs it."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import math
+import os
+import signal
+import sqlite3
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import partial
+from importlib import import_module
+from itertools import pairwise
+
+import django
+import pytest
+from django.conf import settings
+from django.core import checks
+from django.core.cache import cache
+from django.core.management import CommandError, call_command
+from django.db import connections, transaction
+from django.tasks import signals, task, task_backends
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
+from django.test import override_settings
+from django.utils import timezone
+
+import huton
+from huton.cli.agent_process import free_addresses, wait_for
+from huton.contrib.django import HutonTaskBackend, get_node
+from huton.contrib.django.task_backend.worker import WorkerLost
+from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
+from tests.repository.test_docs import blocks_of, open_shell, run_block
+
+SHOP = "tests.contrib.django_tasks.shop"
+TIMEOUT_S = 60
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    os.environ.update(SHOP=str(tmp_path_factory.mktemp("shop")), DJANGO_SETTINGS_MODULE=f"{SHOP}.settings")
+    django.setup()
+    yield import_module(f"{SHOP}.tasks")
+    connections.close_all()
+    get_node().close()
+
+
+@pytest.fixture
+def shop(project):
+    """The project's tasks. Each test begins with empty queues."""
+    project.seen.clear()
+    yield project
+    for name in get_node().queues():
+        get_node().queue(name).purge()
+
+
+@pytest.fixture
+def start(shop, tmp_path):
+    """Start a Python module, by default the worker. ``log()`` returns the output of the process."""
+    processes = []
+
+    def start(*arguments, program=("django", "huton_worker")):
+        path = tmp_path / f"{len(processes)}.log"
+        with path.open("wb") as log:
+            command = [sys.executable, "-m", *program, *arguments]
+            process = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        process.log = path.read_text
+        processes.append(process)
+        return process
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.wait()
+        print(process.log()[-3000:])
+
+
+def burst(*arguments):
+    call_command("huton_worker", "--burst", *arguments, stderr=io.StringIO())
+
+
+def run(result):
+    burst("--backend", result.backend, "--queue", result.task.queue_name)
+    result.refresh()
+    return result
+
+
+def until(result, status, attempts=1):
+    def reached():
+        result.refresh()
+        return (result.status, result.attempts) == (status, attempts)
+
+    assert wait_for(reached, TIMEOUT_S, interval=0.05), result
+    return result
+
+
+def jobs():
+    return sum(it.ready + it.delayed + it.leased + it.dead for it in get_node().queues().values())
+
+
+# ------------------------------------------------------------------- results
+
+
+def test_a_result_follows_its_task(shop):
+    before = timezone.now()
+    result = shop.echo.using(priority=7, queue_name="mail").enqueue(1, (2, b"three"), by={4: "\ud800é"})
+
+    assert (result.status, result.attempts, result.started_at, result.backend) == ("READY", 0, None, "default")
+    assert result == shop.echo.get_result(result.id)
+    assert result.task == shop.echo.using(priority=7, queue_name="mail")
+
+    assert run(result).return_value == [[1, [2, "three"]], {"by": {"4": "\ud800é"}}] == [result.args, result.kwargs]
+    assert before <= result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert (result.errors, result.attempts, jobs()) == ([], 1, 0)
+    assert f"-{os.getpid()}-" in result.worker_ids[0]
+    with pytest.raises(TaskResultMismatch):
+        shop.divide.get_result(result.id)
+
+
+def test_numbers_outside_standard_json_survive(shop):
+    [[nan, *others], _] = run(shop.echo.enqueue(math.nan, math.inf, 1 << 200)).return_value
+
+    assert math.isnan(nan)
+    assert others == [math.inf, 1 << 200]
+
+
+@pytest.mark.parametrize("result_id", ["", "0" * 32, "x" * 5000, "\ud800", None, 7])
+def test_an_unknown_id_does_not_exist(shop, result_id):
+    with pytest.raises(TaskResultDoesNotExist):
+        shop.echo.get_result(result_id)
+    with pytest.raises(TaskResultDoesNotExist):
+        asyncio.run(shop.echo.aget_result(result_id))
+
+
+def test_an_async_task_gets_its_context_through_the_async_methods(shop):
+    result = asyncio.run(shop.describe.aenqueue(5))
+    burst()
+    asyncio.run(result.arefresh())
+
+    assert result.return_value == [1, result.id, "RUNNING", 5]
+
+
+def test_the_ttl_begins_when_the_task_finishes(shop):
+    result = shop.echo.using(backend="forgetful", queue_name="any").enqueue()
+    time.sleep(1.2)
+
+    burst("--backend", "forgetful", "--queue", "any")
+
+    assert shop.seen == [()]
+    assert wait_for(lambda: get_node().bucket("forgetful").count() == 0, TIMEOUT_S, interval=0.1)
+    with pytest.raises(TaskResultDoesNotExist):
+        result.refresh()
+
+
+def test_times_are_naive_without_time_zones(shop):
+    with override_settings(USE_TZ=False):
+        past = datetime.now() - timedelta(days=1)
+        result = run(shop.echo.using(run_after=past).enqueue())
+
+        assert result.task.run_after == past
+        assert abs(result.finished_at - datetime.now()) < timedelta(minutes=5)
+
+
+# ------------------------------------------------------------------- order
+
+
+def test_higher_priorities_run_first(shop):
+    for number, priority in enumerate([0, -100, 100, 0, 1]):
+        shop.echo.using(priority=priority).enqueue(number)
+    burst()
+
+    assert shop.seen == [(2,), (4,), (0,), (3,), (1,)]
+
+
+def test_a_worker_serves_only_its_queues_and_backend(shop):
+    shop.echo.enqueue("default")
+    shop.echo.using(backend="brief").enqueue("brief")
+    shop.echo.using(queue_name="mail").enqueue("mail")
+    call_command("huton_worker", burst=True, queue="mail", verbosity=0)
+
+    assert shop.seen == [("mail",)]
+
+
+def test_a_burst_includes_the_tasks_that_it_enqueues(shop):
+    shop.chain.enqueue(3)
+    burst()
+
+    assert shop.seen == [3, 2, 1, 0]
+
+
+def test_a_deferred_task_waits(shop, start):
+    later = shop.echo.using(run_after=timezone.now() + timedelta(days=400)).enqueue()
+    soon = shop.echo.using(run_after=timezone.now() + timedelta(seconds=3)).enqueue()
+    start()
+
+    assert until(soon, "SUCCESSFUL").started_at >= soon.task.run_after
+    assert run(later).status == "READY"
+
+
+def test_a_task_does_not_run_early_if_the_enqueuing_clock_is_ahead(shop, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda now=time.time: now() + 3600)
+        result = shop.echo.using(run_after=timezone.now() + timedelta(minutes=30)).enqueue()
+
+    assert (run(result).status, result.attempts, jobs()) == ("READY", 0, 1)
+
+
+# ------------------------------------------------------------------- errors
+
+
+def test_an_exception_fails_the_task_without_a_retry(shop):
+    result = run(shop.divide.enqueue(0))
+
+    [error] = result.errors
+    assert (result.status, result.attempts, error.exception_class, jobs()) == ("FAILED", 1, ZeroDivisionError, 0)
+    assert "return 1 / number" in error.traceback
+    assert run(shop.leave.enqueue()).errors[0].exception_class is SystemExit
+
+
+def test_a_huge_traceback_is_shortened(shop):
+    [error] = run(shop.divide.enqueue(0, message="x" * 900_000 + "end")).errors
+
+    assert len(error.traceback) < 9000
+    assert error.traceback.startswith("Traceback")
+    assert error.traceback.endswith("end\n")
+
+
+@pytest.mark.parametrize(("failures", "status", "errors"), [(2, "SUCCESSFUL", 2), (9, "FAILED", 3)])
+def test_listed_exceptions_are_retried(shop, failures, status, errors):
+    result = run(shop.flaky.enqueue(failures))
+
+    assert (result.status, result.attempts, jobs()) == (status, 3, 0)
+    assert [error.traceback[-2] for error in result.errors] == list("123"[:errors])
+    assert result.started_at < result.last_attempted_at
+
+
+@pytest.mark.parametrize("kind", ["object", "bytes", "large", "deep", "digits"])
+def test_a_return_value_that_cannot_be_stored_fails_the_task(shop, kind):
+    result = run(shop.unstorable.enqueue(kind))
+
+    assert (result.status, result.attempts, jobs()) == ("FAILED", 1, 0)
+    assert "return value cannot be stored" in result.errors[0].traceback
+
+
+def test_a_rejected_call_stores_nothing(shop):
+    before = get_node().bucket("django.tasks").count()
+
+    with pytest.raises(TypeError):
+        shop.echo.enqueue(object())
+    with pytest.raises(huton.InvalidRequest):
+        shop.echo.enqueue("x" * (2 << 20))
+    with pytest.raises(InvalidTask, match="to be a Task, got function"):
+        task(shop.plain).enqueue()
+    with pytest.raises(InvalidTask, match="queue name"):
+        shop.echo.using(backend="forgetful", queue_name="q" * 300).enqueue()
+    with pytest.raises(InvalidTask, match="run_after"):
+        shop.echo.using(run_after=timezone.now() + timedelta(days=365 * 500)).enqueue()
+
+    assert (get_node().bucket("django.tasks").count(), jobs()) == (before, 0)
+
+
+@pytest.mark.parametrize(("change", "message"), [("deleted", "cannot import"), ("replaced", "to be a Task")])
+def test_a_task_that_no_longer_exists_fails_and_keeps_its_result(shop, monkeypatch, change, message):
+    result = shop.echo.enqueue()
+    if change == "deleted":
+        monkeypatch.delattr(shop, "echo")
+    else:
+        monkeypatch.setattr(shop, "echo", shop.plain)
+
+    [error] = run(result).errors
+
+    assert (result.status, error.exception_class, shop.seen, jobs()) == ("FAILED", InvalidTask, [], 0)
+    assert message in error.traceback
+    assert task_backends["default"].get_result(result.id).task.module_path == f"{SHOP}.tasks.echo"
+
+
+def test_a_result_outlives_its_queue_name(shop):
+    result = run(shop.echo.using(queue_name="mail").enqueue())
+
+    with override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": ["default"]}}):
+        assert shop.echo.get_result(result.id).task.queue_name == "mail"
+
+
+def test_a_job_without_valid_records_becomes_a_dead_letter(shop):
+    queue = get_node().queue("django.tasks/default")
+    queue.put(b"\x1b[2Jnot an id")
+    get_node().bucket("django.tasks").set(f"{shop.echo.enqueue().id}/call", b"[]")
+
+    assert run(shop.echo.enqueue()).status == "SUCCESSFUL"
+    assert queue.counts().dead == 2
+
+
+# ------------------------------------------------------------------- Django
+
+
+def test_signals_are_sent_and_a_failing_receiver_does_not_affect_the_task(shop):
+    received = []
+
+    def receive(signal, sender, task_result, **_):
+        assert sender is HutonTaskBackend
+        stored = task_backends["default"].get_result(task_result.id)
+        received.append((signal, task_result.status, stored.status, sys.exc_info()[0]))
+        if signal is not signals.task_enqueued:
+            raise RuntimeError("a broken receiver")
+
+    enqueued, started, finished = signals.task_enqueued, signals.task_started, signals.task_finished
+    for each in (enqueued, started, finished):
+        each.connect(receive)
+    try:
+        run(shop.divide.enqueue(1))
+        run(asyncio.run(shop.divide.aenqueue(0)))
+    finally:
+        for each in (enqueued, started, finished):
+            each.disconnect(receive)
+
+    beginning = [(enqueued, "READY", "READY", None), (started, "RUNNING", "RUNNING", None)]
+    assert received[:3] == [*beginning, (finished, "SUCCESSFUL", "SUCCESSFUL", None)]
+    assert received[3:] == [*beginning, (finished, "FAILED", "FAILED", ZeroDivisionError)]
+
+
+def test_a_database_connection_is_closed_after_its_task(shop):
+    run(shop.query.enqueue())
+
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        shop.seen[0].execute("select 1")
+
+
+def test_on_commit_enqueues_only_after_a_commit(shop):
+    with transaction.atomic():
+        transaction.on_commit(partial(shop.echo.enqueue, "committed"))
+        assert jobs() == 0
+    with suppress(KeyError), transaction.atomic():
+        transaction.on_commit(partial(shop.echo.enqueue, "rolled back"))
+        raise KeyError
+    burst()
+
+    assert shop.seen == [("committed",)]
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        ({}, ""),
+        ({"LOCATION": "h1:7420", "OPTIONS": {"token": "t", "retry_on": ["socket.gaierror"], "result_ttl": None}}, ""),
+        ({"LOCATION": ""}, "E001 LOCATION"),
+        (
+            {"OPTIONS": {"leese": 5}},
+            "E001 OPTIONS: 'leese' is not an option for a data directory; did you mean 'lease'",
+        ),
+        ({"OPTIONS": {"lease": math.nan}}, "E001 OPTIONS: lease"),
+        ({"OPTIONS": {"tries": 0}}, "E001 OPTIONS: tries"),
+        ({"OPTIONS": {"result_ttl": "1d"}}, "E001 OPTIONS: result_ttl"),
+        ({"OPTIONS": {"backoff": (9, 1)}}, "E001 OPTIONS: backoff"),
+        ({"OPTIONS": {"retry_on": OSError}}, "E001 OPTIONS: retry_on"),
+        ({"OPTIONS": {"retry_on": ["os.Missing"]}}, "E001 OPTIONS: retry_on: cannot import"),
+        ({"QUEUES": "mail"}, "E001 QUEUES"),
+        ({"QUEUES": [""]}, "E001 QUEUES"),
+        ({"LOCATION": "relative"}, "W001"),
+        ({"OPTIONS": {"max_value_bytes": 4 << 20}}, "E004"),
+        ({"OPTIONS": {"bucket": "django"}}, "E005"),
+    ],
+)
+def test_the_checks_explain_wrong_settings(shop, entry, expected):
+    with override_settings(TASKS={"default": {**settings.HUTON, **entry}}):
+        found = [f"{message.id} {message.msg}" for message in checks.run_checks()]
+
+    assert [text[: len(expected) + 6] for text in found] == [f"huton.{expected}"] * bool(expected)
+
+
+def test_a_check_warns_if_the_application_is_not_installed(shop):
+    with override_settings(INSTALLED_APPS=[]):
+        assert [message.id for message in task_backends["default"].check()] == ["huton.W005"]
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "--queue male",
+        "--backend other",
+        "--concurrency 0",
+        "--concurrency 99999999",
+        "--grace nan",
+        "--backend forgetful",
+    ],
+)
+def test_the_command_rejects_wrong_arguments(shop, arguments):
+    with pytest.raises(CommandError, match=r"expected|--queue|must be"):
+        burst(*arguments.split())
+
+
+# ------------------------------------------------------------------- processes
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_lets_running_tasks_finish(shop, start, number):
+    """Two tasks run at once, and the third is left for another worker."""
+    results = [shop.wait_for_file.enqueue(number.name) for _ in range(3)]
+    worker = start("--concurrency", "2")
+    for result in results[:2]:
+        until(result, "RUNNING")
+
+    worker.send_signal(number)
+    assert wait_for(lambda: f"received {number.name}" in worker.log(), TIMEOUT_S)
+    time.sleep(0.3)
+    (settings.BASE_DIR / number.name).touch()
+
+    assert worker.wait(TIMEOUT_S) == 0
+    assert [shop.wait_for_file.get_result(it.id).status for it in results] == ["SUCCESSFUL", "SUCCESSFUL", "READY"]
+    assert f"INFO {SHOP}.tasks.wait_for_file[{results[0].id}] succeeded in " in worker.log()
+    assert "Traceback" not in worker.log()
+
+
+def test_tasks_that_outlast_the_grace_period_are_ready_again(shop, start):
+    results = [it.enqueue("grace") for it in (shop.wait_for_file, shop.wait_in_coroutine)]
+    worker = start("--concurrency", "2", "--grace", "0.2")
+    for result in results:
+        until(result, "RUNNING")
+
+    worker.terminate()
+
+    assert worker.wait(TIMEOUT_S) == 0
+    assert [until(result, "READY").errors for result in results] == [[], []]
+    (settings.BASE_DIR / "grace").touch()
+    assert [(run(it).return_value, it.attempts, it.errors) for it in results] == [(os.getpid(), 2, [])] * 2
+
+
+def test_a_second_signal_ends_the_worker(shop, start):
+    result, worker = shop.wait_for_file.enqueue("never"), start()
+    until(result, "RUNNING")
+
+    worker.terminate()
+    assert wait_for(lambda: "received SIGTERM" in worker.log(), TIMEOUT_S)
+    worker.send_signal(signal.SIGINT)
+
+    assert worker.wait(10) == -signal.SIGINT
+
+
+def test_another_worker_runs_the_task_of_a_killed_worker(shop, start):
+    result, first = shop.wait_for_file.using(backend="brief").enqueue("killed"), start("--backend", "brief")
+    until(result, "RUNNING")
+    second = start("--backend", "brief")
+    assert wait_for(lambda: " started on " in second.log(), TIMEOUT_S)
+    time.sleep(3)  # The first worker renews its lease.
+    until(result, "RUNNING")
+
+    first.kill()
+    first.wait()
+    (settings.BASE_DIR / "killed").touch()
+
+    assert until(result, "SUCCESSFUL", attempts=2).return_value == second.pid
+    assert [error.exception_class for error in result.errors] == [WorkerLost]
+    assert result.worker_ids[0] in result.errors[0].traceback
+
+
+def test_a_task_that_kills_its_workers_fails_after_its_tries(shop, start):
+    result = shop.kill_worker.using(backend="brief").enqueue()
+    for _ in range(2):
+        assert start("--backend", "brief").wait(TIMEOUT_S) == -signal.SIGKILL
+    survivor = start("--backend", "brief")
+
+    assert [error.exception_class for error in until(result, "FAILED", attempts=2).errors] == [WorkerLost] * 2
+    assert (survivor.poll(), jobs()) == (None, 0)
+
+
+def test_a_paused_worker_cannot_overwrite_the_result(shop, start):
+    result, paused = shop.wait_for_file.using(backend="brief").enqueue("paused"), start("--backend", "brief")
+    until(result, "RUNNING")
+    paused.send_signal(signal.SIGSTOP)
+    (settings.BASE_DIR / "paused").touch()
+    assert wait_for(lambda: run(result).is_finished, TIMEOUT_S, interval=0.3)
+
+    paused.send_signal(signal.SIGCONT)
+
+    assert wait_for(lambda: "lost its lease" in paused.log(), TIMEOUT_S)
+    assert until(result, "SUCCESSFUL", attempts=2).return_value == os.getpid()
+    assert until(shop.echo.using(backend="brief").enqueue(), "SUCCESSFUL")
+
+
+def test_every_task_finishes_while_a_worker_and_the_node_are_killed(shop, start):
+    cache.set("count", 0, timeout=None)
+    results = [shop.count.using(backend="brief").enqueue(number) for number in range(400)]
+    workers = [start("--backend", "brief", "--concurrency", "4") for _ in range(2)]
+
+    assert wait_for(lambda: "succeeded" in workers[0].log(), TIMEOUT_S, interval=0.01)
+    workers[0].kill()
+    os.kill(node_pid(settings.BASE_DIR / "huton"), signal.SIGKILL)
+    assert wait_for(lambda: jobs() == 0, TIMEOUT_S, interval=0.2)
+
+    for result in results:
+        result.refresh()
+    assert [result.return_value for result in results] == list(range(400))
+    assert 400 <= cache.get("count") <= sum(result.attempts for result in results) <= 408
+
+
+def test_forked_web_workers_enqueue_through_an_inherited_node(shop, start):
+    [address] = free_addresses(1)
+    options = ("--preload", "--max-requests", "2", "--bind", str(address), f"{SHOP}.wsgi")
+    server = start(*options, program=("gunicorn",))
+    wait_until_serving(server, address)
+    ids = [User().get(address, "/enqueue")["id"] for _ in range(5)]
+    server.terminate()
+    server.wait(TIMEOUT_S)
+    burst()
+
+    assert len({shop.echo.get_result(each).return_value[0][0] for each in ids}) == 3
+
+
+def test_the_examples_of_the_page_work(tmp_path, monkeypatch):
+    monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
+    blocks = blocks_of("docs/django-tasks.md")
+    outputs = {before: block for before, block in pairwise(blocks) if block.is_output}
+
+    with open_shell(tmp_path) as shell:
+        for block in blocks:
+            if not block.is_output:
+                run_block(shell, block, outputs.get(block))
