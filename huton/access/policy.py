@@ -85,6 +85,8 @@ class Scope(enum.Enum):
     """The bucket that the request names."""
     NAME = enum.auto()
     """A named object outside buckets, such as a lock. It belongs to the bucket with which its name starts."""
+    QUEUE = enum.auto()
+    """A work queue. Like ``NAME``, but without the exceptions for the locks of ``transact`` and ``memoize``."""
     ALL_BUCKETS = enum.auto()
     """Every bucket."""
 
@@ -105,6 +107,8 @@ READ_BUCKET: Final = Rule(Role.READ, Scope.BUCKET)
 WRITE_BUCKET: Final = Rule(Role.WRITE, Scope.BUCKET)
 READ_NAME: Final = Rule(Role.READ, Scope.NAME)
 WRITE_NAME: Final = Rule(Role.WRITE, Scope.NAME)
+READ_QUEUE: Final = Rule(Role.READ, Scope.QUEUE)
+WRITE_QUEUE: Final = Rule(Role.WRITE, Scope.QUEUE)
 READ_ALL: Final = Rule(Role.READ, Scope.ALL_BUCKETS)
 WRITE_ALL: Final = Rule(Role.WRITE, Scope.ALL_BUCKETS)
 
@@ -114,8 +118,8 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     LockCommand: WRITE_NAME,
     Hit: WRITE_NAME,
     LockHeld: READ_NAME,
-    QueueCommand: WRITE_NAME,
-    **dict.fromkeys((LeaseHeld, QueueCountsQuery, DeadJobsQuery, JobQuery, ReadyAtQuery, MarkQuery), READ_NAME),
+    QueueCommand: WRITE_QUEUE,
+    **dict.fromkeys((LeaseHeld, QueueCountsQuery, DeadJobsQuery, JobQuery, ReadyAtQuery, MarkQuery), READ_QUEUE),
     QueuesQuery: READ,  # The result is filtered.
     Sweep: ADMIN,
     SettleReceipts: ADMIN,
@@ -156,14 +160,14 @@ ROUTE_RULES: Final[Mapping[str, Rule]] = {
     "PUT /v1/locks/*": WRITE_NAME,
     "DELETE /v1/locks/*": WRITE_NAME,
     "GET /v1/queues": MONITOR,  # The response is filtered.
-    "GET /v1/queues/*": Rule(Role.MONITOR, Scope.NAME),
-    "DELETE /v1/queues/*": WRITE_NAME,
-    "GET /v1/queues/*/dead": READ_NAME,
-    "DELETE /v1/queues/*/dead": WRITE_NAME,
-    "PUT /v1/queues/*/dead/retry": WRITE_NAME,
-    "GET /v1/queues/*/jobs/*": READ_NAME,
-    "DELETE /v1/queues/*/jobs/*": WRITE_NAME,
-    "PUT /v1/queues/*/jobs/*/retry": WRITE_NAME,
+    "GET /v1/queues/*": Rule(Role.MONITOR, Scope.QUEUE),
+    "DELETE /v1/queues/*": WRITE_QUEUE,
+    "GET /v1/queues/*/dead": READ_QUEUE,
+    "DELETE /v1/queues/*/dead": WRITE_QUEUE,
+    "PUT /v1/queues/*/dead/retry": WRITE_QUEUE,
+    "GET /v1/queues/*/jobs/*": READ_QUEUE,
+    "DELETE /v1/queues/*/jobs/*": WRITE_QUEUE,
+    "PUT /v1/queues/*/jobs/*/retry": WRITE_QUEUE,
     "PUT /v1/transaction": WRITE,  # Each part has its own rule.
     "PUT /v1/members": ADMIN,
     "DELETE /v1/members/*": ADMIN,
@@ -184,7 +188,7 @@ RPC_RULES: Final[Mapping[str, Rule]] = {
     "backup": READ_ALL,
     "session": WRITE,
     "turn": WRITE_NAME,
-    "job": WRITE_NAME,
+    "job": WRITE_QUEUE,
     "element": WRITE_BUCKET,
     "settings": ADMIN,
     "add_member": ADMIN,
@@ -261,14 +265,18 @@ class Permissions:
         return self.role >= role and (self.buckets is None or bucket in self.buckets)
 
     def allows_name(self, role: Role, name: bytes) -> bool:
-        """Return whether the client has *role* for the lock, semaphore, rate limiter, queue or channel *name*."""
+        """Return whether the client has *role* for the lock, semaphore, rate limiter or channel *name*."""
         if self.role < role:
             return False
         # The locks on which transactions queue are named by a digest, and no write depends on them.
         if self.buckets is None or name.startswith(TURN_PREFIX):
             return True
-        name = name.removeprefix(MEMOIZE_PREFIX)
-        return any(name.startswith(bucket + b"/") for bucket in self.buckets)
+        return self.allows_queue(role, name.removeprefix(MEMOIZE_PREFIX))
+
+    def allows_queue(self, role: Role, name: bytes) -> bool:
+        """Return whether the client has *role* for the work queue *name*."""
+        buckets = self.buckets
+        return self.role >= role and (buckets is None or any(name.startswith(bucket + b"/") for bucket in buckets))
 
     def check(self, rule: Rule | None, what: str, subject: bytes | None = None) -> None:
         """Check that the client may make the request *what*, which has *rule*.
@@ -289,7 +297,9 @@ class Permissions:
             raise self._denied(f"is limited to some buckets, but {what} needs all buckets")
         elif rule.scope is Scope.BUCKET and subject not in self.buckets:
             raise self._denied(f"may not use the bucket {quote_bytes(subject)}")
-        elif rule.scope is Scope.NAME and not self.allows_name(rule.role, subject):
+        elif (rule.scope is Scope.NAME and not self.allows_name(rule.role, subject)) or (
+            rule.scope is Scope.QUEUE and not self.allows_queue(rule.role, subject)
+        ):
             example = quote_bytes(min(self.buckets) + b"/")
             raise self._denied(
                 f"may not use the name {quote_bytes(subject)}: start the name with one of the credential's buckets "
@@ -323,7 +333,8 @@ class Permissions:
             for bucket in request.buckets:
                 self.check(rule, what, bucket)
             return
-        self.check(rule, what, getattr(request, "name" if rule and rule.scope is Scope.NAME else "bucket", None))
+        is_named = rule is not None and rule.scope in (Scope.NAME, Scope.QUEUE)
+        self.check(rule, what, getattr(request, "name" if is_named else "bucket", None))
         parts: Sequence[object] = ()
         if isinstance(request, TransactionCommand):
             parts = (*request.conditions, *request.then, *request.otherwise)

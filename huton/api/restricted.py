@@ -53,5 +53,5 @@ def restrict_metrics(metrics: Metrics, permissions: Permissions) -> Metrics:
         metrics,
         keys={bucket: count for bucket, count in metrics.keys.items() if bucket in buckets},
         evicted_keys={bucket: count for bucket, count in metrics.evicted_keys.items() if bucket in buckets},
-        queues={name: each for name, each in metrics.queues.items() if permissions.allows_name(Role.MONITOR, name)},
+        queues={name: each for name, each in metrics.queues.items() if permissions.allows_queue(Role.MONITOR, name)},
     )

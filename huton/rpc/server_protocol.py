@@ -27,6 +27,7 @@ from huton.kv.commands import (
 )
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.queries import ReadContext, decode_query
+from huton.kv.queues.commands import PutJobs
 from huton.kv.scripts.operation import ScriptCall
 from huton.replica import ClientWrite, Replica, SessionOver, WriteSource
 from huton.replica.changed_keys import changed_keys
@@ -255,6 +256,8 @@ def _check_values(command: Command, bytes_max: int) -> None:
     elif isinstance(command, SetMany | SetWithOptions):
         for _, value in command.items:
             check_value(value, bytes_max)
+    elif isinstance(command, PutJobs):
+        check_value(max(command.values, key=len), bytes_max)
     elif isinstance(command, Append | Overwrite) and command.bytes_max > bytes_max:
         raise InvalidRequest(f"expected a value limit of at most {bytes_max} bytes, got {command.bytes_max}")
     elif isinstance(command, Call) and command.bytes_max > bytes_max:

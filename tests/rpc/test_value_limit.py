@@ -6,6 +6,8 @@ import pytest
 
 from huton.errors import InvalidRequest
 from huton.kv.calls import Call
+from huton.kv.commands import TransactionCommand
+from huton.kv.queues.commands import PutJobs
 from huton.kv.scripts.operation import ScriptCall
 from huton.rpc.server_protocol import _check_values
 
@@ -23,6 +25,15 @@ def test_a_call_cannot_exceed_the_nodes_limit(call: Call) -> None:
 
     with pytest.raises(InvalidRequest, match="at most 1000 bytes"):
         _check_values(call, 1000)
+
+
+def test_a_job_cannot_exceed_the_nodes_limit() -> None:
+    put = PutJobs(b"mail", (b"", bytes(1001)))
+    for command in (put, TransactionCommand((), (put,))):
+        _check_values(command, 1001)
+
+        with pytest.raises(InvalidRequest, match="at most 1000 bytes"):
+            _check_values(command, 1000)
 
 
 def test_a_call_within_the_nodes_limit_may_state_a_higher_one() -> None:

@@ -109,7 +109,7 @@ def _display_name(name: bytes) -> str:
 def _dead_jobs_json(context: ServerContext, metrics: Metrics, permissions: Permissions) -> list[dict[str, object]]:
     """Return the newest dead jobs of the queues in *metrics*, the last one to die first."""
     names = [
-        name for name, counts in metrics.queues.items() if counts.dead and permissions.allows_name(Role.READ, name)
+        name for name, counts in metrics.queues.items() if counts.dead and permissions.allows_queue(Role.READ, name)
     ]
     try:
         state, now = context.backend.state(), context.backend.cluster_time
