@@ -43,6 +43,7 @@ from huton.kv.keyspace import (
     remaining_ns,
 )
 from huton.kv.queues.backup import QueueBackupRecord, QueueRecordCheck, QueueRestore, iter_queue_records
+from huton.kv.queues.due_index import NEXT_DUE_KEY
 from huton.kv.queues.state import LAST_JOB_ID_KEY
 from huton.kv.receipts import RECEIPT_ID_BYTES, RECEIPT_PREFIX, encode_receipt, scan_receipts
 from huton.kv.scratch import ScratchState
@@ -556,8 +557,8 @@ class _RestoredState:
     def finish(self) -> None:
         self._finish_bucket()
         self._queues.finish()
-        if (first := self._queues.first_expiry) is not None:
-            self._final[NEXT_EXPIRY_KEY] = min(self._final.get(NEXT_EXPIRY_KEY, first), first)
+        if self._queues.next_due is not None:
+            self._final[NEXT_DUE_KEY] = self._queues.next_due
         self._records += self._final.items()
 
     def _select_bucket(self, bucket: bytes) -> None:

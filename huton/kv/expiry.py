@@ -7,7 +7,7 @@ beginning would have to skip every key that was deleted since the last checkpoin
 The pages of deleted and trimmed collections are reclaimed in the same way. See ``huton.kv.trees.pages``.
 
 A sweep puts back the elements of expired receipts. See ``huton.kv.receipts``. It also ends the delays and the
-expired leases of jobs. See ``huton.kv.queues.state``.
+expired leases of jobs, whatever the backlog of keys. See ``huton.kv.queues.state``.
 
 A sweep also does the background work for size limits: it measures a bucket that has just been given a limit, or evicts
 keys from a bucket whose limit was lowered. See ``huton.kv.size_limit``.
@@ -29,7 +29,8 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     scan_expiries,
 )
-from huton.kv.queues.state import QUEUE_PREFIX, sweep_queue
+from huton.kv.queues.due_index import next_due_time, pop_due_queues
+from huton.kv.queues.state import sweep_queue
 from huton.kv.receipts import RECEIPT_PREFIX, return_receipt, sweep_cost
 from huton.kv.size_limit import HAS_BACKLOG_KEY, has_backlog, scan_backlog
 from huton.kv.trees.pages import release_collection, sweep_detached
@@ -41,25 +42,31 @@ SWEEP_KEYS_MAX: int = 256
 """The maximum number of expired or cleared keys that one ``Sweep`` deletes."""
 
 QUEUE_SWEEP_COST: Final = 8
-"""A queue with due jobs counts as this many keys."""
+"""Queues have a budget of their own, also of ``SWEEP_KEYS_MAX`` keys. A queue with due jobs counts as this many."""
 
 JOB_SWEEP_COST: Final = 4
-"""The queues of one ``Sweep`` share a second budget of the same size, in which each job counts as this many keys."""
+"""The queues of one ``Sweep`` share another budget of the same size, in which each job counts as this many keys."""
 
 
 def next_sweep_time(state: StateReader) -> int | None:
-    """Return when expired keys or the keys of cleared buckets must next be deleted, or None if there are none.
+    """Return when expired or cleared keys must next be deleted, or due jobs moved, or None if there are none.
 
     The result is a time on the cluster's replicated clock.
     """
     if state.get_cached(HAS_CLEARED_KEY) is not None:
         return 0
-    record = state.get_cached(NEXT_EXPIRY_KEY)
-    return None if record is None else int.from_bytes(record[:8], "big")
+    record, jobs_at = state.get_cached(NEXT_EXPIRY_KEY), next_due_time(state)
+    if record is None:
+        return jobs_at
+    keys_at = int.from_bytes(record[:8], "big")
+    return keys_at if jobs_at is None or keys_at < jobs_at else jobs_at
 
 
 def sweep(context: ApplyContext, state: StateWriter) -> int:
     """Delete the next batch of expired, cleared and evicted keys, and return how many were deleted."""
+    names = pop_due_queues(state, context.cluster_time, max(1, SWEEP_KEYS_MAX // QUEUE_SWEEP_COST))
+    for name in names:
+        sweep_queue(context, state, name, max(1, SWEEP_KEYS_MAX // (JOB_SWEEP_COST * len(names))))
     count = 0
     if state.get_cached(HAS_CLEARED_KEY) is not None:
         count = _sweep_cleared(state)
@@ -117,7 +124,6 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
         return 0
     writers: dict[bytes, BucketWriter] = {}
     receipts: list[bytes] = []
-    queues: list[bytes] = []
     count, next_key = 0, None
     for key, name in scan_expiries(state, start):
         expiry, state_key = int.from_bytes(key[:8], "big"), key[8:]
@@ -127,10 +133,6 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
         if state_key.startswith(RECEIPT_PREFIX):
             receipts.append(state_key)
             count += sweep_cost(state, state_key)
-            continue
-        if state_key.startswith(QUEUE_PREFIX):
-            queues.append(state_key)
-            count += QUEUE_SWEEP_COST
             continue
         if not name:
             # The record belongs to an unused lock or to an expired ``MarkAbsent`` command, so no bucket's key count
@@ -151,6 +153,4 @@ def _sweep_expired(context: ApplyContext, state: StateWriter, limit: int) -> int
     # Undo the latest pop first, so that the elements regain their order.
     for state_key in reversed(receipts):
         return_receipt(context, state, state_key)
-    for state_key in queues:
-        sweep_queue(context, state, state_key, max(1, limit // (JOB_SWEEP_COST * len(queues))))
     return count

@@ -16,6 +16,7 @@ from huton.kv.commands import (
     Increment,
     Set,
     SetSizeLimit,
+    SetWithOptions,
     Sweep,
     TransactionCommand,
     encode_command,
@@ -53,8 +54,9 @@ from huton.kv.queues.commands import (
 )
 from huton.kv.queues.fields import JOB_BYTES_MAX, PRIORITY_MAX
 from huton.kv.queues.reads import QueueCounts
-from huton.kv.queues.state import LEASE_EXPIRED, QUEUE_NAMESPACE
+from huton.kv.queues.state import LEASE_EXPIRED, QUEUE_NAMESPACE, READY, read_queue
 from huton.kv.trees import tree
+from huton.kv.turns import TURN_PREFIX
 from tests.kv.call_harness import CallHarness
 from tests.kv.test_backup_collections import blocks_of, read, restore
 
@@ -359,6 +361,47 @@ def test_each_command_changes_few_records_however_many_jobs_are_due():
     assert audit_queues(harness.state) == []
 
 
+@pytest.mark.parametrize("backlog", ["purged queue", "cleared bucket", "expired keys", "due jobs"])
+def test_backlog_of_other_sweeps_does_not_delay_due_jobs(backlog):
+    """Waiting workers have no timers, so they would be idle until the sweeps had caught up."""
+    harness, keys = CallHarness(), tuple((b"%d" % number, b"") for number in range(1_000))
+    for command in {
+        "purged queue": [PutJobs(b"other", (b"",) * 1_000), PurgeQueue(b"other")],
+        "cleared bucket": [SetWithOptions(b"0", keys, 100, False, None, None), Clear(b"0")],
+        "expired keys": [SetWithOptions(b"0", keys, 1, False, None, None)],
+        "due jobs": [PutJobs(b"other", (b"",) * 1_000, delay=1)],
+    }[backlog]:
+        harness.apply(command)
+    harness.apply(PutJobs(Q, (b"crashed",), JobSettings(lease=5)))
+    harness.apply(TakeJobs(Q))
+    harness.apply(PutJobs(Q, (b"delayed",), delay=5))
+    harness.state.cluster_time = 5
+
+    harness.apply(Sweep())
+
+    assert (QUEUE_NAMESPACE, Q) in [(change.namespace, change.key) for change in harness.changes]
+    assert len(read_queue(harness.state, Q).index(READY)) == 2
+    assert audit_queues(harness.state) == []
+
+
+def test_priority_counts_however_many_delayed_jobs_are_due():
+    harness = CallHarness()
+    harness.apply(PutJobs(Q, (b"crashed",) * 100, JobSettings(lease=1), priority=-1))
+    harness.apply(TakeJobs(Q, 100))
+    harness.apply(PutJobs(Q, (b"bulk",) * 1_000, delay=2))
+    harness.apply(PutJobs(Q, (b"ready",), priority=1))
+    for value, delay, priority in ((b"second", 3, 2), (b"first", 4, 3), (b"not due", 6, 3)):
+        harness.apply(PutJobs(Q, (value,), delay=delay, priority=priority))
+    harness.apply(PutJobs(Q, (b"bulk",) * 1_000, delay=5))
+    harness.state.cluster_time = 5
+    assert ask(harness, QueueCountsQuery(Q)) == QueueCounts(2_003, 1, 100, 0, 5e-9, 2_104)
+
+    taken = [harness.apply(TakeJobs(Q)).jobs[0].value for _ in range(4)]
+
+    assert taken == [b"first", b"second", b"ready", b"bulk"]
+    assert audit_queues(harness.state) == []
+
+
 def test_take_from_an_empty_queue_changes_nothing():
     harness = CallHarness()
     harness.apply(PutJobs(Q, (b"",), delay=5))
@@ -460,7 +503,9 @@ def test_listing_is_paged_and_limited_to_the_credentials_buckets(monkeypatch):
         assert (found, pages > 1) == (expected, True)
 
 
-def test_limited_credential_may_use_only_its_own_queues():
+@pytest.mark.parametrize("other", [b"shopping", b"memoize/shop/mail", TURN_PREFIX + b"mail"])
+def test_limited_credential_may_use_only_its_own_queues(other):
+    """The names that ``memoize`` and ``transact`` use for locks are no exception."""
     writer, reader = (Permissions("shop", role, frozenset([b"shop"])) for role in (Role.WRITE, Role.READ))
 
     def requests(name):
@@ -472,7 +517,7 @@ def test_limited_credential_may_use_only_its_own_queues():
         ]
         return writes, [QueueCountsQuery(name), DeadJobsQuery(name), JobQuery(name, 1), LeaseHeld(name, 1, 1)]
 
-    (own_writes, own_reads), (other_writes, other_reads) = requests(b"shop/mail"), requests(b"shopping")
+    (own_writes, own_reads), (other_writes, other_reads) = requests(b"shop/mail"), requests(other)
     for permissions, allowed, denied in (
         (writer, own_writes, other_writes),
         (reader, own_reads, own_writes + other_reads),

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from huton.kv.keyspace import HAS_CLEARED_KEY, NEXT_EXPIRY_KEY, expiry_key, prefix_end, scan_cleared_prefixes
+from huton.kv.keyspace import HAS_CLEARED_KEY, prefix_end, scan_cleared_prefixes
+from huton.kv.queues.due_index import NEXT_DUE_KEY, due_key
 from huton.kv.queues.state import (
     DEAD,
+    DELAY_HEADS,
+    DELAYED,
     LAST_JOB_ID_KEY,
     LEASED,
     QUEUE_PREFIX,
@@ -12,6 +15,7 @@ from huton.kv.queues.state import (
     JobRecord,
     QueueState,
     decode_job,
+    head_key,
     index_key,
     read_queue,
 )
@@ -42,7 +46,7 @@ class _Audit:
         self._reader = reader
         self._unclaimed = dict(reader.scan(LAST_JOB_ID_KEY, prefix_end(LAST_JOB_ID_KEY)))
         self._last_id = int.from_bytes(self._unclaimed.pop(LAST_JOB_ID_KEY, b""), "big")
-        self._expiries = {key: None for key, _ in reader.scan(b"e", b"f") if key[9:10] == QUEUE_PREFIX}
+        self._due = dict(reader.scan(due_key(0, b""), prefix_end(NEXT_DUE_KEY)))
         self._discarded = {prefix: None for prefix, _ in scan_cleared_prefixes(reader)}
 
     def check_queue(self, queue: QueueState) -> None:
@@ -59,10 +63,12 @@ class _Audit:
                 record = self._claim(queue.prefix + b"j" + key[-8:])
                 if record is not None:
                     self._check_job(queue, decode_job(record), job_state, key)
+            if job_state == DELAYED:
+                self._check_heads(queue, pages, keys)
         self._check_schedule(queue)
 
     def check_garbage(self) -> None:
-        self.problems += [f"the entry {key!r} of the expiry index is leaked" for key in self._expiries]
+        self.problems += [f"the entry {key!r} of the due index is leaked" for key in self._due]
         is_scheduled = self._reader.get(HAS_CLEARED_KEY) is not None
         for key in self._unclaimed:
             if not is_scheduled or key[:9] not in self._discarded:
@@ -78,15 +84,21 @@ class _Audit:
         if job.key and job.state != DEAD and queue.key_owner(job.key) == job.id:
             self._claim(queue.prefix + b"k" + job.key)
 
+    def _check_heads(self, queue: QueueState, pages: PageStore, delayed: list[bytes]) -> None:
+        heads: list[bytes] = []
+        self._walk(pages, queue.index(DELAY_HEADS).root, heads)
+        if heads != sorted({key[:2]: head_key(key) for key in reversed(delayed)}.values()):
+            self.problems.append(f"the first delays of the priorities of {queue.name!r} do not match its delayed jobs")
+
     def _check_schedule(self, queue: QueueState) -> None:
         swept_at, due = queue.record.swept_at, queue.next_due()
         if due is not None and not 0 < swept_at <= max(due, self._reader.cluster_time):
             self.problems.append(f"no sweep is scheduled for the time at which a job of {queue.name!r} is due")
         if swept_at:
-            key, first = expiry_key(swept_at, QUEUE_PREFIX + queue.name), self._reader.get(NEXT_EXPIRY_KEY)
-            if key not in self._expiries or first is None or first > key[1:]:
-                self.problems.append(f"a sweep would not find {queue.name!r} in the expiry index")
-            self._expiries.pop(key, None)
+            key, first = due_key(swept_at, queue.name), self._reader.get(NEXT_DUE_KEY)
+            if key not in self._due or first is None or first > key[1:]:
+                self.problems.append(f"a sweep would not find {queue.name!r} in the due index")
+            self._due.pop(key, None)
 
     def _walk(self, pages: PageStore, page: Page, keys: list[bytes]) -> None:
         """Claim the pages under *page*, and append the keys of their leaves to *keys*."""

@@ -12,9 +12,10 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from huton.kv.field_types import Revision
-from huton.kv.keyspace import NEXT_EXPIRY_KEY, prefix_end
+from huton.kv.keyspace import prefix_end
 from huton.kv.limits import TTL_NS_MAX
 from huton.kv.queues.commands import JobSettings
+from huton.kv.queues.due_index import NEXT_DUE_KEY
 from huton.kv.queues.fields import JobKey, Payload, Priority, QueueName, Reason, ScheduleName
 from huton.kv.queues.state import (
     DEAD,
@@ -183,11 +184,11 @@ class QueueRestore:
         empty: a state without records.
 
     Attributes:
-        first_expiry: the lowest key that the queues have added to the expiry index, without its prefix, or None.
+        next_due: the value for ``NEXT_DUE_KEY``, which the caller must write after the last queue, or None.
     """
 
     def __init__(self, empty: StateReader) -> None:
-        self.first_expiry: bytes | None = None
+        self.next_due: bytes | None = None
         self._state = ScratchState(empty)
         self._queue: QueueState | None = None
         self._queue_count = 0
@@ -214,9 +215,8 @@ class QueueRestore:
         if self._queue is not None:
             self._queue.save(None)
             self._queue = None
-            expiry = self._state.changes.pop(NEXT_EXPIRY_KEY, None)
-            if expiry is not None:
-                self.first_expiry = min(expiry, self.first_expiry or expiry)
+            if (due := self._state.changes.pop(NEXT_DUE_KEY, None)) is not None:
+                self.next_due = min(due, self.next_due or due)
 
     def take_records(self) -> list[tuple[bytes, bytes]]:
         """Return the state records that were completed since the last call."""

@@ -66,7 +66,7 @@ TAKE_BYTES_MAX: int = 4 << 20
 """A take ends before the values of its jobs exceed this size, but it returns at least one job."""
 
 TAKE_DUE_JOBS_MAX: int = 64
-"""A take first moves up to this many due jobs, or as many as it asks for. ``Sweep`` commands move the rest."""
+"""A take first ends this many expired leases and due delays each, or as many as it asks for. Sweeps end the rest."""
 
 _AtMostBatch: Final = msgspec.Meta(max_length=BATCH_JOBS_MAX)
 

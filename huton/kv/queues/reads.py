@@ -15,6 +15,7 @@ import msgspec
 from huton.kv.keyspace import prefix_end
 from huton.kv.queues.state import (
     DEAD,
+    DELAY_HEADS,
     DELAYED,
     LEASED,
     QUEUE_PREFIX,
@@ -25,7 +26,6 @@ from huton.kv.queues.state import (
     index_time,
     mark_key,
     read_queue,
-    time_bound,
 )
 from huton.statemachine import StateReader
 
@@ -158,8 +158,8 @@ def list_queues(
 def _counts(queue: QueueState, now: int) -> QueueCounts:
     ready, delayed, record = queue.index(READY), queue.index(DELAYED), queue.record
     # A delayed job counts as ready once it is due, even if no command has moved it yet.
-    due = delayed.rank(time_bound(now)) if len(delayed) else 0
-    oldest = index_time(delayed.root.keys[0]) if due else now
+    due = sum([len(positions) for positions in queue.due_delays(now)])
+    oldest = index_time(queue.index(DELAY_HEADS).root.keys[0]) if due else now
     position = 0
     while position < len(ready):  # The first job of each priority is its oldest.
         key = ready.at(position)[0]

@@ -17,13 +17,15 @@
                                    │                  fail, no try left    │
                                    └───────────────────────────────────────┘
 
-Each state has an index, a tree (``huton.kv.trees.tree``) whose keys end with the job's id. The keys of READY sort by
-priority and then by the time at which the job became ready. Those of DELAYED and LEASED sort by the time at which the
-state ends. Times are cluster time.
+Each state has an index, a tree (``huton.kv.trees.tree``) whose keys end with the job's id. The keys of READY and
+DELAYED sort by priority and then by the time at which the job became or becomes ready. Those of LEASED sort by the end
+of the lease. A fifth index, DELAY_HEADS, has the time of the first delayed job of each priority. It gives the earliest
+of all delays, and the priorities that have due jobs, so a take finds the most urgent of a million due jobs without
+moving the others. Times are cluster time.
 
-A queue with delayed or leased jobs has one entry in the expiry index, so that the leader's ``Sweep`` moves the jobs
-that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for the queue's
-name whenever jobs become ready.
+A queue with delayed or leased jobs has one entry in ``huton.kv.queues.due_index``, so that the leader's ``Sweep`` moves
+the jobs that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for the
+queue's name whenever jobs become ready.
 
 Queues belong to no bucket, so clearing buckets and eviction never delete a job. A queue's number is the id of its first
 job. A purge discards all records with that number, and the next put starts a new queue.
@@ -31,14 +33,16 @@ job. A purge discards all records with that number, and the next put starts a ne
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import chain, islice
 from struct import Struct
 from typing import Final
 
 import msgspec
 
-from huton.kv.bucket_writer import schedule_expiry
 from huton.kv.keyspace import discard_prefix
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX
+from huton.kv.queues.due_index import reschedule
 from huton.kv.queues.fields import PRIORITY_MAX
 from huton.kv.scratch import ScratchState
 from huton.kv.trees.pages import Page, PageStore
@@ -49,6 +53,7 @@ from huton.statemachine import ApplyContext, StateReader, StateWriter
 __all__ = [
     "DEAD",
     "DELAYED",
+    "DELAY_HEADS",
     "LAST_JOB_ID_KEY",
     "LEASED",
     "LEASE_EXPIRED",
@@ -62,13 +67,13 @@ __all__ = [
     "QueueState",
     "decode_job",
     "get_queue",
+    "head_key",
     "index_id",
     "index_key",
     "index_time",
     "mark_key",
     "read_queue",
     "sweep_queue",
-    "time_bound",
 ]
 
 QUEUE_NAMESPACE: Final = b"queues".ljust(BUCKET_NAME_BYTES_MAX + 1)
@@ -87,6 +92,9 @@ LEASED: Final = 2
 DEAD: Final = 3
 STATE_NAMES: Final = ("ready", "delayed", "leased", "dead")
 
+DELAY_HEADS: Final = 4
+"""The number of the index that follows those of the four states."""
+
 INLINE_VALUE_BYTES_MAX: int = 256
 """The longest value that a job's own record holds. A longer one has a record that is written only once."""
 
@@ -99,7 +107,7 @@ _TIME_BIAS: Final = 1 << 62
 _READY_KEY: Final = Struct(">HQQ")
 _TIMED_KEY: Final = Struct(">QQ")
 _ID: Final = Struct(">Q")
-_KEY_BYTES: Final = (_READY_KEY.size, _TIMED_KEY.size, _TIMED_KEY.size, _ID.size)
+_KEY_BYTES: Final = (_READY_KEY.size, _READY_KEY.size, _TIMED_KEY.size, _ID.size, _TIMED_KEY.size)
 
 
 class JobRecord(msgspec.Struct, array_like=True, gc=False):
@@ -140,9 +148,9 @@ class QueueRecord(msgspec.Struct, array_like=True):
 
     Attributes:
         number: the number in the state keys of the queue's other records.
-        roots: for each state, the encoded root page of its index, or b"" if the index is empty.
+        roots: the encoded root page of each index, or b"" if the index is empty.
         last_page_id: the last id given to a page.
-        swept_at: the time of the queue's entry in the expiry index, or 0. No job is due earlier, except after a
+        swept_at: the time of the queue's entry in the due index, or 0. No job is due earlier, except after a
             ``Sweep`` that had too many jobs to move.
         added, finished, failed: the numbers of jobs that were put, of acknowledged jobs, and of failed tries.
     """
@@ -164,15 +172,20 @@ decode_job: Final = msgspec.msgpack.Decoder(JobRecord).decode
 
 def index_key(job: JobRecord) -> bytes:
     """Return the key of *job* in the index of its state."""
-    if job.state == READY:
+    if job.state <= DELAYED:
         return _READY_KEY.pack(PRIORITY_MAX - job.priority, job.at + _TIME_BIAS, job.id)
     if job.state == DEAD:
         return _ID.pack(job.id)
-    return _TIMED_KEY.pack((job.until if job.state == LEASED else job.at) + _TIME_BIAS, job.id)
+    return _TIMED_KEY.pack(job.until + _TIME_BIAS, job.id)
+
+
+def head_key(key: bytes) -> bytes:
+    """Return the key in ``DELAY_HEADS`` for the first *key* of a priority in the index of delayed jobs."""
+    return key[2:10] + key[:2].rjust(8, b"\0")
 
 
 def index_id(key: bytes) -> int:
-    """Return the job's id in a *key* of any index."""
+    """Return the job's id in a *key* of the index of any state."""
     return int.from_bytes(key[-8:], "big")
 
 
@@ -181,8 +194,8 @@ def index_time(key: bytes) -> int:
     return int.from_bytes(key[-16:-8], "big") - _TIME_BIAS
 
 
-def time_bound(time: int) -> bytes:
-    """Return a key that sorts after the delayed or leased jobs that are due at *time*, and before all others."""
+def _time_bound(time: int) -> bytes:
+    """Return bytes that sort after all keys that start with *time* or an earlier time, and before all other keys."""
     return _ID.pack(time + 1 + _TIME_BIAS)
 
 
@@ -212,20 +225,22 @@ class QueueState:
         self._state = state
         self._pages = PageStore(state, record.number, record.last_page_id)
         self._pages.prefix = self.prefix
-        self._indexes: list[Tree | None] = [None, None, None, None]
-        self._changed = [False, False, False, False]
+        self._indexes: list[Tree | None] = [None] * len(_KEY_BYTES)
+        self._changed = [False] * len(_KEY_BYTES)
+        # The priorities, as the first two bytes of their keys, that ``_restore_heads`` must add to ``DELAY_HEADS``.
+        self._removed_heads: dict[bytes, None] = {}
         self._has_new_ready = False
         self._scheduled_at = record.swept_at
 
     @classmethod
     def create(cls, state: StateWriter, name: bytes, number: int) -> QueueState:
         """Return a new, empty queue. No other queue may ever have had this *number*."""
-        return cls(state, name, QueueRecord(number, [b"", b"", b"", b""]))
+        return cls(state, name, QueueRecord(number, [b""] * len(_KEY_BYTES)))
 
     # ------------------------------------------------------------------ reading
 
     def index(self, job_state: int) -> Tree:
-        """Return the index of the jobs in *job_state*, for reading."""
+        """Return the index of the jobs in *job_state*, or the index ``DELAY_HEADS``, for reading."""
         tree = self._indexes[job_state]
         if tree is None:
             encoded = self.record.roots[job_state]
@@ -242,8 +257,17 @@ class QueueState:
 
     def next_due(self) -> int | None:
         """Return when the next delay or lease ends, or None if there is none."""
-        keys = [key for key in (self.first_key(DELAYED), self.first_key(LEASED)) if key is not None]
+        self._restore_heads()
+        keys = [key for key in (self.first_key(DELAY_HEADS), self.first_key(LEASED)) if key is not None]
         return index_time(min(keys)) if keys else None
+
+    def due_delays(self, now: int) -> Iterator[range]:
+        """Yield the positions, in the index of delayed jobs, of each priority's due jobs. The highest comes first."""
+        self._restore_heads()
+        if (first := self.first_key(DELAY_HEADS)) is not None and index_time(first) <= now:
+            heads, delayed, bound = self.index(DELAY_HEADS), self.index(DELAYED), _time_bound(now)
+            for priority in sorted([key[-2:] for key in heads.keys(0, heads.rank(bound))]):
+                yield range(delayed.rank(priority), delayed.rank(priority + bound))
 
     def get(self, id: int) -> JobRecord | None:
         """Return the job *id*, or None if the queue has no such job."""
@@ -285,8 +309,8 @@ class QueueState:
         job.state = job_state
         if job_state != LEASED:
             job.fence = job.until = 0
-        self.index(job_state).put(index_key(job))
-        self._changed[job_state] = True
+        key = index_key(job)
+        self._index_to_change(job_state, key).put(key)
         self._state.put(self.prefix + b"j" + _ID.pack(job.id), _encode(job))
         if job_state == READY:
             self._has_new_ready = True
@@ -297,8 +321,8 @@ class QueueState:
 
     def detach(self, job: JobRecord) -> JobRecord:
         """Remove *job* from the index of its state, and return it."""
-        self.index(job.state).remove(index_key(job))
-        self._changed[job.state] = True
+        key = index_key(job)
+        self._index_to_change(job.state, key).remove(key)
         return job
 
     def delete(self, job: JobRecord) -> None:
@@ -329,53 +353,74 @@ class QueueState:
             self.attach(job, DELAYED if ready_at > now else READY)
 
     def move_due(self, now: int, limit: int) -> None:
-        """End up to *limit* leases and delays that are over at the time *now*."""
+        """End up to *limit* expired leases, the oldest first, and as many due delays, in the order of delivery."""
         if not 0 < self.record.swept_at <= now:
             return
-        count = 0
-        for job_state in (LEASED, DELAYED):
-            while count < limit and (key := self.first_key(job_state)) is not None and index_time(key) <= now:
-                job = self.detach(self.get_indexed(key))
-                if job_state == DELAYED:
-                    self.attach(job, READY)
-                else:
-                    # The job returns to its old position, so that a crashed worker costs it only the lease.
-                    self.fail_try(job, LEASE_EXPIRED, now, job.at)
-                count += 1
-        # Jobs that are still due wait behind what has expired meanwhile, so that a backlog does not delay other sweeps.
+        for _ in range(limit):
+            if (key := self.first_key(LEASED)) is None or index_time(key) > now:
+                break
+            job = self.detach(self.get_indexed(key))
+            # The job returns to its old position, so that a crashed worker costs it only the lease.
+            self.fail_try(job, LEASE_EXPIRED, now, job.at)
+        keys = chain.from_iterable(self.index(DELAYED).keys(due.start, due.stop) for due in self.due_delays(now))
+        for key in list(islice(keys, limit)):
+            self.attach(self.detach(self.get_indexed(key)), READY)
+        # A queue that still has due jobs waits behind the other due queues, so that its backlog does not delay them.
         due = self.next_due()
         self.record.swept_at = 0 if due is None else max(due, now)
 
     def save(self, context: ApplyContext | None) -> None:
         """Write the changes, and wake the consumers if jobs became ready. A restore has no *context*."""
-        record, state_key = self.record, QUEUE_PREFIX + self.name
+        record = self.record
         if record.swept_at == self._scheduled_at and not any(self._changed) and context is not None:
             return
+        self._restore_heads()
         for job_state, tree in enumerate(self._indexes):
             if tree is not None and self._changed[job_state]:
                 record.roots[job_state] = _encode(tree.root.fields()) if tree.root.keys else b""
         self._pages.flush()
         record.last_page_id = self._pages.last_id
-        self._state.put(state_key, _encode(record))
+        self._state.put(QUEUE_PREFIX + self.name, _encode(record))
         if record.swept_at != self._scheduled_at:
-            schedule_expiry(self._state, state_key, b"", self._scheduled_at, record.swept_at)
+            reschedule(self._state, self.name, self._scheduled_at, record.swept_at)
         if context is not None and self._has_new_ready and record.roots[READY]:
             context.changes.record(context.revision, JOBS_READY, QUEUE_NAMESPACE, self.name, new=None, old=None)
 
     def purge(self) -> int:
         """Delete the queue with all its jobs, and return their number. ``Sweep`` commands reclaim the space."""
-        state_key = QUEUE_PREFIX + self.name
         count = sum([len(self.index(job_state)) for job_state in (READY, DELAYED, LEASED, DEAD)])
-        self._state.delete(state_key)
-        schedule_expiry(self._state, state_key, b"", self._scheduled_at, 0)
+        self._state.delete(QUEUE_PREFIX + self.name)
+        reschedule(self._state, self.name, self._scheduled_at, 0)
         discard_prefix(self._state, self.prefix)
         return count
 
-    def unschedule(self) -> None:
-        """Remove the queue's entry from the expiry index. ``save`` adds a new one if it is needed."""
-        schedule_expiry(self._state, QUEUE_PREFIX + self.name, b"", self._scheduled_at, 0)
+    def mark_unscheduled(self) -> None:
+        """Note that the queue's entry in the due index was removed. ``save`` adds a new one if it is needed."""
         self._scheduled_at = 0
         self._changed[LEASED] = True  # The record must be written even if no job moves.
+
+    def _index_to_change(self, job_state: int, key: bytes) -> Tree:
+        """Return the index of *job_state*, to which the caller is about to add *key*, or from which it removes it."""
+        self._changed[job_state] = True
+        if job_state == DELAYED and (priority := key[:2]) not in self._removed_heads:
+            # The head is restored once for the whole command, however many jobs of this priority it changes.
+            self._removed_heads[priority] = None
+            self._changed[DELAY_HEADS] = True
+            if (head := self._find_head(priority)) is not None:
+                self.index(DELAY_HEADS).remove(head)
+        return self.index(job_state)
+
+    def _restore_heads(self) -> None:
+        for priority in self._removed_heads:
+            if (head := self._find_head(priority)) is not None:
+                self.index(DELAY_HEADS).put(head)
+        self._removed_heads.clear()
+
+    def _find_head(self, priority: bytes) -> bytes | None:
+        delayed = self.index(DELAYED)
+        position = delayed.rank(priority)
+        key = delayed.at(position)[0] if position < len(delayed) else b""
+        return head_key(key) if key.startswith(priority) else None
 
     def _release_key(self, job: JobRecord) -> None:
         if job.key and self.key_owner(job.key) == job.id:
@@ -393,10 +438,10 @@ def read_queue(reader: StateReader, name: bytes) -> QueueState | None:
     return get_queue(ScratchState(reader), name)
 
 
-def sweep_queue(context: ApplyContext, state: StateWriter, state_key: bytes, limit: int) -> None:
-    """Move up to *limit* due jobs of the queue at *state_key*, whose entry in the expiry index is due."""
-    queue = get_queue(state, state_key[1:])
-    assert queue is not None, "the expiry index names a missing queue"
-    queue.unschedule()
+def sweep_queue(context: ApplyContext, state: StateWriter, name: bytes, limit: int) -> None:
+    """Move the due jobs of the queue *name*, which ``pop_due_queues`` has returned. See ``move_due`` for *limit*."""
+    queue = get_queue(state, name)
+    assert queue is not None, "the due index names a missing queue"
+    queue.mark_unscheduled()
     queue.move_due(context.cluster_time, limit)
     queue.save(context)

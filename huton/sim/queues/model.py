@@ -32,7 +32,7 @@ __all__ = ["JobModel", "QueueModel", "QueuesModel"]
 
 TAKEN_BYTES: Final = 4 << 20
 MOVED_BY_TAKE: Final = 64
-"""The production limits of one take: the size of its values, and the number of due jobs that it moves."""
+"""The production limits of one take: the size of its values, and how many leases and delays it ends each."""
 
 SKIPPED_IDS: Final = 1 << 40
 
@@ -135,8 +135,10 @@ class QueueModel:
 
     def take(self, count: int, revision: int, now: int, limits: LimitOptions) -> tuple[Delivery, ...]:
         due = [job for job in self.jobs.values() if job.is_due(now)]
-        due.sort(key=lambda job: (job.state != "leased", job.due_at))
-        for job in due[: max(count, limits.take_due_jobs or MOVED_BY_TAKE)]:
+        leased = sorted([job for job in due if job.state == "leased"], key=lambda job: job.until)
+        delayed = sorted([job for job in due if job.state == "delayed"], key=lambda job: (-job.priority, job.at))
+        limit = max(count, limits.take_due_jobs or MOVED_BY_TAKE)
+        for job in leased[:limit] + delayed[:limit]:
             self.end_wait(job, now)
         taken = sorted(self.in_state("ready"), key=lambda job: (-job.priority, job.at))[:count]
         while len(taken) > 1 and sum([len(job.value) for job in taken]) > (limits.take_bytes or TAKEN_BYTES):
