@@ -174,6 +174,13 @@ async def commit(node: huton.Node, bucket: bytes) -> None:
         write_in(transaction, bucket)
 
 
+async def put_and_take(node: huton.Node, name: bytes) -> None:
+    queue = node.queue(name)
+    with trio.fail_after(10):
+        await queue.put(b"1")
+        await (await queue.take()).ack()
+
+
 def read_in_view(node: huton.Node, bucket: bytes) -> None:
     with node.view() as view:
         view.bucket(bucket).get("k")
@@ -204,6 +211,8 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock"))),
     "Node.publish": ("write bucket", lambda node, b: node.publish(b.name + b"/news", b"1")),
     "Node.subscribe": ("read bucket", lambda node, b: enter(node.subscribe(patterns=b.name + b"/*"))),
+    "Node.queue": ("write bucket", lambda node, b: put_and_take(node, b.name + b"/jobs")),
+    "Node.queues": ("read", lambda node, b: node.queues()),
     "Node.rate_limit": ("write bucket", lambda node, b: node.rate_limit(b.name + b"/rate", 1)),
     "Node.semaphore": ("write bucket", lambda node, b: enter(node.semaphore(b.name + b"/permit", 9))),
     "Node.transact": ("write bucket", lambda node, b: node.transact(write_in, b.name)),
