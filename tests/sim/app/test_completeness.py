@@ -11,11 +11,9 @@ import pytest
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.transaction_bucket import TransactionBucket
-from huton.kv.backup_schedule import BackupCommand
 from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
 from huton.kv.conditions import Condition
-from huton.kv.declarations import declared
 from huton.kv.queries import Query
 from huton.server.redis.command_table import listed_commands
 from huton.sim.app.arguments import ARGUMENTS, FIELDS
@@ -97,7 +95,6 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
     """Fresh seeds apply each declared command and condition, and evaluate each declared query."""
     queries = Query.__subclasses__()
     unused: set[type] = {*COMMAND_SINCE, *get_args(Condition), *queries}
-    unused -= {*declared(BackupCommand)}  # tests/testing/test_scheduled_backups.py runs them with the real scheduler
 
     def spy_on(kind: Any) -> None:
         evaluate = kind.evaluate
