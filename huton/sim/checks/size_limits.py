@@ -101,6 +101,8 @@ class SizeLimits(Check):
         if context.revision <= self._revision or member.replica is None:
             return
         self._revision, was_refused = context.revision, result.startswith(b"ValueTooLarge")
+        if self.world.options.limits.result_bytes and result.startswith(b"CommandFailed('the answer would be over"):
+            return  # The transaction has changed nothing. The model does not know the sizes of results.
         try:
             self._observer.follow(context, command, was_refused=was_refused, before=member.replica.state)
         except BrokenRule as broken:

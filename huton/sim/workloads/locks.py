@@ -155,7 +155,7 @@ class LockClient:
                 # Both tasks end on their own, though possibly after the run does.
                 run_in_background(self._keep_alive(lease))
                 run_in_background(lease.wait_for_expiry())
-                if late % 3 == 0:
+                if late % 3 == 0 and world.now < world.ends_at:
                     renewal = Renew(command.name, token, lease.fence)
                     self._spawn(
                         self._write_late(renewal, LATE_WRITE_DELAY_MAX_NS * late_by // UINT32_RANGE, member_draw)
