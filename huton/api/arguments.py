@@ -99,7 +99,8 @@ def ttl_ns(ttl: object, *, allow_zero: bool = False, name: str = "ttl") -> int:
     if allow_zero and seconds == 0:
         return 0
     if not 0 < seconds <= TTL_NS_MAX / 1e9:
-        raise InvalidRequest(f"{name} is {seconds:g}: expected more than 0 and at most {TTL_NS_MAX // 10**9} seconds")
+        lowest = "at least 0" if allow_zero else "more than 0"
+        raise InvalidRequest(f"{name} is {seconds:g}: expected {lowest} and at most {TTL_NS_MAX // 10**9} seconds")
     return max(1, min(round(seconds * 1e9), TTL_NS_MAX))
 
 

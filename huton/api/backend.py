@@ -30,6 +30,7 @@ from huton.kv.commands import (
     decode_result,
     encode_command,
 )
+from huton.kv.conditions import LeaseHeld
 from huton.kv.entry import string_size
 from huton.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns
 from huton.kv.results import FailureResult, TransactionResult
@@ -223,6 +224,8 @@ async def submit_transaction(backend: WriteBackend, transaction: TransactionComm
     """
     if is_too_large(transaction):
         raise InvalidRequest(f"expected a transaction of at most {KEYS_MAX} keys, got more")
+    if backend.data_version < LeaseHeld.since and LeaseHeld in map(type, transaction.conditions):
+        await require_version(backend, LeaseHeld.since)
     while True:
         try:
             return await submit(backend, transaction, TransactionResult)

@@ -30,10 +30,10 @@ class _BridgedBlock(JobBlock):
     def __init__(self, job: Job[Any], loop: Loop) -> None:
         super().__init__(job)
         self._loop = loop
-        self._was_entered = False
 
     def abort(self) -> None:
-        if (self.unregister() or self._was_entered) and self.must_end:
+        self.unregister()
+        if self.must_end:
             self._loop.call_soon(self.lease.release)
 
 
@@ -45,7 +45,6 @@ class ThreadJobBlock(_BridgedBlock):
 
     def enter(self) -> None:
         self.register()
-        self._was_entered = True
 
     @staticmethod
     def exit_block(job: Job[Any], error: BaseException | None) -> bool:
@@ -111,6 +110,7 @@ def _run_thread(loop: Loop, worker: Worker, function: Handler) -> None:
             loop.call_soon(slot.advance)
             # The loop may have stopped, but only after the worker. It would then never wake this thread.
             if worker.is_stopping:
+                loop.call_soon(slot.end_job)
                 return
             waiter.acquire()
             if (job := slot.job) is None:
@@ -179,7 +179,6 @@ class TaskJobBlock(_BridgedBlock):
 
     def enter(self) -> None:
         self.register()
-        self._was_entered = True
         self.lease.watch(self._canceller.on_loss)
 
     @staticmethod
@@ -206,6 +205,7 @@ class TaskJobBlock(_BridgedBlock):
 
 async def work_in_tasks(loop: Loop, worker: Worker, function: Handler) -> None:
     """Run the slots of *worker* in asyncio tasks until it has stopped."""
+    worker.refuse_stop_event_of("trio")
     slots: list[asyncio.Task[None]] = []
     stopper = None
     try:
@@ -216,8 +216,7 @@ async def work_in_tasks(loop: Loop, worker: Worker, function: Handler) -> None:
             stopper = asyncio.create_task(_stop_task(loop, worker))
         await _wait_in_task(loop, worker)
     except BaseException:
-        # This cancels the running functions through their leases.
-        loop.call_soon(worker.abort)
+        loop.call_soon(worker.abort)  # This cancels the running functions.
         if slots:
             await _wait_in_task(loop, worker)
         raise
@@ -239,7 +238,7 @@ async def _stop_task(loop: Loop, worker: Worker) -> None:
     stop: Any = worker.stop_event  # Any: its ``wait`` is async
     try:
         await stop.wait()
-    except Exception as error:  # For example, the event belongs to trio or to another asyncio loop.
+    except Exception as error:  # For example, the event belongs to another asyncio loop.
         worker.error = worker.error or error
     loop.call_soon(worker.stop)
 
@@ -256,6 +255,7 @@ async def _run_task(loop: Loop, worker: Worker, function: Handler, wakeups: Call
         while True:
             loop.call_soon(slot.advance)
             if worker.is_stopping:  # See ``_run_thread``.
+                loop.call_soon(slot.end_job)
                 return
             await woken.wait()
             woken.clear()

@@ -9,6 +9,7 @@ import enum
 import inspect
 import itertools
 import re
+import threading
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
@@ -111,6 +112,7 @@ VALID_ARGUMENTS: dict[str, object] = {
     "fields": ["k"],
     "high": 1,
     "index": 0,
+    "job_id": 1,
     "low": 0,
     "member": b"1",
     "members": [b"1"],
@@ -133,7 +135,17 @@ VALID_ARGUMENTS: dict[str, object] = {
 }
 """Arguments for the required parameters."""
 
-EXPECTED_ERRORS = (huton.InvalidRequest, huton.CommandFailed, huton.LockLost, huton.LockTaken, huton.NotShared)
+STOPPED = threading.Event()
+STOPPED.set()
+
+EXPECTED_ERRORS = (
+    huton.InvalidRequest,
+    huton.CommandFailed,
+    huton.LockLost,
+    huton.LockTaken,
+    huton.NotShared,
+    huton.LeaseLost,
+)
 
 
 def fill_collection(handle: Any) -> None:
@@ -165,6 +177,13 @@ def open_target(node: huton.sync.Node, kind: str) -> Iterator[Any]:
             stack.callback(found.release)
         elif kind == "Mirror":
             found = stack.enter_context(node.bucket("b").mirror())
+        if kind in QUEUES:
+            found = found.queue("q")
+        if kind in ("Queue", "Job"):
+            found.purge()
+            found.put(b"1")
+        if kind == "Job":
+            found = found.take()
         if HANDLE.search(kind):
             found = getattr(found.bucket("handles"), method)(method)
         if "Bucket" in kind or "Watch" in kind:
@@ -184,8 +203,9 @@ ALL_METHODS = [
     if inspect.isfunction(function) and not method.startswith("_") and parameters_of(kind, method)
 ]
 HANDLE = re.compile("Dict|Set|Deque|Ranking")
+QUEUES = ("Queue", "Job", "TransactionQueue")
 # ``Subscription.next`` has only a timeout, and would wait for a message.
-METHODS = [(kind, method) for kind, method in ALL_METHODS if not HANDLE.search(kind) and kind != "Subscription"]
+METHODS = [each for each in ALL_METHODS if not HANDLE.search(each[0]) and each[0] not in ("Subscription", *QUEUES)]
 
 
 def consume(result: Any) -> None:
@@ -197,6 +217,8 @@ def consume(result: Any) -> None:
     elif isinstance(result, (huton.sync.TransactionBucket, huton.sync.CodedTransactionBucket)):
         result.get("k")
         result.set("k", b"1")
+    elif isinstance(result, (huton.sync.Queue, huton.sync.TransactionQueue)):
+        result.put(b"1")
     elif isinstance(result, Generator):
         next(result)
         result.close()
@@ -229,6 +251,8 @@ def call(node: huton.sync.Node, kind: str, method: str, odd: dict[str, object]) 
             kwargs[name] = odd.get(name, VALID_ARGUMENTS.get(name))
     if method == "transact" and callable(args[0]) and "function" in odd:
         return  # An exception from the caller's own function would propagate.
+    if method == "work":
+        kwargs["stop"] = STOPPED if kwargs.get("stop") is None else kwargs["stop"]
     if (kind, method) == ("Mirror", "wait"):  # The revision may lie in the future.
         odd = {"timeout": kwargs.setdefault("timeout", 0.01)}
     timeouts = (TimeoutError, huton.NoLeader, huton.OutcomeUnknown) if "timeout" in odd else ()
@@ -266,8 +290,12 @@ def test_each_parameter_accepts_or_rejects_each_unusual_value(node: huton.sync.N
 
 @pytest.mark.long
 @pytest.mark.parametrize("node", ["embedded"], indirect=True)
-@pytest.mark.parametrize(("kind", "method"), [each for each in ALL_METHODS if HANDLE.search(each[0])])
-def test_collections_accept_or_reject_each_unusual_value(node: huton.sync.Node, kind: str, method: str) -> None:
+@pytest.mark.parametrize(
+    ("kind", "method"), [each for each in ALL_METHODS if HANDLE.search(each[0]) or each[0] in QUEUES]
+)
+def test_collections_and_queues_accept_or_reject_each_unusual_value(
+    node: huton.sync.Node, kind: str, method: str
+) -> None:
     test_each_parameter_accepts_or_rejects_each_unusual_value(node, kind, method)
 
 

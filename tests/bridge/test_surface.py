@@ -68,6 +68,7 @@ def test_every_method_has_the_same_signature(facade: ModuleType) -> None:
                 assert list(parameters(found, timeout=True)) == list(parameters(expected))
                 continue
             blocks = waits or f"{name.removeprefix('Coded')}.{method}" in BLOCKING_IN_SYNC
+            blocks = blocks and method not in facades.WITHOUT_TIMEOUT
             added = blocks and facade is huton.sync and "timeout" not in parameters(expected)
             assert parameters(found, timeout=added) == parameters(expected)
             theirs = returned(expected)

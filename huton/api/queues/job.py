@@ -221,14 +221,9 @@ class JobBlock:
         self.lease: Final = job._lease
 
     @property
-    def is_open(self) -> bool:
-        """Whether the caller is inside this block."""
-        return self in self.job._blocks
-
-    @property
     def must_end(self) -> bool:
-        """Whether the end of the block has to end the delivery. A forked child leaves that to its parent."""
-        return self.lease.ending is None and not self.job._guard.is_forked
+        """Whether the caller, which has left the block, must end the delivery. A forked child must not."""
+        return self.lease.ending is None and not self.job._blocks and not self.job._guard.is_forked
 
     def register(self) -> None:
         """Record that the caller has entered this block.
@@ -239,17 +234,15 @@ class JobBlock:
         """
         self.job.check()
         self.job._blocks.append(self)
-        if self.job._blocks[0] is not self or self.lease.is_watched:
+        if self.job._blocks[0] is not self:
             self.job._blocks.remove(self)
-            raise InvalidRequest(f"{self.lease} is already in a with block, or in a call of work, which finishes it")
+            raise InvalidRequest(f"{self.lease} is already in a with block")
 
-    def unregister(self) -> bool:
-        """Record that the caller has left this block, and return whether it was open."""
-        was_open = self.is_open
-        if was_open:
+    def unregister(self) -> None:
+        """Record that the caller has left this block. Idempotent."""
+        if self in self.job._blocks:
             self.lease.watch(None)
             self.job._blocks.remove(self)
-        return was_open
 
     def resolve_exit(self, error: BaseException | None, *, cancelled: bool = False) -> bool:
         """Return whether to suppress *error*. *cancelled* says whether it is the cancellation for a lost lease.
@@ -268,13 +261,11 @@ class _TrioBlock(JobBlock):
     def __init__(self, job: Job[Any]) -> None:
         super().__init__(job)
         self._scope = trio.CancelScope()
-        self._was_entered = False
 
     def enter(self) -> None:
         self.job.check()
         self.job._guard.check_task()
         self.register()
-        self._was_entered = True
         self._scope.__enter__()
         self.lease.watch(self._scope.cancel)
 
@@ -288,7 +279,8 @@ class _TrioBlock(JobBlock):
         return self.resolve_exit(error, cancelled=error is not None and bool(cancelled))
 
     def abort(self) -> None:
-        if (self.unregister() or self._was_entered) and self.must_end:
+        self.unregister()
+        if self.must_end and self.job._guard.in_loop_thread:
             self.lease.release()
         with suppress(RuntimeError):  # The scope was not entered, or has been left already.
             self._scope.__exit__(None, None, None)

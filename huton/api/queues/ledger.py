@@ -34,6 +34,7 @@ __all__ = ["NEVER", "Batch", "Lease", "Ledger", "Taker"]
 NEVER: Final = INTEGER_MAX
 
 EXPIRED_REASON: Final = "it could not be renewed in time"
+BLOCKED_REASON: Final = "the lease expired while the worker was blocked or paused"
 REFUSED_REASON: Final = "it has expired, or the job was deleted"
 
 _PARTICIPLES: Final = {"ack": "acknowledged", "retry": "retried", "fail": "failed", "release": "released"}
@@ -102,11 +103,6 @@ class Lease:
         """Whether no other worker can have the job at this moment."""
         return self.ending is None and self.ledger.now() < self.expires_at
 
-    @property
-    def is_watched(self) -> bool:
-        """Whether ``watch`` has set a function."""
-        return self._on_loss is not None
-
     def check(self) -> None:
         """Raise ``LeaseLost`` unless the lease is held."""
         if not self.is_held:
@@ -141,15 +137,20 @@ class Lease:
     def lose(self, reason: str) -> None:
         """Stop the holder's work, unless the delivery has ended.
 
-        The job is released, in case the cluster still considers the lease valid. That happens after an outage, during
-        which cluster time stands still, and the outage then costs the job no try.
+        The cluster may still consider the lease valid, because cluster time stands still during an outage. The job is
+        then released, so the outage costs it no try. But if this process did not even attempt a renewal, the try counts:
+        a job that blocks the event loop would otherwise be delivered forever.
         """
         if self.ending is not None:
             return
         if self._commits:
             self._deferred_loss = reason
             return
-        self.loss_reason, self.ending = reason, Settlement(self.delivery.id, self.delivery.fence, "release")
+        id, fence, was_blocked = self.delivery.id, self.delivery.fence, not (self.is_held or self.is_renewing)
+        self.loss_reason = reason
+        self.ending = (
+            Settlement(id, fence, "retry", BLOCKED_REASON, 0) if was_blocked else Settlement(id, fence, "release")
+        )
         self.ledger.send(self, self.ending)
         on_loss, self._on_loss = self._on_loss, None
         if on_loss is not None:
@@ -320,6 +321,7 @@ class Ledger:
             self._leases[lease] = None
             self.deadline = min(self.deadline, lease.renew_at)
             if is_late or not self._takers:
+                lease.is_renewing = True  # The delay is not the job's fault, so an expired lease must cost no try.
                 lease.release()
             else:
                 taker = next(iter(self._takers))

@@ -89,7 +89,9 @@ class Worker:
         self._is_burst = check_flag("burst", burst)
         self._is_started = False
         self._idle: dict[Slot, None] = {}
-        # The jobs that are running, or whose ending the cluster has not confirmed yet.
+        # The slots that have a job. The function may still be running after it has finished its job.
+        self._busy: dict[Slot, None] = {}
+        # The deliveries whose ending the cluster has not confirmed yet.
         self._open: dict[Lease, None] = {}
         self._delivery_count = 0
         self._changed = Wakeup()
@@ -125,6 +127,13 @@ class Worker:
         self._grace_scope.cancel()
         for lease in list(self._open):
             lease.lose(STOPPED_REASON)
+        for slot in self._busy:
+            slot.cancel()
+
+    def refuse_stop_event_of(self, library: str) -> None:
+        """Raise ``InvalidRequest`` if the stop event belongs to the async *library*. For any thread."""
+        if type(self.stop_event).__module__.partition(".")[0] == library:
+            raise InvalidRequest(f"stop is an event of {library}: expected an Event of the running async library")
 
     def check_result(self, result: object) -> bool:
         """Return whether *result*, which the function returned, shows that the function has run. For any thread."""
@@ -147,10 +156,12 @@ class Worker:
                     await trio.sleep_forever()
             self.stop()
             with self._grace_scope, trio.move_on_after(self._grace_s):
-                await self._wait_for_open_jobs()
+                while self._open or self._busy:
+                    await self._changed.wait()
             self.abort()
             with trio.move_on_after(RELEASE_TIMEOUT_S):
-                await self._wait_for_open_jobs()
+                while self._open:
+                    await self._changed.wait()
                 await self.consumer.flush()
         except (HutonError, trio.ClosedResourceError) as error:
             self.abort(error)
@@ -161,14 +172,10 @@ class Worker:
             self.consumer.users -= 1
             self._done.set()
 
-    async def _wait_for_open_jobs(self) -> None:
-        while self._open:
-            await self._changed.wait()
-
     async def _wait_until_empty(self) -> None:
         """Return once no job of this worker is running, and the queue has no ready job."""
         while True:
-            while self._open or not self._idle:
+            while self._open or len(self._idle) < self.concurrency:
                 await self._changed.wait()
             count = self._delivery_count
             try:
@@ -189,8 +196,11 @@ class Worker:
         else:
             self._idle[slot] = None
             self.consumer.ledger.add_taker(slot)
-            if self._is_burst and not self._open:
-                self._changed.set()
+            self._on_change()
+
+    def _on_change(self) -> None:
+        if not self._open and (self._is_burst or self.is_stopping):
+            self._changed.set()
 
     def _on_delivery(self, slot: Slot, outcome: Lease | Exception) -> None:
         if self._idle.pop(slot, self) is self:  # Another slot's error has stopped the worker.
@@ -199,7 +209,7 @@ class Worker:
             self.error = self.error or outcome
             self.stop()
         else:
-            self._open[outcome] = None
+            self._open[outcome] = self._busy[slot] = None
             self._delivery_count += 1
             outcome.on_done.append(self._on_done)
             slot.job = Job(outcome, self.options.coder, self.consumer.guard)
@@ -211,8 +221,7 @@ class Worker:
             log.warning("%s", lease.lost_error())
         elif lease.error is not None and lease.ending is not None and lease.ending.action == "ack":
             log.warning("%s; the job may run again", lease.error)
-        if not self._open:
-            self._changed.set()
+        self._on_change()
 
 
 class Slot:
@@ -220,11 +229,13 @@ class Slot:
 
     Attributes:
         job: the job to run after *wake*; None if the slot must end.
+        cancel: cancels the running function, if the runtime can do that.
     """
 
     def __init__(self, worker: Worker, wake: Callable[[], object]) -> None:
         self.job: Job[Any] | None = None
         self.wake: Final = wake
+        self.cancel: Callable[[], object] = lambda: None
         self._worker = worker
         self._ending: Settlement | None = None
 
@@ -238,10 +249,14 @@ class Slot:
     def end_job(self) -> None:
         """End the current job, if any, as ``finish`` has decided. Without that call, release it."""
         job, ending, self.job, self._ending = self.job, self._ending, None, None
-        if job is not None and ending is not None:
-            job._lease.end(ending)
-        elif job is not None:
+        if job is None:
+            return
+        if ending is None:
             job._lease.release()
+        else:
+            job._lease.end(ending)
+        del self._worker._busy[self]
+        self._worker._on_change()
 
     def deliver(self, outcome: Lease | Exception) -> None:
         """See ``Taker``."""
@@ -249,12 +264,13 @@ class Slot:
 
     # ------------------------------------------------------------------ in the slot's task or thread
 
-    def start(self, job: Job[Any], on_loss: Callable[[], object]) -> bool:
-        """Return whether to call the function for *job*. If so, *on_loss* is called if the lease is lost."""
+    def start(self, job: Job[Any], cancel: Callable[[], object]) -> bool:
+        """Return whether to call the function for *job*. If so, a lost lease or ``abort`` calls *cancel*."""
         stop = self._worker.stop_event
         if not job._lease.is_held or (stop is not None and stop.is_set()):
             return False
-        job._lease.watch(on_loss)
+        self.cancel = cancel
+        job._lease.watch(cancel)
         return True
 
     def finish(self, job: Job[Any], error: Exception | None) -> None:
@@ -294,6 +310,7 @@ def _check_stop(stop: object, *, is_async: bool) -> None:
 
 async def work_on_trio(worker: Worker, function: Callable[[Job[Any]], object]) -> None:
     """Run the slots of *worker* in trio tasks until it has stopped."""
+    worker.refuse_stop_event_of("asyncio")
     await worker.start()
     try:
         async with trio.open_nursery() as nursery:
@@ -303,6 +320,12 @@ async def work_on_trio(worker: Worker, function: Callable[[Job[Any]], object]) -
                 nursery.start_soon(_stop_when_set, worker, worker.stop_event)
             await worker.wait()
             nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        # The nursery is an implementation detail, so it must not wrap a ``KeyboardInterrupt`` or ``SystemExit``.
+        errors = group.split(trio.Cancelled)[1]
+        if errors is None or len(errors.exceptions) > 1:
+            raise
+        worker.error = errors.exceptions[0]
     finally:
         if worker.consumer.guard.is_open:
             worker.abort()

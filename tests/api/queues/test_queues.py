@@ -253,6 +253,33 @@ async def stop_releases_jobs_after_the_grace_period(rt, node, name):
 
 
 @scenario
+async def worker_waits_for_a_function_that_has_finished_its_job(rt, node, name):
+    queue, stop, ended, events = node.queue(name), rt.Event(), rt.Event(), []
+    await queue.put(b"first")
+
+    async def handle(job):
+        async with job:
+            pass
+        await rt.sleep(0.05)
+        events.append(job.value)
+        if job.value == b"first":
+            await queue.put(b"second")
+
+    async def outlast_grace(job):
+        await job.ack()
+        stop.set()
+        await rt.sleep(0.01)
+        events.append(job.value)
+        await rt.until(ended.is_set)
+
+    await queue.work(handle, concurrency=2, burst=True)
+    await queue.put(b"third")
+    await queue.work(outlast_grace, stop=stop, grace=0.5)
+    ended.set()
+    assert events == [b"first", b"second", b"third"]
+
+
+@scenario
 async def interruption_releases_the_job(rt, node, name):
     queue = node.queue(name)
     id = await queue.put(b"a")
