@@ -83,7 +83,7 @@ from huton.base.declined import DECLINED
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
 from huton.bridge.forks import NodeLoop, pin_to_process
-from huton.bridge.queues import TaskJobBlock, work_in_tasks
+from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType

@@ -93,7 +93,7 @@ from huton.api.transact import call_blocking
 from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.lifetime import Closable, NodeContext
-from huton.bridge.queues import ThreadJobBlock, work_in_threads
+from huton.bridge.queue_threads import ThreadJobBlock, work_in_threads
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms, set_key
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config

@@ -165,7 +165,7 @@ from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_
 from huton.api.transact import call_async
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
-from huton.bridge.queues import TaskJobBlock, work_in_tasks
+from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 """,
     "sync": """
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, value_of
@@ -173,7 +173,7 @@ from huton.api.transact import call_blocking
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton.bridge.threads import set_key
 from huton.bridge.lifetime import Closable, NodeContext
-from huton.bridge.queues import ThreadJobBlock, work_in_threads
+from huton.bridge.queue_threads import ThreadJobBlock, work_in_threads
 """,
 }
 

@@ -25,6 +25,7 @@ from huton import aio, sync
 from huton.api import iteration, memoize
 from huton.api.collections import pages
 from huton.api.interrupt_cleanup import _GuardedExit
+from huton.api.queues.consumer import log as queue_log
 from huton.api.queues.queue import Queue
 from huton.api.simulation_hook import simulated_process
 from huton.bridge.trio_thread import LoopCall
@@ -85,11 +86,18 @@ def record_calls() -> Iterator[None]:
             for owner, name, replacement in _replacements():
                 stack.callback(setattr, owner, name, vars(owner)[name])
                 setattr(owner, name, replacement)
+            queue_log.addFilter(_is_from_live_process)
+            stack.callback(queue_log.removeFilter, _is_from_live_process)
         _depth += 1
         try:
             yield
         finally:
             _depth -= 1
+
+
+def _is_from_live_process(record: object) -> bool:
+    """Return False while a killed process unwinds. Its worker would log failures that a real process could not."""
+    return current.thread is None or not current.thread.terminating
 
 
 @cache

@@ -226,8 +226,11 @@ class Consumer:
         ledger.on_reply(batch, result)
         self._reply_count += 1
         self._replied.unpark_all()
-        # Let the callers that got a job run first. If they finish at once, the next command serves all of them.
-        await trio.lowlevel.checkpoint()
+        if isinstance(result, TakeResult) and result.jobs:
+            # Let the callers that got a job run first. If they finish at once, the next command serves all of them.
+            # This takes two checkpoints, because trio runs the tasks of one batch in random order.
+            await trio.lowlevel.checkpoint()
+            await trio.lowlevel.checkpoint()
 
     async def _wait_for_jobs(self) -> None:
         ledger = self.ledger

@@ -138,8 +138,8 @@ class Lease:
         """Stop the holder's work, unless the delivery has ended.
 
         The cluster may still consider the lease valid, because cluster time stands still during an outage. The job is
-        then released, so the outage costs it no try. But if this process did not even attempt a renewal, the try counts:
-        a job that blocks the event loop would otherwise be delivered forever.
+        then released, so the outage costs it no try. But if this process did not even attempt a renewal, the try
+        counts: a job that blocks the event loop would otherwise be delivered forever.
         """
         if self.ending is not None:
             return

@@ -240,6 +240,7 @@ async def test_one_job_costs_one_take_among_many_clients(tmp_path):
                 await client.queue("q").put(b"", delay=3600)  # The first write opens a session.
                 await client.queue("q").work(lambda job: served.append(number), concurrency=5)
 
+        await node.wait_ready()
         for number in range(20):
             nursery.start_soon(work, number)
         await until(lambda: count_waiters() == 20, "the workers")

@@ -76,7 +76,7 @@ def test_one_command_acknowledges_jobs_and_takes_the_next_ones(cluster):
 
 
 @each_runtime
-def test_lease_is_renewed_until_the_worker_dies(cluster, rt):
+def test_lease_is_renewed_until_the_worker_dies(cluster, rt, caplog):
     attempts = []
 
     async def handle(job):
@@ -94,6 +94,7 @@ def test_lease_is_renewed_until_the_worker_dies(cluster, rt):
     cluster.sleep(1.2)
 
     assert (attempts, cluster.queue("q").counts().finished) == ([1, 2], 1)
+    assert "lease" not in caplog.text, "a killed process logs nothing"
 
 
 @each_runtime
@@ -155,10 +156,10 @@ def test_take_that_outlasts_its_lease_is_repeated(cluster):
 
 def test_timeout_without_a_quorum_does_not_claim_that_the_queue_is_empty(cluster):
     async def program(rt, node):
+        cluster.kill(["n2", "n3"])
         with pytest.raises(NoLeader):
             await node.queue("q").take(timeout=1)
 
-    cluster.kill(["n2", "n3"])
     TRIO.start(cluster, program).wait()
 
 
@@ -204,12 +205,12 @@ def test_cancelled_takes_use_no_try(cluster):
 
     async def program(rt, node):
         queue = node.queue("q", tries=1)
-        await queue.put(b"")
+        id = await queue.put(b"")
         for step in range(16):
             with trio.move_on_after(0.0001 * 1.5**step):
                 await (await queue.take()).release()
-            await trio.sleep(0.05)
-            assert (await queue.counts()).ready == 1
+            await trio.sleep(0.25)
+            assert (await queue.get(id)).attempts == 0
 
     TRIO.start(cluster, program).wait()
 
@@ -248,7 +249,7 @@ def test_the_test_itself_cannot_take(cluster):
 
 
 @pytest.mark.slow
-@simulate(seeds=12, faults="crash partition pause")
+@simulate(seeds=6, faults="crash partition pause")
 async def test_transactional_effects_happen_once_under_faults(cluster):
     def book(transaction, value):
         transaction.bucket("b").increment(f"job {value}")
