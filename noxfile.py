@@ -160,7 +160,7 @@ def slow(session: nox.Session) -> None:
 @nox.session
 def long(session: nox.Session) -> None:
     """Run the slow tests that ``.ci/run`` has no time for, such as complete runs of the benchmarks."""
-    session.install("-e", ".", *group("tests"))
+    session.install("-e", ".", *group("tests"), *group("queues"))
     run_tests(session, "-m", "long")
 
 
@@ -418,6 +418,13 @@ def task_queues(session: nox.Session) -> None:
     """Run Celery, RQ, Dramatiq and Huey under faults. ``-- faults --redis`` and ``-- speed`` need ``redis-server``."""
     session.install("-e", ".", *group("queues"))
     session.run("python", "-m", "tests.queues", *(session.posargs or ["faults"]))
+
+
+@nox.session(name="exactly-once")
+def exactly_once(session: nox.Session) -> None:
+    """Run 20,000 jobs of ``node.queue`` while workers and leaders are killed. Pass ``--jobs N`` or ``--kills N``."""
+    session.install("-e", ".")
+    session.run("python", "-m", "tests.queues.exactly_once", *session.posargs)
 
 
 @nox.session(name="redis-differential")

@@ -15,6 +15,7 @@ from statistics import median
 from typing import Any
 
 import click
+import trio
 
 from huton.base.cli_output import OutputCheckedGroup
 from huton.bench.backup import measure_backups_and_scrapes
@@ -24,6 +25,7 @@ from huton.bench.data_types import format_data_types, measure_data_types
 from huton.bench.django_cache import format_django_cache, measure_django_cache
 from huton.bench.embedded import format_embedded, measure_embedded
 from huton.bench.growth import measure_growth
+from huton.bench.queues import IDLE_WORKERS, format_queues, measure_backlog, measure_idle_workers, measure_queues
 from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases, plot_timeline
 from huton.bench.rpc import measure_rpc_clients
 from huton.bench.set_many import measure_set_many
@@ -222,6 +224,32 @@ def collections_(rounds: int, seconds: float, elements: int, directory: Path | N
         results = measure_data_types(work_dir, rounds, seconds, elements)
     click.echo("\n".join(format_data_types(results)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
+
+
+@main.command("queue", epilog="\b\nExample:\n  python -m huton.bench queue --rounds 3 --backlog 100000")
+@rounds_option(default=5)
+@click.option("--jobs", type=click.IntRange(16), default=1000, show_default=True, help="Jobs in each round.")
+@click.option("--backlog", type=click.IntRange(2000), default=1_000_000, show_default=True, help="The large backlog.")
+@directory_option
+@json_option
+def queue_(rounds: int, jobs: int, backlog: int, directory: Path | None, json_file: Path | None) -> None:
+    """Compare the work queue with Celery and RQ on a Redis that syncs every write.
+
+    Each system has four producer and four worker processes. Then measures an embedded node with a large backlog, and
+    with idle workers.
+
+    Requires redis-server, and the packages from `pip install --group queues`.
+    """
+    with _work_directory(directory) as work_dir:
+        systems = measure_queues(work_dir, rounds, jobs)
+        click.echo("\n".join(format_queues(systems)))
+        rates = trio.run(measure_backlog, work_dir, rounds, jobs, backlog)
+        for size, rate in rates.items():
+            click.echo(f"embedded, with a backlog of {size:,}: {rate:,.0f} jobs per second")
+        entries = trio.run(measure_idle_workers, work_dir)
+        click.echo(f"log entries written by {IDLE_WORKERS} idle workers: {entries}")
+    results = {"systems": systems, "jobs_per_second_by_backlog": rates, "idle_log_entries": entries}
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "jobs": jobs, **results})
 
 
 @main.command("size-limit", epilog="\b\nExample:\n  python -m huton.bench size-limit --rounds 1 --limit-mib 4")

@@ -290,6 +290,17 @@ def test_size_limit_end_to_end() -> None:
 
 @pytest.mark.real_time
 @pytest.mark.long
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
+def test_queue_end_to_end() -> None:
+    pytest.importorskip("celery")
+    pytest.importorskip("rq")
+    printed = bench("queue", "--rounds", "1", "--jobs", "32", "--backlog", "2000")
+    assert (printed.count(" ms |"), printed.count("with a backlog of")) == (8, 2)
+    assert printed.endswith("idle workers: 0\n")
+
+
+@pytest.mark.real_time
+@pytest.mark.long
 @needs_go
 def test_collections_end_to_end() -> None:
     printed = bench("collections", "--rounds", "1", "--seconds", "0.2", "--elements", "2000")
