@@ -91,7 +91,7 @@ class LimiterClient(LockClient):
                 self._held = lease, name, member, incarnation
                 run_in_background(self._keep_alive(lease))
                 run_in_background(lease.wait_for_expiry())
-                if late % 2 and world.now < world.ends_at:
+                if late % 2:
                     self._spawn(self._act_late(RenewPermit(name, token, lease.fence), late // 2, member_draw))
                 for number in range(writes % 4):
                     if lease.ended or world.now >= world.ends_at:
