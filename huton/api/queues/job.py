@@ -198,7 +198,7 @@ def ending_after(lease: Lease, error: BaseException | None) -> Settlement:
     id, fence = lease.delivery.id, lease.delivery.fence
     if error is None:
         # A retry has no effect if the transaction was committed. An acknowledgement would lose the job if it was not.
-        return Settlement(id, fence, "retry", IN_DOUBT_REASON) if lease.in_doubt else Settlement(id, fence)
+        return Settlement(id, fence, "retry", IN_DOUBT_REASON) if lease.is_unclear else Settlement(id, fence)
     failure = error.subgroup(Exception) if isinstance(error, BaseExceptionGroup) else error
     if isinstance(failure, Exception):
         return Settlement(id, fence, "retry", describe_failure(failure))

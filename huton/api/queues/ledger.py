@@ -103,6 +103,12 @@ class Lease:
         """Whether no other worker can have the job at this moment."""
         return self.ending is None and self.ledger.now() < self.expires_at
 
+    @property
+    def is_unclear(self) -> bool:
+        """Whether a transaction that finishes the job is still pending, or has had an unknown outcome."""
+        # In this order, because the node's thread sets ``in_doubt`` before it ends the commit.
+        return bool(self._commits) or self.in_doubt
+
     def check(self) -> None:
         """Raise ``LeaseLost`` unless the lease is held."""
         if not self.is_held:
