@@ -42,6 +42,11 @@ IO_MODULES: Final = (
     # ``Bucket`` imports these for ``watch`` and ``mirror``, which the simulator does not call.
     *("api/watch.py", "api/mirror.py", "api/codecs.py", "api/interrupt_cleanup.py", "api/simulation_hook.py"),
     *("base/fork_safety.py", "eventloop/thread_guard.py"),
+    # ``Queue`` and ``Transaction`` import these for their trio tasks and codecs, which the simulator does not run.
+    *("api/blocking.py", "api/coded_bucket.py", "api/lock_tasks.py", "eventloop/wakeup.py", "node/error_log.py"),
+    *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
+    # The simulator uses ``Job`` and ``ending_after``, but not the block and the waits that need trio.
+    "api/queues/job.py",
     # This module uses ``datetime.timedelta``, which is not a clock.
     "api/arguments.py",
 )
@@ -53,7 +58,9 @@ SIMULATED: Final = sorted(
         *("server/redis", "server/common", "rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/errors.py"),
         *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "api/read_set.py"),
         *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),
-        "api/waiters.py",
+        *("api/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
+        *("api/queues/ledger.py", "api/queues/queue.py", "api/queues/status.py", "api/queues/waiter.py"),
+        "api/queues/transaction_queue.py",
         *(
             "statemachine/context.py",
             "statemachine/protocols.py",
