@@ -19,6 +19,7 @@ from huton.kv.commands import TransactionCommand, decode_command, decode_result
 from huton.kv.conditions import LeaseHeld
 from huton.kv.queues import commands
 from huton.kv.queues.commands import JobSettings, PutJobs
+from huton.kv.queues.reads import ready_at
 from huton.sim.checks.job_leases import JobLeaseCheck
 from huton.sim.checks.jobs import EFFECTS_BUCKET
 from huton.sim.options import MS, SECOND
@@ -50,7 +51,8 @@ class ApiUser(QueueUser):
         super().__init__(process, label, draw)
         self._leases = leases
         self._spawn = spawn
-        self._name, self._job_settings = self._pick(*QUEUE_NAMES), self._settings()
+        ready = [name for name in QUEUE_NAMES if ready_at(process.state(), name) == 0]
+        self._name, self._job_settings = self._pick(*QUEUE_NAMES, *ready, *ready, *ready), self._settings()
         self._options = QueueOptions.parse(self._name.decode(), "text", None, **_arguments(self._job_settings))
         # The calls that need more than a ``Backend`` are ``take``, ``jobs`` and ``work``, which need trio too.
         self._queue = Queue[str](cast("NodeBackend", self._backend), self._options)
@@ -117,8 +119,8 @@ class ApiUser(QueueUser):
 
     async def _work(self, consumer: SimConsumer) -> None:
         try:
-            for _ in range(self._pick(1, 2, 3)):
-                lease = await consumer.take(self._process.sleeper.now() + self._pick(10 * MS, 100 * MS, 300 * MS))
+            for _ in range(self._pick(2, 3, 4)):
+                lease = await consumer.take(self._process.sleeper.now() + self._pick(30 * MS, 100 * MS, 200 * MS))
                 if lease is None:
                     break
                 await self._run_block(SimJob(lease, self._options.coder, consumer), lease)
@@ -136,17 +138,19 @@ class ApiUser(QueueUser):
         if self._leases is not None:
             self._leases.track(lease, needs_effect=in_transaction)
         try:
-            await self._pause(0, 0, 30 * MS, 200 * MS)
-            if self._draw(4) == 0:
+            await self._pause(0, 0, 0, 30 * MS, 200 * MS)
+            if self._draw(5) == 0:
+                await self._queue.delete(job.id)  # The cluster ends the lease, and the ledger does not know it yet.
+            if self._draw(5) == 0:
                 await self._write_fenced(job)
             if in_transaction:
                 with suppress(OutcomeUnknown):  # The block must then not acknowledge the job.
                     await self._finish_in_transaction(job)
-            elif self._draw(2):
+            elif self._draw(3) == 0:
                 endings: list[Callable[[], Awaitable[None]]] = [job.ack, job.release, job.retry]
                 await self._pick(*endings, partial(job.retry, 0.05, reason="busy"), partial(job.fail, "bad input"))()
             else:
-                error = self._pick(None, None, ValueError("bad input"), SystemExit())
+                error = self._pick(None, None, None, ValueError("bad input"), SystemExit())
         except RequestError as raised:
             error = raised
         lease.end(ending_after(lease, error))

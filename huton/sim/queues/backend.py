@@ -26,7 +26,7 @@ R = TypeVar("R")
 FOREVER_NS: Final = 3_600 * SECOND
 """A wait that outlasts every run."""
 
-LOST_REQUESTS_PERCENT: Final = 8
+LOST_REQUESTS_PERCENT: Final = 16
 """Until the faults end, this share of the commands, or of their replies, is lost as on a client's broken connection.
 
 Other faults make an outcome unknown only after the request timeout, by which time every lease has expired.

@@ -33,7 +33,7 @@ FENCED_BUCKET: Final = b"progress"
 BACKLOG_JOBS: Final = 16
 """Producers put no further jobs in a queue with this many unfinished ones, so that the run can drain it in time."""
 
-SLOT_NS: Final = 400 * MS
+SLOT_NS: Final = 1_000 * MS
 
 
 async def wait_for_jobs(process: JobProcess, deadline: int) -> list[bytes]:
@@ -71,7 +71,7 @@ class QueueUser:
         return b"%s.%d" % (self._label, self._draw(1_000)) + b"." * self._pick(0, 0, 0, 20, 260)
 
     def _settings(self) -> JobSettings:
-        lease, tries = self._pick(40 * MS, 150 * MS, 400 * MS), self._pick(1, 2, 3, 4)
+        lease, tries = self._pick(50 * MS, 150 * MS, 400 * MS, 400 * MS), self._pick(1, 2, 3, 4)
         return JobSettings(lease, tries, self._pick(0, 20 * MS, 60 * MS), self._pick(70 * MS, 300 * MS))
 
     def _is_full(self, name: bytes) -> bool:
@@ -104,7 +104,7 @@ class CommandUser(QueueUser):
 
     def _put(self, name: bytes) -> PutJobs:
         """Return a random put. It is invalid if it has a key and several values."""
-        key, schedule = self._pick(b"", b"", b"", b"ada", b"bob"), self._pick(b"", b"", b"", b"", *SCHEDULES)
+        key, schedule = self._pick(b"", b"", b"", b"ada", b"bob"), self._pick(b"", b"", b"", SCHEDULES[0], *SCHEDULES)
         count = self._pick(1, 1, 1, 1, 1, 1, 1, 2) if key else self._pick(1, 1, 2, 3, 7)
         # Producers on all members compete for the current slot, and some of them are late.
         slot = max(0, self._process.cluster_time // SLOT_NS - self._pick(0, 0, 1)) if schedule else 0
@@ -140,7 +140,8 @@ class CommandUser(QueueUser):
             take = TakeJobs(name, self._pick(1, 1, 2, 5), tuple(settlements))
             jobs = (await submit(self._process, take, TakeResult)).jobs
             self._deliveries[:] = [*self._deliveries[-12:], *[(name, job) for job in jobs]]
-            await self._pause(0, 0, 0, 30 * MS, 160 * MS)
+            # The last pause ends at about the same time as the lease, so that the next command races the sweep.
+            await self._pause(0, 0, 30 * MS, min(jobs[0].lease, 150 * MS) - self._draw(30 * MS) if jobs else 0)
             settlements = [self._settlement(job) for job in jobs[1:] if self._draw(6)]
             if not jobs:
                 return
