@@ -496,6 +496,51 @@ def test_every_task_finishes_while_a_worker_and_the_node_are_killed(shop, start)
     assert 400 <= cache.get("count") <= sum(result.attempts for result in results) <= 408
 
 
+def test_an_outage_while_a_task_finishes_does_not_repeat_it(shop, start):
+    """The node is paused for longer than ``request_timeout``, but not for as long as the lease."""
+    result, worker = shop.wait_for_file.enqueue("outage"), start()
+    until(result, "RUNNING")
+
+    node = node_pid(settings.BASE_DIR / "huton")
+    os.kill(node, signal.SIGSTOP)
+    try:
+        (settings.BASE_DIR / "outage").touch()
+        assert wait_for(lambda: "is waiting for huton" in worker.log(), 25)
+    finally:
+        os.kill(node, signal.SIGCONT)
+
+    assert wait_for(lambda: "succeeded" in worker.log(), TIMEOUT_S)
+    assert (until(result, "SUCCESSFUL").errors, jobs()) == ([], 0)
+
+
+def test_a_commit_without_a_reply_counts_as_finished(shop, monkeypatch, caplog):
+    transact, calls = huton.sync.Node.transact, []
+
+    def lose_the_reply(*args, **kwargs):
+        calls.append(transact(*args, **kwargs))
+        raise huton.OutcomeUnknown("no reply")
+
+    monkeypatch.setattr(huton.sync.Node, "transact", lose_the_reply)
+    result = run(shop.echo.enqueue())
+
+    assert (result.status, result.attempts, len(calls)) == ("SUCCESSFUL", 1, 1)
+    assert "succeeded" in caplog.text
+
+
+def test_a_remote_client_needs_only_a_credential_for_the_bucket(shop, tmp_path):
+    [address], file = free_addresses(1), tmp_path / "credentials.toml"
+    file.write_text('[site]\nsecret = "a secret for tests"\nrole = "write"\nbuckets = ["django.tasks"]\n')
+    file.chmod(0o600)
+    config = huton.Config(name="a", data_dir=tmp_path / "a", bind=str(address), expect=1, credentials_file=file)
+    remote = {**settings.HUTON, "LOCATION": str(address), "OPTIONS": {"token": "a secret for tests"}}
+
+    with huton.sync.open_node(config) as node, override_settings(TASKS={"default": remote}):
+        node.wait_ready(timeout=TIMEOUT_S)
+        assert run(shop.divide.enqueue(4)).return_value == 0.25
+        assert node.bucket("django.tasks").count() == 2
+        task_backends["default"].get_node().close()
+
+
 def test_forked_web_workers_enqueue_through_an_inherited_node(shop, start):
     [address] = free_addresses(1)
     options = ("--preload", "--max-requests", "2", "--bind", str(address), f"{SHOP}.wsgi")
