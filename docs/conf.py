@@ -13,7 +13,7 @@ from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
 SECTIONS = {
-    "Tutorials": "tutorial tutorial-cluster testing ../examples/README",
+    "Tutorials": "tutorial tutorial-cluster tutorial-queue testing ../examples/README",
     "Store data": "buckets collections expiry caching memoize import-export",
     "Coordinate processes": "transactions locks rate-limits watch periodic-jobs pubsub",
     "Use huton in your program": (

@@ -63,6 +63,7 @@ KUBECTL: Final = (
 SCALE_DOWN: Final = "kubectl exec huton-0 -- huton members remove huton-3 --address huton-0:7422 \\"
 DASK: Final = "$ dask scheduler --host 127.0.0.1 --port 8786 --no-dashboard --dashboard-address 127.0.0.1:0"
 
+QUEUE_SEARCH: Final = ("docs/tutorial-queue.md", "$ python -m pytest -q test_shop.py")
 NEEDS_DJANGO_6: Final = "it needs Django 6; `nox -s django-tasks` runs it"
 
 NOT_RUN: Final = {
@@ -86,6 +87,7 @@ NOT_RUN: Final = {
     ("docs/simulator.md", "$ python -m huton.sim shrink failures/2-ack-durable.jsonl"): "that failure needs a mutant",
     ("docs/simulator.md", DASK): "it needs Dask; tests/sim/dask_check.py starts such a cluster",
     ("docs/deploying.md", "defaults"): "tests/deploying/test_haproxy.py runs it in front of agents",
+    QUEUE_SEARCH: "it is slow; test_the_queue_tutorial_finds_its_bug runs it",
     ("docs/django-tasks.md", "python -m django startproject mysite ."): NEEDS_DJANGO_6,
     ("docs/django-tasks.md", "$ ENQUEUE='from mysite.tasks import add; print(add.enqueue(2, 3).id)'"): NEEDS_DJANGO_6,
     **dict.fromkeys(
@@ -382,6 +384,17 @@ def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
             run_block(shell, Block(page, 0, "sh", "", SETUP[page]), None)
         for block in run:
             run_block(shell, block, outputs.get(id(block)))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_the_queue_tutorial_finds_its_bug(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Write the tutorial's files, and run its test before and after the fix."""
+    monkeypatch.setitem(globals(), "TIMEOUT", 280.0)
+    with open_shell(tmp_path) as shell:
+        for block in blocks_of(QUEUE_SEARCH[0]):
+            if block.key == QUEUE_SEARCH or "<<'END'" in block.text:
+                run_block(shell, block, None)
 
 
 def test_not_run_has_no_stale_entries() -> None:
