@@ -37,7 +37,7 @@ def _scripts_in_module(module: str, tree: ast.Module) -> Iterator[tuple[str, byt
             variable = ast.unparse(node.targets[0])
             text = getattr(import_module(module), variable) if node in tree.body else _evaluate(node.value)
             yield f"{module}:{variable}", text if isinstance(text, bytes) else text.encode()
-    assert not unclaimed, f"{module} has Lua outside an assignment, in line {min(node.lineno for node in unclaimed)}"
+    assert not unclaimed, f"{module} has Lua outside an assignment, at line {min(node.lineno for node in unclaimed)}"
 
 
 def _evaluate(node: ast.expr) -> str | bytes:

@@ -118,7 +118,7 @@ def trace(name: str, script: bytes) -> tuple[bytes, list[str]]:
 
     def replace(call: re.Match[bytes]) -> bytes:
         line = 1 + script.count(b"\n", 0, call.start())
-        places.append(f"{name}, call {next(numbers)} in line {line}")
+        places.append(f"{name}, call {next(numbers)} at line {line}")
         return b"reach(%b, '%b')" % (call[0], places[-1].encode())
 
     return TRACER + b"reach(nil, '%b'); " % name.encode() + CALL.sub(replace, script), places

@@ -83,44 +83,44 @@ class Consumer:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the consumer accepts no more takers, because the node is closing."""
+        """Whether the consumer accepts no more receivers, because the node is closing."""
         return self._allow_close is not None or self._scope.cancel_called
 
     def close(self) -> None:
         """End all waits and release all jobs, because the node is closing. The node waits briefly for the releases."""
         self._allow_close = self._held.delay_close()
         self.ledger.lose_all(NODE_CLOSED_REASON)
-        self.ledger.fail_takers(Closed("this node is closed"))
+        self.ledger.fail_receivers(Closed("this node is closed"))
 
     # ------------------------------------------------------------------ for callers
 
     async def take(self, timeout: float | None) -> Lease | None:  # noqa: ASYNC109  # see ``Queue.take``
         """Implement ``Queue.take``. The caller must not await anything else before it returns the job."""
-        taker = _TaskTaker()
+        receiver = _TaskReceiver()
         self.users += 1
         try:
-            self.ledger.add_taker(taker)
+            self.ledger.add_receiver(receiver)
             if timeout != 0:
-                with taker.scope, trio.move_on_after(inf if timeout is None else timeout):
+                with receiver.scope, trio.move_on_after(inf if timeout is None else timeout):
                     await trio.sleep_forever()
-            if taker.outcome is None:
-                await self._take_or_confirm_empty(taker)
+            if receiver.outcome is None:
+                await self._take_or_confirm_empty(receiver)
             await trio.lowlevel.checkpoint_if_cancelled()
         except BaseException:
-            if isinstance(taker.outcome, Lease):
-                taker.outcome.release()
+            if isinstance(receiver.outcome, Lease):
+                receiver.outcome.release()
             raise
         finally:
             self.users -= 1
-            self.ledger.remove_taker(taker)
-        if isinstance(taker.outcome, Exception):
-            raise taker.outcome
-        return taker.outcome
+            self.ledger.remove_receiver(receiver)
+        if isinstance(receiver.outcome, Exception):
+            raise receiver.outcome
+        return receiver.outcome
 
-    async def _take_or_confirm_empty(self, taker: _TaskTaker) -> None:
-        """Return once *taker* has an outcome, or the cluster has confirmed that there is no job for it."""
-        taker.scope = trio.CancelScope()
-        with taker.scope:
+    async def _take_or_confirm_empty(self, receiver: _TaskReceiver) -> None:
+        """Return once *receiver* has an outcome, or the cluster has confirmed that there is no job for it."""
+        receiver.scope = trio.CancelScope()
+        with receiver.scope:
             limit = self.ledger.now() + GRACE_S * 1e9
             while not await self.is_empty() and self.ledger.now() < limit:
                 pass  # Other workers took the jobs, or this process's take was too large to hold all of them.
@@ -158,7 +158,7 @@ class Consumer:
                 self._replied.unpark_all()
                 if self._allow_close is not None:
                     self._scope.cancel()
-        if self._wait_scope is not None and not ledger.has_takers:
+        if self._wait_scope is not None and not ledger.has_receivers:
             self._wait_scope.cancel()
         elif self._is_waiter_idle and ledger.needs_turn:
             self._needs_turn.set()
@@ -177,7 +177,7 @@ class Consumer:
         finally:
             self._stop()
             self.ledger.abandon(NODE_CLOSED_REASON)
-            self.ledger.fail_takers(Closed("this node is closed"))
+            self.ledger.fail_receivers(Closed("this node is closed"))
             if self._allow_close is not None:
                 self._allow_close()
 
@@ -245,7 +245,7 @@ class Consumer:
             except TRANSIENT_ERRORS:
                 await trio.sleep(RETRY_NS / 1e9)
             except (HutonError, trio.ClosedResourceError) as error:
-                ledger.fail_takers(error)
+                ledger.fail_receivers(error)
             self._wait_scope = None
 
     async def _wait_for_turns(self) -> None:
@@ -260,7 +260,7 @@ class Consumer:
                 await self._replied.park()
 
 
-class _TaskTaker:
+class _TaskReceiver:
     """A trio task that waits for a job inside *scope*."""
 
     def __init__(self) -> None:

@@ -29,7 +29,7 @@ from huton.kv.queues.commands import SettleJobs, Settlement, TakeJobs
 from huton.kv.queues.fields import BATCH_JOBS_MAX
 from huton.kv.results import Delivery, SettleResult, TakeResult
 
-__all__ = ["NEVER", "Batch", "Lease", "Ledger", "Taker"]
+__all__ = ["NEVER", "Batch", "Lease", "Ledger", "Receiver"]
 
 NEVER: Final = INTEGER_MAX
 
@@ -40,7 +40,7 @@ REFUSED_REASON: Final = "it has expired, or the job was deleted"
 _PARTICIPLES: Final = {"ack": "acknowledged", "retry": "retried", "fail": "failed", "release": "released"}
 
 
-class Taker(Protocol):
+class Receiver(Protocol):
     """A caller that waits for one job."""
 
     def deliver(self, outcome: Lease | Exception) -> None:
@@ -143,7 +143,7 @@ class Lease:
     def lose(self, reason: str) -> None:
         """Stop the holder's work, unless the delivery has ended.
 
-        The cluster may still consider the lease valid, because cluster time stands still during an outage. The job is
+        The cluster may still consider the lease valid, because cluster time stops during an outage. The job is
         then released, so the outage costs it no try. But if this process did not even attempt a renewal, the try
         counts: a job that blocks the event loop would otherwise be delivered forever.
         """
@@ -201,7 +201,7 @@ class Batch:
 
 
 class Ledger:
-    """The takers and the leases of the queue *name*.
+    """The receivers and the leases of the queue *name*.
 
     Args:
         now: returns the local time in nanoseconds.
@@ -218,47 +218,47 @@ class Ledger:
         self.has_turn = False
         self.deadline = NEVER
         self._on_change = on_change
-        self._takers: dict[Taker, None] = {}
+        self._receivers: dict[Receiver, None] = {}
         self._leases: dict[Lease, None] = {}
         self._outbox: dict[Lease, Settlement] = {}
         self._was_late = False
 
     @property
-    def has_takers(self) -> bool:
+    def has_receivers(self) -> bool:
         """Whether any caller waits for a job."""
-        return bool(self._takers)
+        return bool(self._receivers)
 
     @property
     def has_work(self) -> bool:
         """Whether ``next_batch`` would return a command."""
-        return bool(self._outbox) or (self.has_turn and bool(self._takers))
+        return bool(self._outbox) or (self.has_turn and bool(self._receivers))
 
     @property
     def needs_turn(self) -> bool:
         """Whether the driver must wait for a ready job, and then call ``give_turn``."""
-        return bool(self._takers) and not self.has_turn
+        return bool(self._receivers) and not self.has_turn
 
     @property
     def is_idle(self) -> bool:
-        """Whether there are no takers, no leases and nothing to send."""
-        return not (self._takers or self._leases or self._outbox)
+        """Whether there are no receivers, no leases and nothing to send."""
+        return not (self._receivers or self._leases or self._outbox)
 
-    def add_taker(self, taker: Taker) -> None:
-        """Deliver one job to *taker*, after those for earlier takers."""
-        self._takers[taker] = None
+    def add_receiver(self, receiver: Receiver) -> None:
+        """Deliver one job to *receiver*, after those for earlier receivers."""
+        self._receivers[receiver] = None
         self._on_change()
 
-    def remove_taker(self, taker: Taker) -> None:
-        """Deliver nothing to *taker*. If a take is in flight, its job goes to another taker or is released."""
-        if taker in self._takers:
-            del self._takers[taker]
+    def remove_receiver(self, receiver: Receiver) -> None:
+        """Deliver nothing to *receiver*. If a take is in flight, its job goes to another receiver or is released."""
+        if receiver in self._receivers:
+            del self._receivers[receiver]
             self._on_change()
 
-    def fail_takers(self, error: Exception) -> None:
-        """End the wait of every taker with *error*."""
-        takers, self._takers = self._takers, {}
-        for taker in takers:
-            taker.deliver(error)
+    def fail_receivers(self, error: Exception) -> None:
+        """End the wait of every receiver with *error*."""
+        receivers, self._receivers = self._receivers, {}
+        for receiver in receivers:
+            receiver.deliver(error)
         self._on_change()
 
     def give_turn(self) -> None:
@@ -297,7 +297,7 @@ class Ledger:
             return None
         leases = list(islice(self._outbox, BATCH_JOBS_MAX))
         settlements = tuple([self._outbox.pop(lease) for lease in leases])
-        count = min(len(self._takers), BATCH_JOBS_MAX)
+        count = min(len(self._receivers), BATCH_JOBS_MAX)
         command = TakeJobs(self.name, count, settlements) if count else SettleJobs(self.name, settlements)
         return Batch(command, leases, self.now())
 
@@ -317,7 +317,7 @@ class Ledger:
         self._on_change()
 
     def _deliver(self, leases: list[Lease]) -> None:
-        """Give each of the new *leases* to a taker, or release it."""
+        """Give each of the new *leases* to a receiver, or release it."""
         now, was_late, self._was_late = self.now(), self._was_late, False
         for lease in leases:
             # A lease that leaves no time for a renewal is released and taken again, but not twice in a row: that would
@@ -326,13 +326,13 @@ class Ledger:
             self._was_late |= is_late
             self._leases[lease] = None
             self.deadline = min(self.deadline, lease.renew_at)
-            if is_late or not self._takers:
+            if is_late or not self._receivers:
                 lease.is_renewing = True  # The delay is not the job's fault, so an expired lease must cost no try.
                 lease.release()
             else:
-                taker = next(iter(self._takers))
-                del self._takers[taker]
-                taker.deliver(lease)
+                receiver = next(iter(self._receivers))
+                del self._receivers[receiver]
+                receiver.deliver(lease)
 
     def on_error(self, batch: Batch, error: Exception) -> None:
         """Process the failure of *batch*. After a transient error, the next command repeats it."""
@@ -349,7 +349,7 @@ class Ledger:
             else:
                 lease.finish(error)
         if not is_transient and isinstance(batch.command, TakeJobs):
-            self.fail_takers(error)
+            self.fail_receivers(error)
 
     # ------------------------------------------------------------------ time
 

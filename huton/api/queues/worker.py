@@ -117,7 +117,7 @@ class Worker:
         self._stop_scope.cancel()
         idle, self._idle = self._idle, {}
         for slot in idle:
-            self.consumer.ledger.remove_taker(slot)
+            self.consumer.ledger.remove_receiver(slot)
             slot.wake()
 
     def abort(self, error: BaseException | None = None) -> None:
@@ -195,7 +195,7 @@ class Worker:
             slot.wake()
         else:
             self._idle[slot] = None
-            self.consumer.ledger.add_taker(slot)
+            self.consumer.ledger.add_receiver(slot)
             self._on_change()
 
     def _on_change(self) -> None:
@@ -259,7 +259,7 @@ class Slot:
         self._worker._on_change()
 
     def deliver(self, outcome: Lease | Exception) -> None:
-        """See ``Taker``."""
+        """See ``Receiver``."""
         self._worker._on_delivery(self, outcome)
 
     # ------------------------------------------------------------------ in the slot's task or thread

@@ -60,13 +60,13 @@ class SimConsumer:
 
     async def take(self, deadline: int) -> Lease | None:
         """Return the lease of the next job, or None at *deadline*."""
-        taker = _Taker()
-        self.ledger.add_taker(taker)
-        await self.wait_until(lambda: taker.outcome is not None, deadline)
-        self.ledger.remove_taker(taker)
-        if isinstance(taker.outcome, Exception):
-            raise taker.outcome
-        return taker.outcome
+        receiver = _Receiver()
+        self.ledger.add_receiver(receiver)
+        await self.wait_until(lambda: receiver.outcome is not None, deadline)
+        self.ledger.remove_receiver(receiver)
+        if isinstance(receiver.outcome, Exception):
+            raise receiver.outcome
+        return receiver.outcome
 
     async def run(self) -> None:
         """Send the ledger's commands, and run the other tasks, until the consumer is no longer used."""
@@ -113,7 +113,7 @@ class SimConsumer:
                 await self.wait_until(lambda: ledger.needs_turn or self._has_ended)
 
 
-class _Taker:
+class _Receiver:
     def __init__(self) -> None:
         self.outcome: Lease | Exception | None = None
 

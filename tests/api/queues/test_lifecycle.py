@@ -132,10 +132,10 @@ async def test_job_that_blocks_the_event_loop_uses_its_tries(tmp_path):
 
 def test_interrupt_lets_the_running_job_finish(queue):
     def handle(job):
-        while not job._inner._lease.ledger.has_takers:
+        while not job._inner._lease.ledger.has_receivers:
             time.sleep(0.01)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
-        while job._inner._lease.ledger.has_takers:  # The idle slot leaves when the worker stops.
+        while job._inner._lease.ledger.has_receivers:  # The idle slot leaves when the worker stops.
             time.sleep(0.01)
 
     queue.put(b"")
