@@ -15,7 +15,7 @@ from sphinx.application import Sphinx
 SECTIONS = {
     "Tutorials": "tutorial tutorial-cluster tutorial-queue testing ../examples/README",
     "Store data": "buckets collections expiry caching memoize import-export",
-    "Coordinate processes": "transactions locks rate-limits watch periodic-jobs pubsub",
+    "Coordinate processes": "transactions locks rate-limits watch queues periodic-jobs pubsub",
     "Use huton in your program": (
         "project runtimes workers processes remote-clients django django-tasks fastapi flask diskcache"
     ),
