@@ -49,6 +49,7 @@ VERSION_SENSITIVE_TESTS = (
     *("tests/server/http/test_server.py", "tests/server/test_authentication.py", "tests/node/test_tls.py"),
     *("tests/storage/test_forks.py", "tests/storage/test_kill.py", "tests/storage/test_lmdb.py"),
     *("tests/base/test_fork_safety.py", "tests/wire/test_codec.py", "tests/bridge/test_interrupts.py"),
+    "tests/api/test_slots.py",
 )
 """Tests that use sockets, threads, files or other packages, where Python and dependency versions differ."""
 

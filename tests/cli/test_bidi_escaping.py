@@ -33,14 +33,14 @@ async def test_the_status_page_escapes_lock_and_bucket_names(tmp_path: Path) -> 
         with Chromium(tmp_path) as browser:
             browser.open(url)
             return str(
-                browser.wait_until("document.getElementById('all')?.textContent ?? ''", lambda text: "job" in text)
+                browser.wait_until("document.getElementById('all')?.textContent ?? ''", lambda text: "held-" in text)
             )
 
     async with open_servers(tmp_path) as servers:
         await servers.node.bucket(f"bucket{BIDI}").set(b"k", b"v")
-        async with servers.node.lock(f"job{BIDI}"):
+        async with servers.node.lock(f"held-{BIDI}"):
             text = await in_thread(lambda: read(f"http://{servers.http['n1']}/"))
 
-    assert f"job{ESCAPED}" in text
+    assert f"held-{ESCAPED}" in text
     assert f"bucket{ESCAPED}" in text
     assert not set(text) & set(BIDI)

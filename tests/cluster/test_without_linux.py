@@ -15,7 +15,7 @@ from huton.storage.fsync import sync_file
 
 # As sitecustomize, this also reaches the process of a shared node.
 LIKE_MACOS = """
-import asyncio, fcntl, os, re, select, socket, sys, time, types, urllib.request
+import asyncio, fcntl, os, re, select, socket, sys, time, types, urllib.request, zoneinfo
 import click, lmdb, trio
 
 # trio has its own macOS backend, so it keeps epoll here.

@@ -102,8 +102,8 @@ async def test_self_rescheduling_action_does_not_starve_tasks() -> None:
         again()
         for _ in range(3):
             before = count
-            await trio.sleep(0.001)
-            assert count > before
+            await until(lambda before=before: count > before, "the action to run again")
+        assert count > 3
 
 
 class BusyPoller:
