@@ -234,7 +234,7 @@ class SnapshotTransfers:
         self._driver.on_snapshot_sent(effect.to, effect.term, accepted=accepted)
 
     async def _transfer(self, to: NodeId, term: Term) -> bool:
-        """Send a snapshot; return False if the peer is unreachable or declines it.
+        """Send a snapshot; return False if the peer is unreachable or declines it, or if *term* has ended.
 
         Raises:
             Exception: usually one of ``TRANSFER_ERRORS``: the transfer broke, or the peer could not install it.
@@ -254,6 +254,8 @@ class SnapshotTransfers:
             source, start_offset = await self._open_source(to, verdict)
             keep_for_resume = False
             try:
+                if not self._driver.replica.raft.may_send_snapshot(term):
+                    return False
                 log.info(
                     "sending a snapshot at index %d to %s: %d bytes",
                     source.snapshot.index,

@@ -251,6 +251,11 @@ class Raft:
         return self.state.disk_full
 
     @property
+    def is_restoring(self) -> bool:
+        """Whether a received snapshot has replaced the log, and has yet to replace the state."""
+        return self.state.restoring is not None
+
+    @property
     def quorums(self) -> tuple[tuple[NodeId, ...], ...]:
         """The sets of voters that each need a majority: two in a joint configuration, otherwise one."""
         return self.state.quorums
@@ -361,6 +366,14 @@ class Raft:
             configuration=state.configuration,
             match_index=tuple((peer, progress.match_index) for peer, progress in state.progress.items()),
         )
+
+    def may_send_snapshot(self, term: Term) -> bool:
+        """Return whether the checkpoint that the driver has just opened may be sent for a ``SendSnapshot`` of *term*.
+
+        In a later term, the checkpoint may hold entries that were not in this member's log while it led *term*. They
+        could contradict the AppendEntries of *term* that the receiver has yet to handle.
+        """
+        return self.state.current_term == term
 
     def follower_silence_ns(self) -> tuple[tuple[NodeId, int], ...]:
         """Return the nanoseconds since each follower's last reply. Empty unless this member is the leader."""

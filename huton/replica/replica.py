@@ -402,7 +402,7 @@ class Replica:
         of the old state needs.
         """
         applied = self._applied
-        if applied.is_checkpoint_due(disk_full=self.raft.disk_full) and self.raft.state.restoring is None:
+        if applied.is_checkpoint_due(disk_full=self.raft.disk_full) and not self.raft.is_restoring:
             self._effects.append(applied.start_checkpoint(self.raft.log))
 
     def _on_checkpointed(self, now: int, event: CheckpointPersisted) -> None:
@@ -412,7 +412,7 @@ class Replica:
         self._applied.finish_checkpoint(event.changes_max, event.bytes_max)
         self._step_raft(now, core_events.Checkpointed(event.snapshot.index))
         self._checkpoint_if_due()
-        if self.raft.state.restoring is not None:
+        if self.raft.is_restoring:
             return  # The snapshot covers the deferred entries, and the log no longer knows their data versions.
         deferred, self._deferred_apply = self._deferred_apply, None
         if deferred is not None:

@@ -126,6 +126,49 @@ async def test_snapshot_transfer_resumes_after_broken_connections(
 
 
 @pytest.mark.slow
+async def test_snapshot_is_not_sent_after_its_term_has_ended(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader changes between the offer and the read of the checkpoint, which may then be from the later term."""
+    open_source = snapshot_transfer.SnapshotTransfers._open_source
+    transfer = snapshot_transfer.SnapshotTransfers._transfer
+    offered, replaced, ended = trio.Event(), trio.Event(), trio.Event()
+
+    async def open_late(self: Any, *arguments: Any) -> Any:
+        offered.set()
+        await replaced.wait()
+        return await open_source(self, *arguments)
+
+    async def only_first(self: Any, *arguments: Any) -> bool:
+        if offered.is_set():
+            await trio.sleep_forever()
+        try:
+            return await transfer(self, *arguments)
+        finally:
+            if replaced.is_set():
+                ended.set()
+
+    monkeypatch.setattr(snapshot_transfer.SnapshotTransfers, "_open_source", open_late)
+    monkeypatch.setattr(snapshot_transfer.SnapshotTransfers, "_transfer", only_first)
+    caplog.set_level("INFO", "huton.snapshots")
+    async with local_cluster(tmp_path, **TINY) as cluster:
+        leader = cluster.node(await cluster.leader())
+        away, successor = (name for name in cluster.names if name != leader.name)
+        await cluster.stop(away)
+        await write(leader, 1500)
+        await cluster.start(away)
+        await until(offered.is_set, "an accepted offer")
+        await leader.transfer_leadership(successor)
+        await until(lambda: leader.status().leader == successor, "a new leader")
+
+        replaced.set()
+        await until(ended.is_set, "the end of the transfer")
+
+        assert "sending a snapshot at index" not in caplog.text
+        assert list((tmp_path / leader.name / "snapshots").iterdir()) == []
+
+
+@pytest.mark.slow
 async def test_failed_snapshot_transfers_back_off(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Each attempt copies the whole state. The transfer succeeds once the follower can store it."""
     async with local_cluster(tmp_path, **TINY) as cluster:

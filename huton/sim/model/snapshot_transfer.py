@@ -69,7 +69,7 @@ class SimSnapshotTransfer(Generic[EndpointT]):
 
     def _start(self) -> None:
         """Check that the peer can accept a snapshot. If so, read the sender's snapshot and send the first chunk."""
-        if self._is_broken() or self._peer.restoring or not self._peer_follows_sender():
+        if self._is_broken() or self._peer.restoring or not self._peer_follows_sender() or not self._may_send():
             self._finish(False)
             return
         self._reader = self._sender.storage.read_snapshot()
@@ -123,6 +123,10 @@ class SimSnapshotTransfer(Generic[EndpointT]):
             self._sender.is_compatible_with(self._peer)
             and self._world.network.is_connected(self._sender.name, self._peer.name)
         )
+
+    def _may_send(self) -> bool:
+        assert self._sender.replica is not None, "a stream from a crashed sender must be broken"
+        return self._sender.replica.raft.may_send_snapshot(self.term)
 
     def _peer_follows_sender(self) -> bool:
         """Return whether the peer follows the sender in this term. A peer accepts snapshots only from its leader."""
