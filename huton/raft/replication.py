@@ -222,6 +222,8 @@ def handle_rejection(state: RaftState, progress: Progress, reply: AppendEntriesR
     """
     if progress.is_snapshotting or reply.round < progress.snapshot_round:
         return
+    if reply.index > state.log.last_index:
+        return  # The follower has rejected a delayed message that this node sent in an earlier term.
     if reply.index <= progress.match_index or reply.hint_index < progress.match_index:
         return  # The follower has acknowledged more entries since it sent this rejection.
     matches_probe = reply.index == progress.next_index - 1 or 0 < progress.probed_base_index <= reply.index

@@ -77,8 +77,10 @@ def validate_message(state: RaftState, message: Message) -> ValidationProblem | 
             else _validate_cluster_time(state, cluster_time)
         )
     if type(message) is AppendEntriesReply and state.role is LEADER and message.term == state.current_term:
-        # A leader never truncates its log during its term.
-        if message.index > state.log.last_index:
+        # A leader never truncates its log during its term. But a rejection may answer a delayed AppendEntries from an
+        # earlier term, in which this leader's log was longer.
+        last_index = state.log.last_index
+        if message.index > last_index and (message.success or is_implausible_jump(message.index, last_index)):
             return "a reply for an entry that the leader does not have", message.index
         if message.round > state.round:
             return "a reply for a round that the leader has not started", message.round

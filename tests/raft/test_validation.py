@@ -115,9 +115,20 @@ def test_reply_beyond_the_leaders_log_or_round_is_refused() -> None:
     last = leader.status().last_index
 
     assert refused(leader, acknowledgement(N2, 2, last + 1), last + 1)
-    assert refused(leader, rejection(N2, 2, last + 1, hint=(1, 1)), last + 1)
+    assert refused(leader, rejection(N2, 2, LAST, hint=(1, 1)), LAST)
     assert refused(leader, acknowledgement(N2, 2, last, round=1), 1)
     assert not of_type(leader.step(NOW, acknowledgement(N2, 2, last)), MessageRefused)
+
+
+def test_rejection_of_a_message_from_an_earlier_term_is_ignored() -> None:
+    """The leader's log was longer in that term, so the rejection may name an index beyond its end."""
+    leader = make_leader(log_terms=(1, 1), term=2)
+    last = leader.status().last_index
+    complete_persists(leader, leader.step(NOW, acknowledgement(N2, 2, last - 1)))
+    before = leader.progress[N2].state, leader.progress[N2].next_index
+
+    assert leader.step(NOW, rejection(N2, 2, last + 1, hint=(last - 1, 1))) == []
+    assert (leader.progress[N2].state, leader.progress[N2].next_index) == before
 
 
 @pytest.mark.parametrize(
