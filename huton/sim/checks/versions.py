@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Final
 from huton.kv.commands import COMMAND_SINCE, decode_command
 from huton.raft.configurations import decode_configuration
 from huton.raft.effects import Persist
+from huton.raft.events import PeerRestarted, PeerUnreachable
 from huton.raft.messages import AppendEntriesReply
 from huton.raft.state import RaftState
-from huton.raft.types import Configuration, EntryKind, Index, RecoveredState, Term
+from huton.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
 from huton.replica import Event, Receive, Send
 from huton.replica.sessions.encoding import decode_commands, is_client_session_command
 from huton.sim.checks.base import Check
@@ -29,31 +30,47 @@ __all__ = ["DataVersionReadable", "RevisionAgreement"]
 ALL_COMMANDS_VERSION: Final = max(COMMAND_SINCE.values())
 """The first data format version that supports every command."""
 
-CLOCK_ERROR_FACTOR: Final = 4
-"""Upper bound on the factor by which a leader's clock may be wrong."""
-
 
 class DataVersionReadable(Check):
     """A leader appends only entries that all recently active members can read, and the data version never decreases.
 
-    The data version is the version of the format in which the cluster writes its log entries and state.
+    The data version is the version of the format in which the cluster writes its log entries and state. A member is
+    recently active until the leader has waited ``absent_ns`` for a reply from it, on the leader's own clock.
     """
 
     name = "readable"
     source = "huton/raft/data_version.py"
     sent_types = (ForwardWrites,)
     received_types = (AppendEntriesReply,)
+    event_types = (PeerRestarted, PeerUnreachable)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         # The new data version, by index and term of each entry that raised it.
         self._raised: dict[tuple[Index, Term], int] = {}
-        # Per member, the last time that an AppendEntries reply from or to that member was delivered.
-        self._last_contact: dict[str, int] = {}
+        # Per leader and follower, the reading of the leader's clock since which the leader has waited for a reply.
+        self._silent_since: dict[str, dict[NodeId, int]] = {}
         self._supports_all_commands = world.options.data_version >= ALL_COMMANDS_VERSION
 
+    def on_elected(self, member: SimMember, state: RaftState) -> None:
+        self._silent_since[member.name] = dict.fromkeys(state.peers, member.now())
+
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
-        self._last_contact[event.sender] = self._last_contact[member.name] = self.world.now
+        """Record a reply, unless it is from an earlier term or from a process that has since been replaced."""
+        reply, progress = event.message, state.progress.get(event.sender)
+        assert isinstance(reply, AppendEntriesReply)
+        if progress is not None and reply.term == state.current_term and reply.round >= progress.restart_round:
+            self._silent_since[member.name][event.sender] = member.now()
+
+    def on_event(self, member: SimMember, state: RaftState, event: PeerRestarted | PeerUnreachable) -> None:
+        """Start a new wait for a restarted follower. A broken connection counts as an election timeout of silence."""
+        if state.role is not Role.LEADER or event.peer not in state.peers:
+            return
+        since = self._silent_since[member.name]
+        if isinstance(event, PeerRestarted):
+            since[event.peer] = member.now()
+        else:
+            since[event.peer] = min(since[event.peer], member.now() - state.config.election_timeout_ns)
 
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
         """Check that a member forwards batches only once no leader can lack the entry that allows them."""
@@ -70,12 +87,14 @@ class DataVersionReadable(Check):
                 continue
             version = version or self._version_before(state, persist.first_index)
             if entry.kind is EntryKind.CONFIGURATION:
-                new_version = decode_configuration(entry.data).version
+                configuration = decode_configuration(entry.data)
+                new_version = configuration.version
+                self._track_followers(member, state, configuration)
                 if new_version < version:
                     raise self.violation(f"{member.name} lowers the data version from {version} to {new_version}")
                 if new_version == version:
                     continue
-                self._check_others(member, decode_configuration(entry.data))
+                self._check_followers(member, new_version)
                 version = self._raised[Index(index), entry.term] = new_version
                 self.world.record_event("version_raised", member)
             elif entry.kind is EntryKind.COMMAND and version < ALL_COMMANDS_VERSION:
@@ -107,13 +126,26 @@ class DataVersionReadable(Check):
         ]
         return max(versions, default=self.world.options.data_version)
 
-    def _check_others(self, member: SimMember, later: Configuration) -> None:
-        """Check that all recently active members can read the data format that the configuration *later* selects."""
-        world, version = self.world, later.version
-        for name, other in [(world.names[peer.id], world.members[world.names[peer.id]]) for peer in later.members]:
-            silent_ns = world.now - self._last_contact.get(name, 0)
-            if other.build_version < version and silent_ns < world.options.absent_ns // CLOCK_ERROR_FACTOR:
-                raise self.violation(f"{member.name} raises the data version to {version}, which {name} cannot read")
+    def _track_followers(self, leader: SimMember, state: RaftState, configuration: Configuration) -> None:
+        """Start to wait for the members that *configuration* adds, and forget those that it removes."""
+        since = self._silent_since.get(leader.name, {})
+        self._silent_since[leader.name] = {
+            peer.id: since.get(peer.id, leader.now()) for peer in configuration.members if peer.id != state.id
+        }
+
+    def _check_followers(self, leader: SimMember, version: int) -> None:
+        """Check that *leader* and its recently active followers can read the data format *version*."""
+        world = self.world
+        active = [
+            world.members[world.names[peer]]
+            for peer, since in self._silent_since[leader.name].items()
+            if leader.now() - since < world.options.absent_ns
+        ]
+        for member in (leader, *active):
+            if member.build_version < version:
+                raise self.violation(
+                    f"{leader.name} raises the data version to {version}, which {member.name} cannot read"
+                )
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
         versions = [configuration.version for _, configuration in recovered.configurations]
