@@ -70,7 +70,19 @@ def parse_credentials(data: bytes) -> dict[str, Credential]:
         credential = credentials[name] = _parse_credential(name, table)
         if (other := names_by_secret.setdefault(credential.secret, name)) != name:
             raise ConfigError(f"[{other}] and [{name}] have the same secret: give each credential its own")
+    _separate_session_owners(credentials)
     return credentials
+
+
+def _separate_session_owners(credentials: dict[str, Credential]) -> None:
+    """Give each limited credential its own ``session_owner``. If two names have the same hash, the first keeps it."""
+    limited = {name: item.permissions for name, item in credentials.items() if item.permissions.buckets is not None}
+    owners = {permissions.session_owner: name for name, permissions in reversed(limited.items())}
+    for name, parsed in limited.items():
+        permissions = parsed
+        while owners.setdefault(permissions.session_owner, name) != name:
+            permissions = attrs.evolve(permissions, owner_offset=permissions.owner_offset + 1)
+        credentials[name] = attrs.evolve(credentials[name], permissions=permissions)
 
 
 def _parse_credential(name: str, table: Mapping[str, object]) -> Credential:

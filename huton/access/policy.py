@@ -240,11 +240,13 @@ class Permissions:
             needs no credential.
         role: the client's role.
         buckets: the only buckets that the client may use, or None for all buckets.
+        owner_offset: is added to the hash of *name* in ``session_owner``, if another credential has the same hash.
     """
 
     name: str
     role: Role
     buckets: frozenset[bytes] | None = None
+    owner_offset: int = 0
 
     @property
     def session_owner(self) -> int:
@@ -253,7 +255,9 @@ class Permissions:
         A session stores the results of recent writes, and its id is easy to guess. So a credential that is limited to
         buckets may use only the sessions that it has opened itself.
         """
-        return 0 if self.buckets is None else int.from_bytes(sha256(self.name.encode()).digest()[:8]) % 0xFFFF + 1
+        if self.buckets is None:
+            return 0
+        return (int.from_bytes(sha256(self.name.encode()).digest()[:8]) + self.owner_offset) % 0xFFFF + 1
 
     @property
     def name_prefixes(self) -> tuple[bytes, ...] | None:

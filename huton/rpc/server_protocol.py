@@ -140,17 +140,18 @@ class RpcRequestHandler:
         except PermissionDenied as error:
             self._reject(id, error)
             return
-        if self._node.replica.revisions.version < CLIENT_SESSIONS_SINCE:
+        if self._node.replica.revisions.version < (SESSION_OWNERS_SINCE if self._owner else CLIENT_SESSIONS_SINCE):
             self._reject(id, NotUpgraded("a cluster member runs an older version: upgrade it first"))
         else:
-            self._node.start_write(encode_open_client_session(self._required_owner()), partial(self._on_write_done, id))
-
-    def _required_owner(self) -> int:
-        """Return the owner that this client's sessions must have, or 0 if the client may use any session."""
-        return self._owner if self._owner and self._node.replica.revisions.version >= SESSION_OWNERS_SINCE else 0
+            self._node.start_write(encode_open_client_session(self._owner), partial(self._on_write_done, id))
 
     def _may_use(self, session: int) -> bool:
-        return self._required_owner() in (0, session_owner(session))
+        """Return whether this client may use *session*.
+
+        The result must not depend on this node's data version: a lagging node forwards writes to a leader that has
+        sessions from later versions.
+        """
+        return self._owner in (0, session_owner(session))
 
     def _handle_write(self, request: WriteRequest) -> None:
         self.pending += 1

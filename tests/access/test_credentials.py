@@ -165,3 +165,13 @@ async def test_member_san_keeps_clients_from_joining(tmp_path: Path, caplog: pyt
         member_tls = make_tls(tmp_path / "tls-member", "n2", "member.huton")
         async with open_node(attrs.evolve(joining, data_dir=tmp_path / "n2", tls=member_tls)):
             await until(lambda: len(node.members()) == 2, "a second member")
+
+
+def test_limited_credentials_have_distinct_session_owners() -> None:
+    """Some of 1,000 names have the same 16-bit hash. The earlier credential in the file keeps that hash."""
+    tables = [f'[t{number}]\nsecret = "s{number}"\nrole = "write"\nbuckets = ["b"]\n' for number in range(1_000)]
+    parsed = parse_credentials("".join(tables).encode())
+
+    assert any(item.permissions.owner_offset for item in parsed.values())
+    assert len({item.permissions.session_owner for item in parsed.values()} - {0}) == 1_000
+    assert parse_credentials("".join(tables[:500]).encode()).items() <= parsed.items()

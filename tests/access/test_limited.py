@@ -6,6 +6,7 @@ import json
 from base64 import b64encode
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -14,13 +15,18 @@ import huton
 import huton.sync
 from huton.access.policy import DATA_ACCESS, Permissions, Role
 from huton.api.backend import submit_transaction
-from huton.errors import NotCertified, NotShared, PermissionDenied
+from huton.errors import NotCertified, NotShared, NotUpgraded, PermissionDenied
 from huton.kv.commands import Delete, Get, Set, TransactionCommand, encode_command
 from huton.kv.conditions import LockHeld, ValueIs
 from huton.kv.queries import ChangesQuery, EntriesQuery, TransactionQuery
 from huton.kv.turns import turn_lock_name
+from huton.replica import SessionOver
 from huton.replica.sessions.client import ClientSession
-from huton.replica.sessions.table import session_owner
+from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OWNERS_SINCE, session_owner
+from huton.rpc.errors import decode_error
+from huton.rpc.server_protocol import RpcRequestHandler
+from huton.wire import FrameReader
+from huton.wire.rpc import BeginSession, EndSession, WriteRequest, decode_client_frame
 from tests.access.harness import OTHER, OWN, connect, http, http_request, log_in, open_secured, resp, secret
 from tests.server.harness import in_thread, read_until
 
@@ -181,6 +187,28 @@ async def test_the_session_of_another_credential_is_not_used(tmp_path: Path) -> 
         assert b"private" not in result
         assert await a.bucket(OWN).get("k") == b"v"
         assert session_owner(calls._session.id) != session_owner(theirs.id) == 0
+
+
+def test_member_at_an_older_data_version_protects_sessions_too() -> None:
+    """The member may only be lagging. It submits nothing for a limited credential in a session without an owner."""
+    submitted, replies = [], FrameReader()
+    node = SimpleNamespace(
+        replica=SimpleNamespace(revision=1, revisions=SimpleNamespace(version=SESSION_OWNERS_SINCE - 1)),
+        start_write=lambda command, _: submitted.append(command),
+    )
+    limited = RpcRequestHandler(node, replies.feed, permissions=LIMITED)
+    theirs = CLIENT_SESSION_ID_BASE + 5
+
+    limited.handle(WriteRequest(1, theirs, 1, 1, encode_command(Set(b"own", b"k", b"v"))))
+    limited.handle(EndSession(theirs))
+    limited.handle(BeginSession(2))
+
+    assert submitted == []
+    errors = [decode_error(decode_client_frame(frame.kind, frame.payload)) for frame in iter(replies.next_frame, None)]
+    assert [type(error) for error in errors] == [SessionOver, NotUpgraded]
+
+    RpcRequestHandler(node, replies.feed).handle(BeginSession(3))
+    assert len(submitted) == 1
 
 
 async def test_unnamed_secrets_keep_their_meaning(tmp_path: Path) -> None:

@@ -419,7 +419,11 @@ class SessionTable:
             return WriteOutcome(OutcomeStatus.DONE)
         while len(self._client_sessions) >= self._clients_max:
             self._close_client(self._idlest_client())
-        id = CLIENT_SESSION_ID_BASE | owner << _OWNER_SHIFT | context.revision
+        number = context.revision
+        if context.version >= SESSION_OWNERS_SINCE:
+            # Each restore adds 2^40 to the revision, which would eventually reach the owner's bits.
+            number %= 1 << _OWNER_SHIFT
+        id = CLIENT_SESSION_ID_BASE | owner << _OWNER_SHIFT | number
         self._client_sessions[id] = Session(context.cluster_time)
         self._changed.add(id)
         return WriteOutcome(OutcomeStatus.DONE, data=id.to_bytes(8, "big"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.errors import SessionExpired
 from huton.raft.types import Index, NodeId, RaftConfig, RequestId, Term
 from huton.replica import ClientWrite, ReplicaConfig, SessionOver
@@ -14,8 +15,9 @@ from huton.replica.sessions.encoding import (
     encode_batch,
     encode_close_client_session,
     encode_command,
+    encode_open_client_session,
 )
-from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SessionTable
+from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OWNERS_SINCE, SessionTable, session_owner
 from huton.storage.interface import Identity
 from huton.storage.memory import MemoryStorage
 from huton.storage.overlay import Overlay
@@ -76,6 +78,16 @@ def test_client_sessions_opened_in_one_entry_get_distinct_ids() -> None:
     assert min(first, second) >= CLIENT_SESSION_ID_BASE
     assert list(log.sessions.member_sessions) == [NODE_SESSION]
     assert log.machine.commands == []
+
+
+def test_session_keeps_its_owner_after_many_restores() -> None:
+    """Each restore raises the revision, from which the session's id is derived."""
+    log = Log()
+    log.revisions.version, log.revisions.last = SESSION_OWNERS_SINCE, 64 * REVISION_BUMP
+
+    ids = log.apply_in_node_session(encode_open_client_session(2), encode_open_client_session(0))
+
+    assert [session_owner(decode_session_id(id)) for id in ids] == [2, 0]
 
 
 def test_client_command_is_applied_once() -> None:
