@@ -31,6 +31,9 @@ LIVENESS_CHECKS = (
 ISOLATE_REMOVED_PROBABILITY: Final = 0.5
 """Probability that a removed member stays partitioned from the leader."""
 
+ISOLATION_POLL_NS: Final = 100_000_000
+"""The interval between checks of whether a removed member may stay partitioned from the leader."""
+
 
 def choose_healthy_quorum(world: BaseWorld) -> tuple[str, ...]:
     """Choose the members that recover when fault injection ends, so that they form a working quorum.
@@ -52,21 +55,41 @@ def choose_healthy_quorum(world: BaseWorld) -> tuple[str, ...]:
 def isolate_removed_from_leader(world: BaseWorld) -> None:
     """Randomly cut the link between the leader and members that were removed from the cluster.
 
-    Such a member must then learn of its removal from a follower.
+    Such a member must then learn of its removal from a follower. A membership change that is still in progress may add
+    the member again, or remove that follower. The link is restored in both cases.
     """
     leader = world.leader()
     if leader is None or world.options.last_orders:  # A final admin request may add them again.
         return
-    ids = {
-        member.id
-        for configuration in world.checks.run_state.possible_configurations()
-        for member in configuration.members
-    }
-    removed = [name for name in world.healthy_quorum if world.ids[name] not in ids]
-    if not any(name not in removed and name != leader.name for name in world.healthy_quorum):
-        return
-    isolated = [name for name in removed if world.rng.chance(ISOLATE_REMOVED_PROBABILITY, "kept away", name)]
-    world.network.cut("kept away", [link for name in isolated for link in ((name, leader.name), (leader.name, name))])
+    chosen = [name for name in world.healthy_quorum if world.rng.chance(ISOLATE_REMOVED_PROBABILITY, "kept away", name)]
+    _keep_isolated(world, leader.name, chosen, [])
+
+
+def _keep_isolated(world: BaseWorld, leader: str, candidates: list[str], cut: list[str]) -> None:
+    """Cut off from *leader* the *candidates* that do not need it, and repeat until none is left.
+
+    *cut* lists the nodes that are already cut off.
+    """
+    isolated = [name for name in candidates if _can_do_without(world, name, leader)]
+    if isolated != cut:
+        world.network.heal("kept away")
+        world.network.cut("kept away", [link for name in isolated for link in ((name, leader), (leader, name))])
+    if isolated:
+        world.call_later(ISOLATION_POLL_NS, lambda: _keep_isolated(world, leader, isolated, isolated))
+
+
+def _can_do_without(world: BaseWorld, name: str, leader: str) -> bool:
+    """Return whether the node *name* is not a member, and can hear that from a healthy member other than *leader*."""
+    configurations = world.checks.run_state.possible_configurations()
+    if any(member.id == world.ids[name] for configuration in configurations for member in configuration.members):
+        return False
+    followers = [other for other in world.serving_members() if other != leader]
+    replica = world.members[name].replica
+    if world.options.tier == "wire" and replica is not None:
+        # The node may have no address for a member that joined later.
+        known = [world.names[member.id] for member in replica.raft.state.configuration.members]
+        followers = [other for other in followers if other in known]
+    return bool(followers)
 
 
 def convergence_violation(world: BaseWorld) -> Violation | None:

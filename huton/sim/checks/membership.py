@@ -345,6 +345,9 @@ class RemovalNoticeTimely(Check):
             if member.replica is None or member.storage.identity.node_id in members:
                 continue
             state = member.replica.raft.state
+            if self.run_state.configuration_index_at(state, state.log.last_index) > len(self.run_state.committed_terms):
+                # The node must ignore notices until the cluster has committed that many entries: see RemovalJustified.
+                continue
             healthy_at = max(self._started_at[name], world.healed_at + options.grace_ns // 2)
             if healthy_at < since and (state.log.last_index or state.config.was_admitted):
                 yield f"{name} was removed, but has been up since {healthy_at / SECOND:.3f}s without being notified"
