@@ -2,6 +2,9 @@
 
 A member is *in contact* if it has recently heard from a leader or, as the leader, from a majority. A member without
 contact receives no new entries, so it ends its watch streams and its clients move to another member.
+
+Heartbeats alone are not enough. A follower may hear them but get no entries, for example because its replies are lost,
+its disk is full, or it needs a snapshot. It loses contact if it stays behind the leader without committing anything.
 """
 
 from __future__ import annotations
@@ -9,8 +12,9 @@ from __future__ import annotations
 from typing import Final
 
 from huton.raft import Raft
+from huton.raft.messages import AppendEntries
 from huton.raft.quorum import acknowledged_by_majority
-from huton.raft.types import LEADER
+from huton.raft.types import LEADER, Index
 
 __all__ = ["ContactTracker"]
 
@@ -32,6 +36,9 @@ class ContactTracker:
         self.timeout_ns: Final = max(TIMEOUT_NS_MIN, 2 * config.silence_ns + 3 * config.election_timeout_ns)
         self._raft = raft
         self._last_contact_at: int | None = None
+        # The commit index at which the member was last behind its leader, and when it first knew that.
+        self._behind_index: Index | None = None
+        self._behind_since = 0
 
     def is_in_contact(self, now: int) -> bool:
         """Return whether, at time *now*, the member has recently heard from its cluster.
@@ -46,7 +53,21 @@ class ContactTracker:
         If contact is already lost, the result is *now* or earlier.
         """
         silence = self.silence_ns(now)
-        return now if silence is None else now - silence + self.timeout_ns
+        if silence is None:
+            return now
+        if self._behind_index == self._raft.commit_index:
+            silence = max(silence, now - self._behind_since)
+        return now - silence + self.timeout_ns
+
+    def on_append_entries(self, now: int, message: AppendEntries) -> None:
+        """Record whether the member is behind its leader, after the Raft core has handled *message*."""
+        if message.term != self._raft.current_term:
+            return
+        commit_index = self._raft.commit_index
+        if message.leader_commit <= commit_index:
+            self._behind_index = None
+        elif self._behind_index != commit_index:
+            self._behind_index, self._behind_since = commit_index, now
 
     def silence_ns(self, now: int) -> int | None:
         """Return how long ago the member last heard from its cluster, or None if it has heard nothing since startup."""

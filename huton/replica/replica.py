@@ -14,7 +14,7 @@ from huton.raft import effects as core
 from huton.raft import events as core_events
 from huton.raft.effects import Apply, Committed, Persist
 from huton.raft.events import Applied, Persisted
-from huton.raft.messages import PreVote
+from huton.raft.messages import AppendEntries, PreVote
 from huton.raft.types import (
     CONFIGURATION,
     INTERNAL_REQUEST_ID,
@@ -230,6 +230,8 @@ class Replica:
                 self._requests.handle_message(now, event.sender, event.message)
             else:
                 self._handle_effects(now, self.raft.step(now, event))  # type: ignore[arg-type]  # a Raft message
+                if type(event.message) is AppendEntries:
+                    self.contact.on_append_entries(now, event.message)
         elif type(event) is Persisted:
             self._handle_effects(now, self.raft.step(now, event))
         elif type(event) is Submit:

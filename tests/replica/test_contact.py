@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from huton.raft.events import PeerUnreachable
+from huton.raft.messages import AppendEntries
 from huton.raft.types import NodeId
+from huton.replica import Receive
 from tests.replica.cluster import MS, Cluster
 
 
@@ -43,6 +45,35 @@ def test_a_cut_off_member_loses_contact_and_regains_it(role: str) -> None:
     assert in_contact(cluster) == majority
     run(cluster, 3_000)
     assert cut_off in in_contact(cluster)
+
+
+def run_without_entries(cluster: Cluster, ms: int, starved: NodeId) -> None:
+    """Like ``run``, but drop the entries that are sent to *starved*. It still receives heartbeats."""
+    for _ in range(ms // 50):
+        cluster.tick()
+        while cluster.queue:
+            to, event = cluster.queue.pop(0)
+            message = event.message if isinstance(event, Receive) else None
+            if not (to == starved and isinstance(message, AppendEntries) and message.entries):
+                cluster.step(to, event)
+
+
+def test_a_follower_that_gets_only_heartbeats_loses_contact_once_it_is_behind() -> None:
+    cluster = Cluster(3)
+    leader = cluster.elect()
+    cluster.open_sessions()
+    starved = next(name for name in cluster.names if name != leader)
+    timeout_ms = cluster.nodes[starved].contact.timeout_ns // MS
+    run_without_entries(cluster, 2 * timeout_ms, starved)
+    cluster.submit(leader, 1, b"missed")
+
+    run_without_entries(cluster, timeout_ms - 500, starved)
+    assert starved in in_contact(cluster)
+    run_without_entries(cluster, 1_000, starved)
+    assert cluster.nodes[starved].status().leader == leader
+    assert in_contact(cluster) == set(cluster.names) - {starved}
+    run(cluster, 3_000)
+    assert starved in in_contact(cluster)
 
 
 def test_a_leader_with_a_minority_loses_contact() -> None:
