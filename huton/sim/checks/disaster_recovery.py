@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.keyspace import KeyValue, get_record, list_buckets, scan
+from huton.kv.keyspace import KeyValue, get_record, list_buckets, record_expiry, remaining_ns, scan
 from huton.kv.receipts import scan_receipts
 from huton.kv.size_limit import limited_buckets
 from huton.raft.types import Index
@@ -12,6 +12,7 @@ from huton.replica.revisions import revision_record
 from huton.sim.checks.base import Check
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
 from huton.sim.datatypes.observer import read_value
+from huton.sim.options import MS
 from huton.sim.queues.stored import differences, stored_queues
 from huton.sim.workloads.kv import BUCKET as KV_BUCKET
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
@@ -26,8 +27,11 @@ __all__ = ["DisasterRecovery"]
 REVISION_GAP_MIN: Final = 1 << 32
 """Number of revisions that the old cluster may still assign after a new cluster has replaced it."""
 
-Contents = dict[tuple[bytes, bytes], tuple[KeyValue, float, object]]
-"""Each key's ``KeyValue``, remaining TTL and elements, by bucket and key.
+ROUNDED_TTL_NS_MIN: Final = 1 << 63
+"""A TTL of at least this length (292 years) is stored in whole milliseconds; see ``huton.kv.ttl``."""
+
+Contents = dict[tuple[bytes, bytes], tuple[KeyValue, int, object]]
+"""Each key's ``KeyValue``, remaining TTL in nanoseconds, and elements, by bucket and key.
 
 The TTL is stored separately because comparing two ``KeyValue`` objects with ``==`` ignores their TTLs.
 """
@@ -130,14 +134,16 @@ def _may_change(data: bytes, bucket: bytes, key: bytes) -> bool:
 
 def _contents(state: MemoryState, now: int) -> Contents:
     return {
-        (bucket, entry.key): (entry, entry.ttl, _data(state, bucket, entry.key))
+        (bucket, entry.key): (entry, *_ttl_and_data(state, bucket, entry.key, max(now, state.cluster_time)))
         for bucket in list_buckets(state)
         for entry in scan(state, bucket, now=now)
     }
 
 
-def _data(state: MemoryState, bucket: bytes, key: bytes) -> object:
+def _ttl_and_data(state: MemoryState, bucket: bytes, key: bytes, now: int) -> tuple[int, object]:
     record = get_record(state, bucket, key)
     assert record is not None
-    value = read_value(state, record)
-    return sorted(value.data) if value.type == "set" else value.data
+    value, ttl_ns = read_value(state, record), remaining_ns(record_expiry(record), now)
+    if ttl_ns >= ROUNDED_TTL_NS_MIN:
+        ttl_ns -= ttl_ns % MS
+    return ttl_ns, sorted(value.data) if value.type == "set" else value.data

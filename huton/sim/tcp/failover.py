@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from huton.api.watch_cursor import WatchCursor
 from huton.errors import NoLeader, RequestError
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.eventloop.coroutines import CallbackFuture, call_when_done, start_coroutine
 from huton.kv.commands import Set, encode_command
 from huton.kv.queries import ValueQuery, encode_query
 from huton.replica import Answer
@@ -69,6 +69,34 @@ Result = bytes | RequestError
 
 async def _sleep(world: BaseWorld, time_ns: int) -> None:
     await CallbackFuture[None](lambda resume: world.call_later(time_ns, lambda: resume(None)))
+
+
+async def _open_stream(world: BaseWorld, member: SimMember, cursor: WatchCursor) -> bool:
+    """Open *cursor* on *member*, and return whether that succeeded. Give up if the member's process is paused."""
+
+    def start(resume: Callable[[bool], None]) -> None:
+        is_done = False
+
+        def finish(outcome: object) -> None:
+            nonlocal is_done
+            if isinstance(outcome, Exception) and not isinstance(outcome, ProcessDied | RequestError):
+                raise outcome
+            if is_done:
+                cursor.close()
+            else:
+                is_done = True
+                resume(outcome is None)
+
+        def poll() -> None:
+            if not is_done and member.paused_until > world.now:
+                finish(NoLeader("the member does not respond"))
+            elif not is_done:
+                world.call_later(POLL_NS, poll)
+
+        call_when_done(cursor.open(), finish)
+        poll()
+
+    return await CallbackFuture[bool](start)
 
 
 # ---------------------------------------------------------------------- the check
@@ -170,7 +198,10 @@ class ClientProgressCheck:
             await _sleep(world, POLL_NS)
         self._record_progress(label, STREAM_BOUND_NS)
         timeout_ns = world.options.request_timeout_ns
-        bound_ns_max = STREAM_BOUND_NS + world.options.nodes // 2 * timeout_ns
+        # If the members can change, a single voter may be the whole quorum.
+        can_change = world.options.spares or world.options.operators
+        outsiders = len(world.all_names) - 1 if can_change else world.options.nodes // 2
+        bound_ns_max = STREAM_BOUND_NS + outsiders * timeout_ns
         revision = 0
         while self._is_running:
             await _sleep(world, POLL_NS)
@@ -181,9 +212,7 @@ class ClientProgressCheck:
             cursor = WatchCursor(ProcessBackend(world, member), BUCKET, PROBE_KEY, revision, stream=True)
             # Each member that is cut off from the quorum may take one request timeout to reject the stream.
             self._bounds[label] = min(self._bounds[label] + timeout_ns, bound_ns_max)
-            try:
-                await cursor.open()
-            except (ProcessDied, RequestError):
+            if not await _open_stream(world, member, cursor):
                 continue
             try:
                 # A real client detects a paused process by the missing keep-alives.

@@ -51,8 +51,9 @@ def last_change(cursor: WatchCursor) -> int:
     Return the revision of the last batch that contains changes, or 0 if no batch does.
     """
     revision = 0
-    while (batch := cursor.next_batch()) is not None:
-        if batch.changes:
+    # One call searches only a part of the change history.
+    while (batch := cursor.next_batch()) is not None or cursor.has_more:
+        if batch is not None and batch.changes:
             revision = batch.revision
     return revision
 

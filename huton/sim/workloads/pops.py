@@ -132,6 +132,8 @@ class PopProcess(SimBackend):
 
     def check_wakeups(self) -> None:
         """Check that no element is overlooked. A wake-up takes several events, but no time, so look twice."""
+        if self.has_ended:
+            return  # The simulator has dropped its requests, so its clients look idle although they wait for a reply.
 
         def look_again(before: list[tuple[bytes, bytes]]) -> None:
             if self.member.paused_until < self.world.now - 1:
@@ -146,7 +148,7 @@ class PopProcess(SimBackend):
 
     def _overlooked(self) -> list[tuple[bytes, bytes]]:
         """Return the existing keys for which clients wait although none of them has a request, with their records."""
-        if self._reads or not self.is_alive:
+        if self._reads or self.has_ended:
             return []
         busy = [key for connection in self.blocked if connection.is_attempting for key in connection.keys]
         keys = dict.fromkeys([key for connection in self.blocked for key in connection.keys if key not in busy])
@@ -217,7 +219,7 @@ class _Connection:
         if not found:
             raise Violation("pop-idle", f"{process.member.name} submits a pop, although {self.keys} are empty")
         for other in process.blocked:
-            if other is self or now >= self.deadline:
+            if other is self or now >= self.deadline or process.has_ended:
                 return
             # A client needs a few events to rejoin the queue after an attempt.
             is_idle = not other.is_attempting and max(other._attempted_at, process.member.paused_until) < now
