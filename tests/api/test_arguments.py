@@ -177,6 +177,8 @@ def open_target(node: huton.sync.Node, kind: str) -> Iterator[Any]:
             stack.callback(found.release)
         elif kind == "Mirror":
             found = stack.enter_context(node.bucket("b").mirror())
+        elif kind == "PeriodicJob":
+            found = node.queue("q").periodic("p", b"1", every=3600)
         if kind in QUEUES:
             found = found.queue("q")
         if kind in ("Queue", "Job"):
