@@ -29,7 +29,7 @@ from huton.api.queues.arguments import QueueOptions, delay_ns
 from huton.api.queues.consumer import Consumer, log
 from huton.api.queues.job import Job, ending_after
 from huton.api.queues.ledger import Lease
-from huton.errors import HutonError, InvalidRequest
+from huton.errors import HutonError, InvalidRequest, LeaseLost
 from huton.eventloop.thread_guard import Closed
 from huton.eventloop.wakeup import Wakeup
 from huton.kv.limits import check_integer, describe_value
@@ -279,6 +279,8 @@ class Slot:
         lease.watch(None)
         if lease.ending is None:
             self._ending = ending_after(lease, error)
+            if isinstance(error, LeaseLost) and not lease.is_held:
+                return  # After a pause, the function can notice the expiry first. ``Worker`` logs the loss.
         if error is not None and not lease.loss_reason:
             log.error("%s failed in attempt %d of %d", lease, job.attempt, job.tries, exc_info=error)
 

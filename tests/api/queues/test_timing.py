@@ -97,6 +97,20 @@ def test_lease_is_renewed_until_the_worker_dies(cluster, rt, caplog):
     assert "lease" not in caplog.text, "a killed process logs nothing"
 
 
+def test_lease_that_expired_during_a_pause_is_logged_as_a_loss_and_not_as_a_failure(cluster, caplog):
+    async def handle(job):
+        # As after a pause: the function resumes before the consumer's timer does.
+        job._lease.renewed_at -= job._lease.delivery.lease
+        job.check()
+
+    cluster.queue("q", tries=1).put(b"")
+    start_worker(cluster, TRIO, handle, cluster.leader)
+    cluster.sleep(1)
+
+    assert [each.levelname for each in caplog.records if each.name == "huton.queues"] == ["WARNING"]
+    assert "was lost" in caplog.text
+
+
 @each_runtime
 def test_isolated_worker_stops_before_another_one_starts(cluster, rt):
     events = []
