@@ -71,6 +71,11 @@ class Coder(Generic[V, K]):
     text_keys: bool = False
     is_builtin: bool = False
 
+    @property
+    def is_raw(self) -> bool:
+        """Whether the application has set no codec, so that values must be bytes."""
+        return self.codec[0] is _encode_bytes
+
     def encode_key(self, key: Key) -> bytes:
         """Return *key* as bytes; see ``key_bytes``."""
         if self.text_keys and type(key) is str:

@@ -76,6 +76,8 @@ class QueueOptions:
         return PutJobs(self.name, data, self.settings, delay_ns(delay), _check_priority(priority))
 
     def _encode(self, value: object, bytes_max: int) -> bytes:
+        if self.coder.is_raw and not isinstance(value, bytes):
+            raise InvalidRequest(f"expected a job of type bytes (or a queue with a codec), got {type(value).__name__}")
         data, limit = to_builtin(self.coder.encode(value)), min(bytes_max, JOB_BYTES_MAX)
         if len(data) > limit:
             raise InvalidRequest(f"expected a job of at most {limit:,} bytes, got {len(data):,}")

@@ -54,7 +54,7 @@ INVALID = {
     "delay is -1: expected at least 0": lambda node, queue: queue.put(b"", delay=-1),
     "priority must be from": lambda node, queue: queue.put(b"", priority=10**30),
     "key of 1 to 400": lambda node, queue: queue.put(b"", key=""),
-    "expected bytes, got str": lambda node, queue: queue.put("text"),
+    "a queue with a codec., got str": lambda node, queue: queue.put("text"),
     "job of at most 1,048,576": lambda node, queue: queue.put(bytes(2**20 + 1)),
     "list of values": lambda node, queue: queue.put_many(b"ab"),
     "at most 10,000 values": lambda node, queue: queue.put_many(iter(bytes, None)),
