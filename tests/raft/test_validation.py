@@ -127,7 +127,7 @@ def test_rejection_of_a_message_from_an_earlier_term_is_ignored() -> None:
     complete_persists(leader, leader.step(NOW, acknowledgement(N2, 2, last - 1)))
     before = leader.progress[N2].state, leader.progress[N2].next_index
 
-    assert leader.step(NOW, rejection(N2, 2, last + 1, hint=(last - 1, 1))) == []
+    assert leader.step(NOW, rejection(N2, 2, last + 1, hint=(1, last - 1))) == []
     assert (leader.progress[N2].state, leader.progress[N2].next_index) == before
 
 
