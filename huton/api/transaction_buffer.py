@@ -21,8 +21,8 @@ import attrs
 from huton.api.backend import require_version, submit_transaction, supports_transactions
 from huton.api.fencing import Fence, fencing_condition, lock_lost_error
 from huton.api.interface import TransactionBackend
+from huton.api.job_ledger import REFUSED_REASON, Lease
 from huton.api.pending_operations import Elements, PendingOperations
-from huton.api.queues.ledger import REFUSED_REASON, Lease
 from huton.api.read_set import ReadSet
 from huton.errors import Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown, RequestError, command_failed
 from huton.kv.commands import (

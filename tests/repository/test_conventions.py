@@ -59,7 +59,7 @@ SIMULATED: Final = sorted(
         *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "api/read_set.py"),
         *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),
         *("api/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
-        *("api/queues/ledger.py", "api/queues/queue.py", "api/queues/status.py", "api/queues/waiter.py"),
+        *("api/job_ledger.py", "api/queues/queue.py", "api/queues/status.py", "api/queues/waiter.py"),
         "api/queues/transaction_queue.py",
         *(
             "statemachine/context.py",

@@ -13,9 +13,9 @@ from huton.api.arguments import Seconds
 from huton.api.codecs import Coder
 from huton.api.fencing import JobToken
 from huton.api.interrupt_cleanup import current_guard, guard_exit
+from huton.api.job_ledger import Lease
 from huton.api.lock_tasks import RELEASE_TIMEOUT_S
 from huton.api.queues.arguments import check_reason, decode_name, delay_ns, describe_failure
-from huton.api.queues.ledger import Lease
 from huton.errors import InvalidRequest
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.limits import describe_value

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.api.queues.ledger import Lease
+from huton.api.job_ledger import Lease
 from huton.errors import LeaseLost
 from huton.sim.checks.base import Check
 from huton.sim.checks.jobs import JobsCheck
@@ -27,7 +27,7 @@ class JobLeaseCheck(Check):
     """
 
     name = "job-told"
-    source = "huton/api/queues/ledger.py"
+    source = "huton/api/job_ledger.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:

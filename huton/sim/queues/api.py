@@ -9,9 +9,9 @@ from typing import Any, Final, cast
 
 from huton.api.bucket import Bucket
 from huton.api.interface import NodeBackend
+from huton.api.job_ledger import Lease
 from huton.api.queues.arguments import QueueOptions
 from huton.api.queues.job import ending_after
-from huton.api.queues.ledger import Lease
 from huton.api.queues.queue import Queue, list_queues
 from huton.api.transactions import Transaction
 from huton.errors import Conflict, OutcomeUnknown, RequestError
@@ -148,7 +148,8 @@ class ApiUser(QueueUser):
                     await self._finish_in_transaction(job)
             elif self._draw(3) == 0:
                 endings: list[Callable[[], Awaitable[None]]] = [job.ack, job.release, job.retry]
-                await self._pick(*endings, partial(job.retry, 0.05, reason="busy"), partial(job.fail, "bad input"))()
+                endings += [partial(job.retry, 0.05, reason="busy"), partial(job.fail, "bad input")]
+                await self._pick(*endings)()
             else:
                 error = self._pick(None, None, None, ValueError("bad input"), SystemExit())
         except RequestError as raised:

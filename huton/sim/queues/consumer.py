@@ -8,9 +8,9 @@ from typing import Any, Final, cast
 
 from huton.api.backend import require_version
 from huton.api.codecs import Coder
+from huton.api.job_ledger import NEVER, Lease, Ledger
 from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.api.queues.job import Job
-from huton.api.queues.ledger import NEVER, Lease, Ledger
 from huton.api.queues.waiter import JobWaiter
 from huton.errors import RequestError
 from huton.eventloop.thread_guard import ThreadGuard
