@@ -424,9 +424,10 @@ class SimMember:
         if replica is None:
             return
         world = self.world
+        now = self.clock.read(world.now)
         more = self._outbox.observe(event)
         try:
-            effects = replica.step(self.clock.read(world.now), event, more=more)
+            effects = replica.step(now, event, more=more)
         except Exception:
             world.record_step_error(self, replica.raft.state, event)
             raise
@@ -436,7 +437,7 @@ class SimMember:
                 self._send(effect)
             else:
                 _EFFECT_HANDLERS[type(effect)](self, effect)
-        replica.watchers.dispatch(world.now)
+        replica.watchers.dispatch(now)
         self._set_timer()
 
     def _set_timer(self) -> None:

@@ -15,7 +15,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import HardState, Index, Role, Term
 from huton.replica import Answer, Event, LocalReadReady, Receive
 from huton.sim.model.member import SimMember
-from huton.sim.options import DiskOptions, WorkloadOptions
+from huton.sim.options import ClockOptions, DiskOptions, WorkloadOptions
 from huton.sim.schedule import SECOND, Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
@@ -374,6 +374,16 @@ def test_crash_cancels_timers() -> None:
 
     assert woken == []
     assert recorder.of(name, 2300 * MS, 2900 * MS) != []
+
+
+def test_watchers_lose_contact_on_the_clock_of_their_member() -> None:
+    plan = calm_schedule(duration_ns=14 * SECOND, workload=SPARSE, clocks=ClockOptions(skew_ns=3600 * SECOND))
+    cut = '{"id": "i", "do": "isolate", "at": "2s", "node": "n1", "for": "5s"}'
+    world = world_at(6500 * MS, with_faults(plan, cut))
+
+    in_contact = [member.replica.watchers.in_contact for member in world.members.values()]
+
+    assert in_contact == [False, True, True]
 
 
 def test_candidate_elected_late_after_a_pause_is_not_a_violation() -> None:
