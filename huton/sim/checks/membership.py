@@ -407,8 +407,10 @@ class LeadershipTransferCheck(Check):
         assert before is not None
         assert isinstance(event.message, TimeoutNow)
         follows = before.role is Role.FOLLOWER and before.term == event.message.term and not state.disk_full
-        # The member may have been demoted while the message was in flight.
-        if follows and state.id in state.voters and state.current_term == before.term:
+        # While the message was in flight, the member may have been demoted. If a candidate sent the message, another
+        # candidate may have won the election.
+        is_current = state.id in state.voters and state.leader in (None, event.sender)
+        if follows and is_current and state.current_term == before.term:
             raise self.violation(f"{member.name} receives TimeoutNow, but does not campaign")
 
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:

@@ -134,13 +134,13 @@ class LeaderStepsDown(Check):
             )
 
     def _has_transfer_target(self, leader: RaftState) -> bool:
-        """Return whether *leader* has a follower that is a voter, has the whole log, and has free disk space."""
+        """Return whether *leader* has a follower that is a voter, has the whole log on disk, and has free space."""
         for other in self.world.members.values():
             if other.replica is None:
                 continue
             state = other.replica.raft.state
             follows = state.leader == leader.id and state.id != leader.id and state.current_term == leader.current_term
-            equal = state.log.last_index == leader.log.last_index
+            equal = state.durability.index == leader.log.last_index
             if follows and equal and state.id in leader.voters and not state.disk_full:
                 return True
         return False
