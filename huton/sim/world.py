@@ -279,7 +279,8 @@ class World(BaseWorld):
         """
         # Only reads may be rejected. Writes wait for queue space, which a healthy cluster frees in time.
         refused = error == "Overloaded" and not is_write and self.options.may_reject_reads
-        refused = refused or (error == "OutcomeUnknown" and self.options.may_omit_all_results)
+        # A write whose outcome is omitted either times out, or is retried until its session is evicted.
+        refused = refused or (error in ("OutcomeUnknown", "SessionExpired") and self.options.may_omit_all_results)
         if called_at >= self.healed_at + self.options.grace_ns and not self.quorum_lost and not refused:
             raise Violation(
                 "serves-after-healing", f"{client} got {error} at {self.now / SECOND:.3f}s; {format_pending_work(self)}"
