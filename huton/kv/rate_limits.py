@@ -30,7 +30,7 @@ from huton.statemachine import ApplyContext, StateWriter
 
 __all__ = ["Hit"]
 
-SWEEP_INTERVAL_NS: Final = 5_000_000_000
+SWEEP_INTERVAL_NS: int = 5_000_000_000
 """The record of a full limiter is deleted when the cluster's replicated clock next reaches a multiple of this value.
 
 One ``Sweep`` command can then delete many records, and a busy limiter rarely has to reschedule its deletion.

@@ -130,6 +130,11 @@ class PendingCalls:
     def __len__(self) -> int:
         return len(self._writes) + len(self._requests)
 
+    @property
+    def session(self) -> ClientSession | None:
+        """The session that new writes use, or None if there is none."""
+        return self._session
+
     def min_read_revision(self) -> int | None:
         """Return the minimum revision that a read must see to include every write that this client knows about.
 

@@ -40,6 +40,7 @@ class LimitOptions:
     scan_whole_elements: int = _limit("SCAN_WHOLE_MAX", "kv.values.elements")
     receipt_ttl: int = _limit("RECEIPT_TTL_NS", "kv.receipts")
     lock_waiters: int = _limit("WAITERS_MAX", "kv.locks")
+    limiter_sweep_interval: int = _limit("SWEEP_INTERVAL_NS", "kv.rate_limits")
     result_bytes: int = _limit("RESULT_BYTES_MAX", "kv.results")
     range_expired_keys: int = _limit("EXPIRED_KEYS_MAX", "kv.transactions")
     cached_results_bytes: int = _limit("CACHED_RESULTS_BYTES_MAX", "replica.sessions.table")

@@ -151,6 +151,7 @@ class SimRpcClient:
         # The new process does not know what the previous one observed, so it needs a new private key.
         self._private_key_number += 1
         self._private_value = None
+        self._seen_revision = 0
         self._connect()
         self._schedule_next()
 
@@ -297,6 +298,8 @@ class SimRpcClient:
                 if self._socket is not None and self._world.now % 2:
                     # The next member may not have applied the write yet.
                     self._disconnect(self._socket)
+                    # A read that accepts any revision may return old data, but must not weaken later reads.
+                    self._query(self._private_key, 0, lambda _: None)
                     self._read_private()
             else:
                 # The key's value is unknown now, so switch to a new key.
@@ -368,8 +371,34 @@ class SimRpcClient:
         while sock is self._socket and (frame := reader.next_frame()) is not None:
             reply = decode_client_frame(frame.kind, frame.payload)
             assert isinstance(reply, ClientReply)
+            self._check_results_kept()
+            self._seen_revision = max(self._seen_revision, reply.revision)
             self._calls.handle_reply(self._world.now, reply)
+            self._check_read_revision()
         self._flush()
+
+    def _check_results_kept(self) -> None:
+        """Check that no member has discarded the result of a write that this client may still retry."""
+        session = self._calls.session
+        if session is None or not session.pending:
+            return
+        oldest = min(session.pending)
+        for member in self._world.members.values():
+            stored = None if member.replica is None else member.replica.sessions.find(session.id)
+            if stored is not None and stored.acked_below > oldest:
+                raise Violation(
+                    "exactly-once",
+                    f"{self.name} still waits for write {oldest} of session {session.id}, but {member.name} has "
+                    "discarded its result",
+                )
+
+    def _check_read_revision(self) -> None:
+        """Check that the client's next local read must include every revision that the client has seen."""
+        since = self._calls.min_read_revision()
+        if since is not None and since < self._seen_revision:
+            raise Violation(
+                "program-reads", f"{self.name} has seen revision {self._seen_revision}, but would read at {since}"
+            )
 
     def _flush(self) -> None:
         data = self._calls.take_outgoing() if self._socket is not None else b""
