@@ -320,10 +320,7 @@ class Options:
 
     @property
     def may_omit_all_results(self) -> bool:
-        """Whether ``results_bytes_max`` is so low that a leader may omit the outcome of every retry of a write.
-
-        The sender can look up only the writes that were applied. Any other write then times out.
-        """
+        """Whether ``results_bytes_max`` is so low that a leader may omit the outcome of every retry of a write."""
         return self.results_bytes_max < 1_000
 
     @property

@@ -281,8 +281,8 @@ class World(BaseWorld):
         refused = error == "Overloaded" and not is_write and self.options.may_reject_reads
         # A leader whose queue of reads is tiny may reject every retry of a read, until the read times out.
         refused = refused or (error == "NoLeader" and not is_write and self.options.limits.waiting_reads > 0)
-        # A write whose outcome is omitted either times out, or is retried until its session is evicted.
-        refused = refused or (error in ("OutcomeUnknown", "SessionExpired") and self.options.may_omit_all_results)
+        # A write whose outcome is omitted may be retried until its session is evicted.
+        refused = refused or (error == "SessionExpired" and self.options.may_omit_all_results)
         if called_at >= self.healed_at + self.options.grace_ns and not self.quorum_lost and not refused:
             raise Violation(
                 "serves-after-healing", f"{client} got {error} at {self.now / SECOND:.3f}s; {format_pending_work(self)}"

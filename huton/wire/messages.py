@@ -55,10 +55,16 @@ VERSIONED_MESSAGES: Final = (WriteAnswers,)
 
 
 def downgrade_message(message: PeerMessage, version: int) -> PeerMessage:
-    """Return *message* without the fields that a peer with protocol *version* does not support."""
-    if version < APPLIED_SINCE and isinstance(message, WriteAnswers) and message.applied is not None:
-        return attrs.evolve(message, applied=None)
-    return message
+    """Return *message* without the fields that a peer with protocol *version* does not support.
+
+    For a peer behind a relay, *version* is only a lower bound. A reply that omits results stays unchanged, because the
+    peer needs ``applied`` to look them up. Every release that accepts omitted results also supports that field.
+    """
+    if version >= APPLIED_SINCE or not isinstance(message, WriteAnswers) or message.applied is None:
+        return message
+    if any(outcome.status is OutcomeStatus.APPLIED for _, outcome in message.answers):
+        return message
+    return attrs.evolve(message, applied=None)
 
 
 def encode_message(message: PeerMessage) -> bytes:

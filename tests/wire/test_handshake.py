@@ -8,14 +8,16 @@ import attrs
 import pytest
 
 from huton.errors import FrameError, RemoteError
-from huton.raft.types import Index, Member, NodeId, Term
+from huton.raft.types import Index, Member, NodeId, RequestId, Term
 from huton.storage.interface import Identity
 from huton.wire import (
     HELLO_BYTES_MAX,
     BootstrapNotice,
     BootstrapProposal,
     Hello,
+    OutcomeStatus,
     WriteAnswers,
+    WriteOutcome,
     common_version,
     decode_bootstrap,
     decode_handshake,
@@ -109,3 +111,11 @@ def test_newer_fields_are_removed_for_older_peers() -> None:
 
     assert downgrade_message(answers, 3) == answers
     assert downgrade_message(answers, 2) == WriteAnswers(epoch=1, answers=())
+
+
+def test_relayed_reply_that_omits_a_result_keeps_its_index() -> None:
+    """Relayed messages use protocol version 2, but the receiver cannot look up the result without the index."""
+    omitted = ((RequestId(1), WriteOutcome(OutcomeStatus.APPLIED)),)
+    answers = WriteAnswers(epoch=1, answers=omitted, applied=(Index(2), Term(3)))
+
+    assert downgrade_message(answers, 2) == answers

@@ -1,0 +1,43 @@
+"""A member that reaches the leader only through a relay, with real nodes on loopback."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from huton.kv.limits import VALUE_BYTES_MAX
+from huton.node.system import system_env
+from huton.replica.requests import router
+from tests.node.cluster import local_cluster
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+
+async def test_relayed_member_receives_large_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader omits a result of this size from its reply, so the member must look the result up itself."""
+    # A busy member does not commit its own writes, which would give it the result without the leader's reply.
+    monkeypatch.setattr(router, "FOLLOWER_COMMIT_WRITES_MAX", 0)
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        await cluster.stop("n1", "n2")
+        for name, other in (("n1", "n2"), ("n2", "n1")):
+            env = system_env(cluster.configs[name])
+
+            async def connect(host, port, *, connect=env.network.connect, blocked=cluster.configs[other].bind.port):
+                if port == blocked:
+                    raise ConnectionRefusedError
+                return await connect(host, port)
+
+            monkeypatch.setattr(env.network, "connect", connect)
+            await cluster.start(name, env=env)
+        await cluster.ready()
+        if await cluster.leader() == "n2":
+            leader, relayed = "n2", "n1"
+        else:
+            leader, relayed = "n1", "n2"
+            await cluster.node("n3").transfer_leadership(leader)
+        value = b"x" * VALUE_BYTES_MAX
+        await cluster.node(leader).bucket("b").as_deque("large").append(value)
+
+        assert await cluster.node(relayed).bucket("b").as_deque("large").popleft() == value
