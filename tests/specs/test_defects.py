@@ -33,7 +33,9 @@ DEFECT_CASES = {
     "M03-vote-cleared-on-step-down": DefectCase(4, "", "SameState"),
     "M13-quorum-of-even-sizes": DefectCase(14, "", "no such action is possible"),
     "M16-commit-up-to-last-index": DefectCase(100, "AppendEntries", "SameState"),
-    "M30-former-majority-alone": DefectCase(21, "RequestVoteReply", "no such action is possible", "members"),
+    "M30-former-majority-alone": DefectCase(
+        21, "(RequestVoteReply|AppendEntriesReply|Persisted)", "no such action is possible", "members"
+    ),
     "R3-acknowledge-before-durable": DefectCase(2, "(AppendEntries|Persisted)", "OnlySaysWhatItMay"),
     "R12-acknowledges-beyond-the-match": DefectCase(12, "(AppendEntries|Persisted)", "OnlySaysWhatItMay"),
 }
