@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 async def test_relayed_member_receives_large_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader omits a result of this size from its reply, so the member must look the result up itself."""
-    # A busy member does not commit its own writes, which would give it the result without the leader's reply.
+    # Disable follower commit, as under load. Otherwise the member may find the result without the leader's reply.
     monkeypatch.setattr(router, "FOLLOWER_COMMIT_WRITES_MAX", 0)
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
