@@ -254,10 +254,13 @@ class AdminRequests:
             self._last_id += 1
             id = RequestId(self._last_id)
             self._executing[id] = sender, message.id
-            if isinstance(message, AdminChangeMembers):
-                self._driver.post_event(ChangeMembers(id, message.put, message.remove))
-            else:
+            if isinstance(message, AdminTransferLeadership):
                 self._driver.post_event(TransferLeadership(id, message.to))
+            elif _is_repeated_addition(message, self._status().configuration):
+                # The Raft core confirms an empty change once the current configuration is committed.
+                self._driver.post_event(ChangeMembers(id))
+            else:
+                self._driver.post_event(ChangeMembers(id, message.put, message.remove))
         else:
             status = self._status()
             is_leader = status.leader == self._me
@@ -290,6 +293,21 @@ class AdminRequests:
         silence = dict(self._driver.replica.raft.follower_silence_ns())
         silent = tuple((peer, silence.get(peer, 0)) for peer in effect.unresponsive)
         self._deliver(sender, AdminReply(id=id, reason=reason, silent=silent))
+
+
+def _is_repeated_addition(change: AdminChangeMembers, configuration: Configuration) -> bool:
+    """Return whether *change* adds a node that is already a member.
+
+    Such a request was retried, or ran concurrently with another one for the same node. It must not undo a later
+    promotion. No operation demotes a member, so a learner in a request is always an addition. A joining member is an
+    addition if it replaces an earlier incarnation. Otherwise it may be a promotion, which is safe to repeat.
+    """
+    members = [member.id for member in configuration.members]
+    return any(
+        member.id in members
+        and (member.part is MemberRole.LEARNER or (member.part is MemberRole.JOINING and bool(change.remove)))
+        for member in change.put
+    )
 
 
 # Membership operations for operators: they take names and addresses, and raise errors that say what to do.
@@ -351,11 +369,12 @@ class MembershipAdmin:
             RequestError: the change is not possible now.
         """
         configuration = await self._read_changeable_configuration()
-        existing = [member for member in configuration.members if member.id == new_member.id]
-        if existing:
-            # The log entry that adds this member may be uncommitted. Repeat the change: the leader replies only after
-            # the commit.
-            await self._change_members(put=tuple(existing))
+        existing = next((member for member in configuration.members if member.id == new_member.id), None)
+        if existing is not None:
+            # The log entry that adds a non-voter may be uncommitted. Repeat the change: the leader replies only after
+            # the commit. A member gets a vote only after that commit.
+            if existing.part in (MemberRole.LEARNER, MemberRole.JOINING):
+                await self._change_members(put=(existing,))
             return
         previous = [
             member.id for member in configuration.members if member_name(member.id) == member_name(new_member.id)

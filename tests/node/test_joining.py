@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from pathlib import Path
 from random import randbytes
 
@@ -13,6 +14,8 @@ import trio
 from huton.api.open import open_node
 from huton.config import Config
 from huton.errors import ConfigError, InvalidRequest, MemberRemoved, NameTaken, OrderRefused
+from huton.node.admin import MembershipAdmin
+from huton.raft.types import MemberRole
 from huton.storage.interface import ClusterInfo
 from huton.storage.lmdb import open_lmdb_storage
 from tests.node.cluster import LocalCluster, free_address, local_cluster, until
@@ -146,6 +149,50 @@ async def test_learner_can_be_promoted_or_replace_a_voter(tmp_path: Path) -> Non
         await cluster.node("n1").replace_member("n3", "n5")
         assert member_roles(cluster, "n1") == {"n1": "voter", "n2": "voter", "n4": "voter", "n5": "voter"}
         assert set(await cluster.node("n2").behind()) == {"n1", "n2", "n4", "n5"}
+
+
+@pytest.mark.parametrize("learner", [True, False])
+@pytest.mark.parametrize("name", ["n4", "n3"], ids=["new name", "wiped disk"])
+async def test_delayed_addition_changes_nothing(
+    name: str, learner: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node's join request and ``add_member`` both add the node, and one of them can arrive after its promotion."""
+    send, additions = MembershipAdmin._change_members, []
+
+    async def record(admin: MembershipAdmin, **change: object) -> None:
+        additions.append(partial(send, admin, **change))
+        await send(admin, **change)
+
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        if name in cluster.names:
+            await cluster.stop(name)
+            shutil.rmtree(tmp_path / name)
+        with monkeypatch.context() as patch:
+            patch.setattr(MembershipAdmin, "_change_members", record)
+            add_joining_node(cluster, name, "n1", learner=learner)
+            await cluster.start(name)
+            await cluster.node(name).wait_ready()
+        await cluster.node("n1").promote_member(name)
+
+        for _ in ("before the vote", "after the vote"):
+            await additions[0]()
+            await cluster.node("n1").wait_ready()
+            assert member_roles(cluster, "n1")[name] != "learner"
+            await until(lambda: member_roles(cluster, "n1")[name] == "voter", "a vote")
+
+
+async def test_join_request_of_a_voter_sends_no_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The change would repeat the voter's role, which may be outdated or belong to a joint configuration."""
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        admin = await cluster.node("n1")._backend.membership()
+        monkeypatch.delattr(MembershipAdmin, "_change_members")
+
+        for voter in (await admin._read_configuration()).members:
+            await admin.admit(attrs.evolve(voter, part=MemberRole.LEARNER))
+
+        assert set(member_roles(cluster, "n1").values()) == {"voter"}
 
 
 async def test_removal_that_would_lose_quorum_is_refused(tmp_path: Path) -> None:
