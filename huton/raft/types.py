@@ -59,7 +59,7 @@ One id is enough, because at most one such entry is pending. Callers never use t
 ZERO_TERM: Final = Term(0)
 ZERO_INDEX: Final = Index(0)
 
-DATA_VERSION: Final = 9
+DATA_VERSION: Final = 10
 """The newest data version (format of log and state) that this release can read. A cluster switches to a version once
 all its members can read that version.
 """
