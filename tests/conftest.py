@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 
@@ -13,7 +14,7 @@ from huton.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.raft.types import DATA_VERSION
 from tests.support.ports import worker_ports
 
-pytest_plugins = ["tests.support.retries"]
+pytest_plugins = ["tests.support.costs", "tests.support.retries", "tests.support.skips"]
 
 settings.register_profile("default", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
@@ -24,6 +25,11 @@ agent_process.PORT_RANGE = worker_ports(agent_process.PORT_RANGE)
 # A shell starts background jobs with SIGINT ignored, and the agents that the tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector, which would otherwise stall nodes while it visits them."""
+    gc.freeze()
 
 
 @pytest.fixture(params=[True, False], ids=["transactions", "no transactions"])

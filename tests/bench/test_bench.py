@@ -114,6 +114,7 @@ def fixed_reply_server(reply: bytes) -> Iterator[tuple[str, list[bytes]]]:
         yield f"127.0.0.1:{server.getsockname()[1]}", asked
 
 
+@pytest.mark.long
 @pytest.mark.real_time
 @needs_go
 def test_errors_fail_the_measurement(program: Path) -> None:
@@ -125,6 +126,7 @@ def test_errors_fail_the_measurement(program: Path) -> None:
         measure(program, BenchCluster("resp", (address,)), "put", clients=4, seconds=0.2)
 
 
+@pytest.mark.long
 @pytest.mark.real_time
 @needs_go
 def test_fill_writes_every_key(program: Path) -> None:
@@ -197,8 +199,8 @@ def bench(*arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.long
 @pytest.mark.real_time
-@pytest.mark.slow
 @needs_go
 def test_compare_end_to_end(tmp_path: Path) -> None:
     """A short run against three agents writes a complete JSON file and a valid chart."""
@@ -222,6 +224,7 @@ def test_compare_end_to_end(tmp_path: Path) -> None:
     ET.parse(picture)
 
 
+@pytest.mark.long
 @needs_go
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
 def test_generator_sends_pipelines_and_transactions(program: Path, tmp_path: Path) -> None:
@@ -231,6 +234,7 @@ def test_generator_sends_pipelines_and_transactions(program: Path, tmp_path: Pat
             assert measure(program, redis, operation, clients=2, seconds=0.1).per_second > 1
 
 
+@pytest.mark.long
 @pytest.mark.real_time
 @needs_go
 def test_unreplicated_redis_write_is_an_error(program: Path) -> None:
@@ -242,6 +246,7 @@ def test_unreplicated_redis_write_is_an_error(program: Path) -> None:
         measure(program, BenchCluster("wait", (address,)), "put", clients=1, seconds=0.1)
 
 
+@pytest.mark.long
 @needs_go
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
 def test_generator_drives_replicated_redis(program: Path, tmp_path: Path) -> None:
@@ -281,8 +286,8 @@ def test_generator_drives_etcd(tmp_path: Path) -> None:
         assert measure(program, cluster, "put-128", clients=2, seconds=0.2).per_second > 1
 
 
+@pytest.mark.long
 @pytest.mark.real_time
-@pytest.mark.slow
 def test_size_limit_end_to_end() -> None:
     printed = bench("size-limit", "--rounds", "1", "--limit-mib", "0.01")
     assert printed.count("of the write rate without a limit") == 3
@@ -307,7 +312,7 @@ def test_collections_end_to_end() -> None:
     assert (printed.count(" us "), printed.count("of the rate of SET")) == (20, 4)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @needs_go
 @pytest.mark.skipif(not HAS_ETCD, reason="needs etcd-server and golang-etcd-server-dev")
 def test_set_many_end_to_end(tmp_path: Path) -> None:

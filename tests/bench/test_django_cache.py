@@ -15,9 +15,8 @@ from huton.bench.django_cache import CASES, format_django_cache
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.real_time
-@pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.real_time
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
 def test_end_to_end(tmp_path: Path) -> None:
     result = tmp_path / "result.json"

@@ -28,7 +28,7 @@ def test_a_long_stall_counts_for_every_timer_that_it_delays() -> None:
     assert delay_percentiles([0.0] * 900 + [0.1]) == {"p50": 0, "p99": 90, "max": 100}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.real_time
 def test_stalls_during_checkpoints_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The benchmark recognizes checkpoints by the node's log messages."""

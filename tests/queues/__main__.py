@@ -25,6 +25,9 @@ TIMEOUT_S: Final = 600.0
 FAULT_S: Final = 5.0
 """How long each fault lasts, in seconds."""
 
+DUPLICATES_S: Final = 45.0
+"""How long to wait for late duplicates, in seconds. This exceeds the pages' visibility timeouts."""
+
 PAUSE_S: Final = 0.01
 """The producers' pause after each job, which keeps them busy until the fault begins."""
 
@@ -63,9 +66,12 @@ def main() -> None:
 @click.option(
     "--idle-timeout", default=180.0, help="Seconds without progress after which the missing jobs count as lost."
 )
+@click.option("--quick", is_flag=True, help="Only kill the leader once, and do not wait for late duplicates.")
 @keep_option
 @click.argument("libraries", nargs=-1, type=click.Choice(LIBRARIES))
-def faults(jobs: int, idle_timeout: float, keep: Path | None, libraries: Sequence[str], *, on_redis: bool) -> None:
+def faults(
+    jobs: int, idle_timeout: float, keep: Path | None, libraries: Sequence[str], *, on_redis: bool, quick: bool
+) -> None:
     """Run LIBRARIES (default: all) on one broker while it fails. Exit with code 1 if huton loses a job."""
     with _directory(keep) as directory, ExitStack() as stack:
         broker = stack.enter_context(open_sentinel(directory) if on_redis else open_huton(directory, with_proxies=True))
@@ -74,10 +80,11 @@ def faults(jobs: int, idle_timeout: float, keep: Path | None, libraries: Sequenc
             stack.enter_context(Application(library, directory / library, **ports))
             for library in libraries or LIBRARIES
         ]
-        for number, fault in enumerate(FAULTS, start=1):
-            _inject(fault, broker, applications, jobs * number // len(FAULTS) - applications[0].requested)
+        chosen = FAULTS[:1] if quick else FAULTS
+        for number, fault in enumerate(chosen, start=1):
+            _inject(fault, broker, applications, jobs * number // len(chosen) - applications[0].requested)
         broker.prepare("other")
-        _wait_until_idle(applications, idle_timeout)
+        _wait_until_idle(applications, idle_timeout, 0 if quick else DUPLICATES_S)
         all_counts = {application.library: application.counts() for application in applications}
     click.echo("| library | acknowledged | finished | lost | duplicated | worker exits |\n|---|---|---|---|---|---|")
     for library, counts in all_counts.items():
@@ -113,14 +120,11 @@ def _wait_for_all(applications: Sequence[Application], condition: Callable[[Appl
         raise click.ClickException(f"not enough progress within {TIMEOUT_S:g} s: {', '.join(stuck)}")
 
 
-def _wait_until_idle(applications: Sequence[Application], idle_timeout: float) -> None:
-    """Wait until nothing has changed for *idle_timeout* seconds, or for 45 s if all jobs have finished.
-
-    The shorter wait exceeds the pages' visibility timeouts, so that late duplicates are counted.
-    """
+def _wait_until_idle(applications: Sequence[Application], idle_timeout: float, done_timeout: float) -> None:
+    """Wait until nothing has changed for *idle_timeout* seconds, or for *done_timeout* if all jobs have finished."""
     while True:
         before = [application.counts() for application in applications]
-        timeout = min(idle_timeout, 45) if all(application.is_done() for application in applications) else idle_timeout
+        timeout = min(idle_timeout, done_timeout) if all(each.is_done() for each in applications) else idle_timeout
         if not wait_for(lambda old=before: [each.counts() for each in applications] != old, timeout, interval=1):
             return
 

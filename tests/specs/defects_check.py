@@ -12,7 +12,7 @@ import attrs
 import pytest
 
 from huton.sim.mutants import mutated_package, read_mutant
-from specs.tlc import ToolMissingError, require_tlc
+from specs.tlc import require_tlc
 
 ROOT = Path(__file__).parents[2]
 
@@ -44,10 +44,7 @@ DEFECT_CASES = {
 @pytest.mark.parametrize("mutant", DEFECT_CASES)
 def test_a_mutant_is_rejected_at_its_first_incorrect_step(mutant: str) -> None:
     """The simulator also detects the bug, often much later. The trace ends at that point."""
-    try:
-        require_tlc()
-    except ToolMissingError as error:
-        pytest.skip(f"{error} (`nox -s specs-mutants` runs this)")
+    require_tlc()
     case = DEFECT_CASES[mutant]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
     with mutated_package(read_mutant(ROOT / "tests" / "mutants" / f"{mutant}.toml")) as directory:

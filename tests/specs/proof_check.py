@@ -7,8 +7,6 @@ import re
 import pytest
 from click.testing import CliRunner
 
-pytest.importorskip("z3")
-
 from specs.models import find_models
 from specs.proof import __main__ as command
 from specs.proof import checker, example, protocol
