@@ -1,0 +1,329 @@
+"""The sections that meet each limit from both sides. ``workloads.field_limits`` adds the limits of the decoder."""
+
+from __future__ import annotations
+
+from huton.kv.buckets import SetSizeLimit
+from huton.kv.commands import Sweep, TransactionCommand
+from huton.kv.conditions import RangeUnchanged
+from huton.kv.locks import Acquire
+from huton.kv.queues.commands import (
+    DeleteDeadJobs,
+    JobSettings,
+    PutJobs,
+    ReviveDeadJobs,
+    SettleJobs,
+    Settlement,
+    TakeJobs,
+)
+from huton.kv.rate_limits import Hit
+from huton.kv.receipts import PopWithReceipt
+from huton.kv.scripts.operation import ScriptCall
+from huton.kv.semaphores import AcquirePermit
+from huton.kv.values.keys import Clear, Delete, Get
+from huton.kv.values.pops import Popped, PutBack
+from huton.kv.values.strings import Set, SetMany, SetWithOptions
+from huton.replica.sessions.encoding import (
+    REGISTER_SESSION,
+    encode_batch,
+    encode_close_client_session,
+    encode_command,
+    encode_open_client_session,
+)
+from tests.released.log.recorder import BUCKET, MIB, SECOND, Recorder, call, encode, multi, script, section
+from tests.released.log.replay import FILLER
+
+
+def items(count: int, size: int = 0, first: int = 0) -> tuple[tuple[bytes, bytes], ...]:
+    return tuple((b"%05d" % number, FILLER * size) for number in range(first, first + count))
+
+
+def names(count: int, prefix: str = "v") -> str:
+    return ",".join(f"{prefix}{number}" for number in range(count))
+
+
+@section(
+    limits="KEY_BYTES_MAX VALUE_BYTES_MAX INTEGER_MIN INTEGER_MAX",
+    messages="CHANNEL_BYTES_MAX",
+    decimals="FLOAT_BYTES_MAX EXPONENT_MAX",
+    scores="SCORE_TEXT_BYTES_MAX",
+    streams="PART_MAX ID_MAX",
+    keyspace="REMAINING_NS_MIN",
+    ttl="LONG_TTL_NS_MAX",
+    expiry="TIME_MAX",
+    locks="SWEEP_INTERVAL_NS_MAX",
+)
+def arguments(log: Recorder) -> None:
+    top = (1 << 64) - 1
+    log.row_limit(lambda n: ("SET", FILLER * n, 1), 400)
+    log.row_limit(lambda n: ("PUBLISH", FILLER * n, 1), 400)
+    log.add(call("HSET", "h", 1, 1))
+    log.row_limit(lambda n: ("HSCAN", "h", 0, "MATCH", FILLER * n), 400)
+    log.row_limit(lambda n: ("MOVE", "k", FILLER * n), 64)
+    log.row_limit(lambda n: ("INCRBY", "k", n), (1 << 63) - 1)
+    log.row_limit(lambda n: ("HINCRBY", "k", "f", -n), 1 << 63)
+    log.row_limit(lambda n: ("INCRBYFLOAT", "k", "1".zfill(n)), 5_000)
+    log.row_limit(lambda n: ("INCRBYFLOAT", "k", f"1e{n}"), 308)
+    log.row_limit(lambda n: ("ZADD", "k", "1".zfill(n), "m"), 5_000)
+    log.row_limit(lambda n: ("XADD", "k", f"{top}-{n}", 1, 1), top)
+    log.each_way("XADD", "k", "*", 1, 1)
+    log.row_limit(lambda n: ("XRANGE", "k", f"({top}-{n}", "+"), top - 1)
+    log.row_limit(lambda n: ("SET", "k", 1, "PX", n), 1 << 62)
+    log.each_way("PEXPIRETIME", "k")
+    log.row_limit(lambda n: ("EXPIRE", "k", -n), (1 << 63) // 1000)
+    log.each_way("PEXPIRE", "k", -(1 << 63))
+    log.row_limit(lambda n: ("BLPOP", "k", n), 1, 1 << 62)
+    log.row_limit(lambda n: ("HRANDFIELD", "k", n, "WITHVALUES"), (1 << 62) - 1)
+    log.row_limit(lambda n: ("ZRANDMEMBER", "k", n, "WITHSCORES"), (1 << 62) - 1)
+    log.lua_limit(lambda n: f"return redis.call('SELECT', ('b'):rep({n}))", 64)
+    for length in (400, 401):
+        log.each_way("KEYS", "?" * length)
+    log.add(SetWithOptions(BUCKET, ((b"k", b""),), 1), call("PTTL", "k"), call("COPY", "k", "c"), Get(BUCKET, (b"k",)))
+    log.add(Acquire(b"lock", b"token", 1000 * SECOND, "", "", False))
+    log.limit(lambda n: Hit(b"cost", 5, SECOND, 5, n), 5)
+    log.limit(lambda n: Hit(b"refill", 1, 1, n, 1), 1 << 62)
+    # Without its last field, a ``Call`` has the default limit.
+    log.limit(lambda n: [33, BUCKET, [b"SET", b"k", FILLER * n]], MIB)
+    log.row_limit(lambda n: ("RPUSH", "k", FILLER * n), MIB)
+    log.row_limit(lambda n: ("SETRANGE", "k", n, "x"), MIB - 1)
+    log.row_limit(lambda n: ("APPEND", "k", FILLER * n), MIB)
+
+
+@section(
+    pages="INLINE_BYTES_MAX RELEASE_RECORDS_MAX",
+    tree="REMOVED_AT_ONCE_MAX",
+    elements="SCAN_WHOLE_MAX SCAN_BYTES_MAX",
+    arguments="SCAN_COUNT_DEFAULT SCAN_COUNT_MAX",
+    keyspace="ELEMENT_OVERHEAD_BYTES",
+    patterns="COMPARISONS_PER_UNIT",
+    pops="SEARCHED_ELEMENTS_MAX",
+)
+def collections(log: Recorder) -> None:
+    log.add(SetSizeLimit(BUCKET, 1 << 40))
+    for beyond in (0, 1):
+        long = FILLER * (128 + beyond)
+        log.add(call("HSET", "h", long, long), call("ZADD", "z", 1, long, 1, long[8:]))
+        log.each_way("HSCAN", "h", 0, "MATCH", "*" + "?" * 60 + "x*")
+        log.add(call("RPUSH", "l", *[FILLER * 200] * (8 + beyond)), call("DEL", "l"))
+        log.add(call("RPUSH", "l", *range(300)), call("LTRIM", "l", 128 + beyond, -1))
+        log.add(call("DEL", "l"), call("SADD", "s", *range(64 + beyond)))
+        log.each_way("SSCAN", "s", 0)
+        log.sweep()
+    for size in range(MIB - 2, MIB + 1):
+        log.add(call("HSET", "wide", "a", FILLER * size, "b", ""))
+        log.each_way("HSCAN", "wide", 0)
+    log.add(call("SADD", "s", *range(4_200)))
+    for beyond in (0, 1):
+        log.each_way("SSCAN", "s", 0, "COUNT", 4_096 + beyond)
+        key = b"%d" % (10_000 + beyond)
+        log.add(call("RPUSH", key, *[""] * (9_999 + beyond), "moved"))
+    log.row_limit(lambda n: ("COPY", n, "k"), 10_000)
+    for key in (b"10000", b"10001"):
+        log.add(PutBack(BUCKET, Popped(b"source", (b"moved",), (), False, key, False)))
+
+
+@section(call_context="REPLY_ELEMENTS_MAX")
+def reply_elements(log: Recorder) -> None:
+    log.add(*[call("RPUSH", "l", *[""] * 16_667)] * 6)
+    log.row_limit(lambda n: ("LRANGE", "l", 1, n), 100_000)
+
+
+@section(limits="COMMAND_BYTES_MAX RESULT_BYTES_MAX")
+def command_and_result_sizes(log: Recorder) -> None:
+    near = 16 * MIB - 128, 16 * MIB
+    log.limit(lambda n: Set(BUCKET, b"long", FILLER * n), *near)
+    log.limit(lambda n: call("SETRANGE", "long", n, FILLER, bytes_max=32 * MIB), 16 * MIB - 1)
+    log.row_limit(lambda n: ("GETRANGE", "long", 0, n), *near)
+    log.add(Get(BUCKET, (b"long", b"long")), call("DEL", "long"))
+    log.add(*[call("RPUSH", "l", FILLER * MIB)] * 17)
+    log.each_way("LRANGE", "l", 0, -1)
+    log.each_way("COPY", "l", "k")
+
+
+@section(receipts="RECEIPT_BYTES_MAX")
+def receipts(log: Recorder) -> None:
+    for size in (4 * MIB - 5, 4 * MIB - 4):  # The reply has a header of 5 bytes.
+        log.add(call("RPUSH", size, FILLER * size, bytes_max=8 * MIB))
+    log.limit(lambda n: call("LPOP", n, kind=PopWithReceipt), 4 * MIB - 5)
+    log.add(call("RPUSH", "l", *[""] * 10_100))
+    log.limit(lambda n: call("LPOP", "l", n, kind=PopWithReceipt, receipt=FILLER * 16), 10_000)
+    log.add(*[call("LPOP", "l", kind=PopWithReceipt, receipt=b"%16d" % number) for number in range(100)])
+    log.sweep(after=10 * SECOND)
+
+
+BURN = "local s = ('~'):rep(6400) for i = 1, ARGV[1] / 1000 do s:rep(10) end s = ('~'):rep(ARGV[1] % 1000 * 64) "
+"""Spends a little more than ``ARGV[1]`` units of work, in steps of one unit and in little time."""
+
+
+@section(work="WORK_MAX", operation="ENTRY_WORK_MAX")
+def work(log: Recorder) -> None:
+    # A stored script costs less, so store each one before the search.
+    sources = [BURN, *[f"{BURN} {run}'SADD', 's', 1)" for run in ("redis.call(", "redis.pcall(", "pcall(redis.call, ")]]
+    log.add(*[script(source, 0) for source in sources], multi())
+    log.add(script(BURN, 950_000))
+    earlier = log.entries[-1].effect.entry_work
+    log.add(script(BURN, 951_000))
+    spent = log.entries[-1].effect.entry_work
+    steps, rest = divmod(1_000_000 - spent, spent - earlier)
+    for beyond in (0, 1):
+        log.add(script(BURN, 951_000 + 1000 * steps + rest + beyond), multi(script("return 1")), script("return 1"))
+    for source in sources:
+        log.limit(lambda n, source=source: script(source, n), 1_800_000, 2_000_000)
+    log.limit(lambda n: multi(script(BURN, n), call("SADD", "s", 1)), 1_800_000, 2_000_000)
+    log.limit(lambda n: multi(*[call("KEYS", "none")] * n), 900, 1_200)
+    log.add(call("SET", "long", FILLER * MIB))
+    log.row_limit(lambda n: ("EXISTS", *["long"] * n), 400, 600)
+
+
+@section(
+    parser="NESTING_MAX VARIABLES_MAX UPVALUES_MAX",
+    expressions="LEVELS_MAX",
+    patterns="CAPTURES_MAX",
+    builtin="RESULTS_MAX _BUILTIN_DEPTH",
+    cjson="NESTING_MAX",
+    operators="_CHAIN_MAX _COMPARED_BYTES_PER_FUEL",
+    tables="_MOVES_PER_FUEL",
+    numbers="_EXACT_EXPONENT_MAX",
+    conversions="REPLY_NESTING_MAX MESSAGE_BYTES_MAX",
+    runtime="DEPTH_MAX STRING_BYTES_MAX",
+    compiler="_CALL_FRAMES",
+)
+def lua_limits(log: Recorder) -> None:
+    nested = "local t = {} for i = 2, %d do t = %s end "
+    for beyond in (0, 1):
+        log.add(script(f"return ('%.17g'):format(1.1 ^ {64 + beyond})"))
+        log.add(*[script(f"return {{{field} = ('x'):rep({4096 + beyond})}}") for field in ("ok", "err")])
+        log.add(script(f"error(('x'):rep({1996 + beyond}), 0)"))
+    log.add(script("local s = ('x'):rep(1e6) return s < s .. 'y'"))
+    log.add(script("local t = {} for i = 1, 300 do table.insert(t, 1, i) end return table.remove(t, 1)"))
+    log.lua_limit(lambda n: f"return {'(' * n}1{')' * n}", 80, 101)
+    log.lua_limit(lambda n: f"local a = 1 return a{' + a' * n}", 150, 201)
+    log.lua_limit(lambda n: f"local {names(n)} return 1", 200)
+    log.lua_limit(lambda n: f"local {names(n)} return type(function() return {names(n)} end)", 60)
+    log.lua_limit(lambda n: f"return (''):find(('()'):rep({n}))", 32)
+    log.lua_limit(lambda n: f"return select('#', unpack({{}}, 1, {n}))", 7_997)
+    log.lua_limit(lambda n: f"return ('x'):rep({n}):byte(1, -1)", 8_000)
+    log.lua_limit(lambda n: nested % (n, "{t}") + "return t", 32)
+    log.lua_limit(lambda n: nested % (n, "setmetatable({}, {__index = t})") + "return t.x or 1", 100)
+    log.lua_limit(lambda n: nested % (n, "setmetatable({}, {__newindex = t})") + "t.x = 1 return 1", 100)
+    log.lua_limit(lambda n: nested % (n, "{t}") + "return #cjson.encode(t)", 1_000)
+    log.lua_limit(lambda n: f"return #cjson.decode(('['):rep({n}) .. (']'):rep({n}))", 1_000)
+    recursion = "local function f(n) if n == 0 then return %s end return 1 + f(n - 1) end return f(%d)"
+    calls = log.limit(lambda n: script(recursion % ("#cjson.encode({})", n)), 100, 600)
+    # Each nested table adds exactly 1 to the depth.
+    log.lua_limit(lambda n: nested % (n, "{t}") + recursion % ("#cjson.encode(t)", calls - 20), 1, 1_000)
+    log.lua_limit(lambda n: f"return #('~'):rep({n})", 16 * MIB)
+    more_words = f"local function f(...) return {'1,' * 1000} ... end local t = {{('x'):rep(8000):byte(1, -1)}} "
+    log.lua_limit(lambda n: f"{more_words} return redis.call('HMGET', {'f(' * 20}unpack(t, 1, {n}){')' * 20})", 15)
+
+
+@section(parser="TOKENS_MAX", store="SCRIPT_BYTES_MAX QUEUE_SCRIPTS_MAX QUEUE_BYTES_MAX")
+def script_store(log: Recorder) -> None:
+    def load(number: int, size: int) -> ScriptCall:
+        return call("SCRIPT", "LOAD", (b"--%d" % number).ljust(size, FILLER), kind=ScriptCall)
+
+    log.limit(lambda n: load(0, n), 256 << 10)
+    log.limit(lambda n: multi(load(0, n)), 256 << 10)
+    for number in range(1, 32):
+        log.add(load(number, 256 << 10))
+    log.add(call("SCRIPT", "LOAD", " ", kind=ScriptCall))
+    log.add(*[script(f"--{number}") for number in range(1_000)])
+    log.add(script("--1000"))
+    log.limit(lambda n: script("return {" + ("1," * n)[:n] + "}"), 29_995, 29_999)
+
+
+@section(locks="WAITERS_MAX")
+def waiters(log: Recorder) -> None:
+    for kind in (Acquire, AcquirePermit):
+        log.add(*[kind(b"n", b"%d" % number, SECOND, "", "", True) for number in range(1_001)])
+        assert log.add(kind(b"n", b"last", SECOND, "", "", True)).code
+
+
+@section(
+    expiry="QUEUE_SWEEP_COST JOB_SWEEP_COST",
+    commands="TAKE_BYTES_MAX TAKE_DUE_JOBS_MAX",
+    state="INLINE_VALUE_BYTES_MAX",
+)
+def queues(log: Recorder) -> None:
+    log.add(PutJobs(b"q", (FILLER * 256, FILLER * 257, *[b""] * 200), JobSettings(SECOND, 2), SECOND))
+    log.add(TakeJobs(b"q"), after=SECOND)
+    log.sweep()
+    for _ in range(3):
+        jobs = log.add(TakeJobs(b"q", 80)).jobs
+        actions = zip(jobs, ("ack", "renew", "retry", "fail", "release") * 2, strict=False)
+        log.add(
+            SettleJobs(b"q", tuple(Settlement(job.id, job.fence, action, "why") for job, action in actions)), after=1
+        )
+        log.sweep(after=2 * SECOND)
+    log.add(ReviveDeadJobs(b"q", 0, 2), DeleteDeadJobs(b"q", 0, 2))
+    log.add(*[PutJobs(b"%d" % number, (b"",) * 3, delay=SECOND) for number in range(40)])
+    log.sweep(after=SECOND)
+    for beyond in (0, 1):
+        log.add(PutJobs(b"long", (FILLER * (4 * MIB - 1 + beyond), b"x")), TakeJobs(b"long", 2))
+
+
+@section(expiry="SWEEP_KEYS_MAX", transactions="EXPIRED_KEYS_MAX")
+def key_counts(log: Recorder) -> None:
+    log.add(SetWithOptions(b"expired", items(300), 1), SetWithOptions(b"cleared", items(300), 1), Clear(b"cleared"))
+    log.sweep(after=1)
+    log.add(SetWithOptions(BUCKET, items(10_000), 1), SetWithOptions(BUCKET, items(1, first=10_000), 1))
+    log.add(call("DBSIZE"), after=1)
+    log.limit(lambda n: TransactionCommand((RangeUnchanged(BUCKET, b"", b"%05d" % n, 0, 0),), ()), 10_000)
+    log.limit(lambda n: multi(Delete(BUCKET, (b"k",) * n)), 9_998)
+
+
+@section(size_limit="KEY_OVERHEAD_BYTES BATCH_KEYS BATCH_SHARE STEP_KEYS_MAX STEP_BYTES_MAX")
+def size_limits(log: Recorder) -> None:
+    for size in range(MIB - 34, MIB - 22):
+        log.add(SetMany(b"long", (*items(1, size), (b"z", b""))), SetSizeLimit(b"long", 2 * MIB))
+        log.add(SetSizeLimit(b"long", None))
+    log.add(SetMany(BUCKET, items(4_600)), SetSizeLimit(BUCKET, 4_600 * 133))
+    log.sweep()
+    log.add(Set(BUCKET, b"new", b""))
+    log.add(SetSizeLimit(BUCKET, 3_900 * 133))
+    log.sweep()
+    for size in range(4):
+        log.each_way("RPUSH", "l", FILLER * (3_000 + 40 * size))
+    log.add(SetSizeLimit(BUCKET, 2_000), Clear(BUCKET))
+    log.row_limit(lambda n: ("SET", "k", FILLER * n), 1_000, 2_000)
+
+
+@section(size_limit="EVICTED_KEYS_MAX", transactions="EVICTION_COST_MIN")
+def evictions(log: Recorder) -> None:
+    size = 10_100 * 133
+    log.add(SetSizeLimit(b"small", 200), Set(b"small", b"a", b""), SetSizeLimit(BUCKET, size))
+    log.add(SetMany(BUCKET, items(10_000)), SetMany(BUCKET, items(100, first=10_000)))
+    log.add(TransactionCommand((), (Set(b"small", b"b", b""), Set(BUCKET, b"k", FILLER * (size - 200)))))
+    log.add(Sweep())
+
+
+@section(table="SHORT_RESULT_BYTES_MAX CACHED_RESULTS_BYTES_MAX")
+def sessions(log: Recorder) -> None:
+    def send(session: int, sequence: int, command: bytes, acked_below: int = 1, after: int = 0) -> bytes:
+        return log.entry(encode_command(session, sequence, acked_below, command), after)[0].data
+
+    def read(size: int) -> bytes:
+        return encode(script("return ('~'):rep(ARGV[1])", size))
+
+    increment = encode(call("INCR", "n"))
+    member = int.from_bytes(log.entry(REGISTER_SESSION)[0].data)
+    clients = [int.from_bytes(send(member, 1 + owner, encode_open_client_session(owner))) for owner in (0, 1)]
+    for sequence, acked_below in ((1, 1), (1, 1), (3, 1), (2, 1), (4, 4), (1, 4)):
+        send(clients[0], sequence, increment, acked_below)
+    send(member, 3, encode_close_client_session(clients[0]))
+    send(clients[0], 5, increment)
+    for beyond in (0, 1):
+        assert bool(send(clients[1], 1 + beyond, increment, after=600 * SECOND + beyond)) != beyond
+    # Fill the result cache to the last byte. Then only short results fit.
+    size = 8 * MIB - (len(send(member, 4, read(MIB))) - MIB)
+    reads = [*map(read, (size, size, size, size + 1, size, *range(240, 256)))]
+    outcomes = log.entry(encode_batch([(member, 5, list(enumerate(reads[:3], 5)))]))
+    outcomes += log.entry(encode_batch([(member, 5, list(enumerate(reads[3:], 8)))]))
+    assert [bool(outcomes[position].code) for position in (3, 4, 5, -1)] == [True, False, False, True]
+    # Consecutive ``Set`` commands of a session take a path of their own.
+    sets = [SetSizeLimit(BUCKET, 1_000), *[Set(BUCKET, *item) for item in items(40)]]
+    send(member, 50, encode(sets[0]), 50)
+    log.entry(encode_batch([(member, 50, list(enumerate(map(encode, sets[1:]), 51)))]))
+    for beyond in (0, 1):
+        assert bool(send(member, 100 + beyond, increment, after=3_600 * SECOND + beyond)) != beyond
+    log.entry(encode_batch([(0, 0, [(0, encode_open_client_session(0))] * 16_385)]))
+    log.entry(b"\3malformed")

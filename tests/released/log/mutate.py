@@ -1,0 +1,30 @@
+"""Replay a section with one constant changed, and print the first difference.
+
+usage: python -m tests.released.log.mutate LOG SECTION FILE CONSTANT CHANGE
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from importlib import import_module
+from importlib.machinery import SourceFileLoader
+from pathlib import Path
+from types import CodeType
+
+
+def main(log: str, section: str, file: str, constant: str, change: str) -> None:
+    # Patch the source, because importing copies constants into other modules, annotations and default values.
+    source, count = re.subn(rf"(?m)^({constant}\b.*? = )([^#\n]*)", rf"\1(\2) + {change}", Path(file).read_text())
+    assert count == 1
+    original = SourceFileLoader.get_code
+
+    def get_code(loader: SourceFileLoader, name: str) -> CodeType | None:
+        return compile(source, file, "exec") if loader.path == file else original(loader, name)
+
+    SourceFileLoader.get_code = get_code
+    sys.stdout.write(import_module("tests.released.log.replay").first_difference(Path(log), section) or "")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,37 @@
+"""Record the log of a release, as ``tests/released/format-N/log.zip``.
+
+Always record with the release's own package, never with later code:
+
+    git worktree add --detach ../release 8d4e31dd
+    PYTHONPATH=../release:. python -P -m tests.released.log.record
+"""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from zipfile import ZIP_LZMA, ZipFile, ZipInfo
+
+from huton.raft.types import DATA_VERSION
+from tests.released.log import limits, workloads  # noqa: F401  # they fill SECTIONS
+from tests.released.log.inventory import PACKAGE, constants
+from tests.released.log.recorder import SECTIONS, Recorder, encode
+from tests.released.log.replay import Index
+
+
+def main() -> None:
+    describe = ["git", "describe", "--always", "--dirty", "--abbrev=8", "--exclude=*"]
+    commit = subprocess.check_output(describe, cwd=PACKAGE, text=True).strip()
+    sections = {name: section for name, (section, _) in SECTIONS.items()}
+    members = {"index": encode(Index(commit, DATA_VERSION, list(constants()), sections))}
+    for name, (section, write) in SECTIONS.items():
+        log = Recorder(section.version)
+        write(log)
+        members[name] = encode(log.entries)
+    with ZipFile(Path(__file__).parents[1] / f"format-{DATA_VERSION}" / "log.zip", "w") as archive:
+        for name, data in members.items():
+            archive.writestr(ZipInfo(name), data, ZIP_LZMA)
+
+
+if __name__ == "__main__":
+    main()

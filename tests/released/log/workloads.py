@@ -1,0 +1,262 @@
+"""The sections that use every log command, table row and Lua function."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any
+
+from msgspec import inspect
+from msgspec.structs import replace
+
+from huton.kv.command_table import TABLE
+from huton.kv.commands import COMMAND_SINCE, Sweep, TransactionCommand
+from huton.kv.declarations import Operation
+from huton.kv.queues.commands import QueueOperation
+from huton.kv.receipts import PopWithReceipt, SettleReceipts
+from huton.kv.scripts.operation import ScriptCall
+from huton.kv.scripts.store import digest
+from huton.kv.values.strings import SetWithOptions
+from huton.sim.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names
+from tests.lua.programs import Generator, mutate
+from tests.released.log.inventory import lua_functions
+from tests.released.log.recorder import BUCKET, SECOND, WAYS, Recorder, call, encode, multi, script, section
+from tests.released.log.replay import FILLER
+
+TYPES = dict(zip(COMMAND_SINCE, inspect.multi_type_info(COMMAND_SINCE), strict=True))
+
+FIELD_VALUES = {
+    "bucket": [BUCKET, BUCKET, BUCKETS[1]],
+    "name": [b"n"],
+    "scores": [()],
+    "member": ["a", "b"],
+    "words": [(b"RPUSH", b"1", b"2", b"3"), (b"LPOP", b"1"), (b"EVAL", b"return redis.call('INCR', 2)", b"0")],
+    **dict.fromkeys(
+        ("ttl", "lease", "period", "delay", "backoff_min", "backoff_max"), (SECOND // 9, SECOND, 3 * SECOND)
+    ),
+}
+"""Values for the fields with these names. Other fields get small values of their type."""
+
+
+class Commands:
+    """Draws log commands from their declarations."""
+
+    def __init__(self) -> None:
+        self.random = Random(0)
+        self._seen = {name: [0] for name in ("fence", "id", "revision")}
+
+    def learn(self, result: Any) -> None:
+        """Let later commands use the fences, job ids and revisions in *result*."""
+        for part in (result, *getattr(result, "jobs", ())):
+            for name, values in self._seen.items():
+                if value := getattr(part, name, 0):
+                    values[:] = values[-1], value, value
+
+    def draw(self, kind: inspect.Type, name: str = "") -> Any:
+        choice = self.random.choice
+        match kind:
+            case inspect.StructType():
+                fields = [field for field in kind.fields if field.required or choice((True, False))]
+                values = [kind.cls(**{field.name: self.draw(field.type, field.name) for field in fields})]
+            case inspect.UnionType():
+                values = [self.draw(choice(kind.types), name)]
+            case inspect.NoneType():
+                values = [None]
+            case _ if name in FIELD_VALUES:
+                values = FIELD_VALUES[name]
+            case inspect.VarTupleType():
+                values = [tuple(self.draw(kind.item_type, name[:-1]) for _ in range(choice((1, 1, 2, 3))))]
+            case inspect.TupleType():
+                values = [tuple(map(self.draw, kind.item_types))]
+            case inspect.IntType():
+                values = self._seen.get(name.removeprefix("expected_"), [kind.ge or 0, 1, 2, 3, 500])
+            case inspect.BytesType():
+                values = [digit * (kind.min_length or 1) for digit in (b"1", b"2", b"3")]
+            case inspect.LiteralType():
+                values = kind.values
+            case _:
+                values = {inspect.BoolType: [True, False], inspect.StrType: ["é"]}[type(kind)]
+        return choice(values)
+
+    def edges(self, kind: inspect.Type, name: str = "") -> Iterator[Any]:
+        """Yield values on both sides of each constraint in *kind*."""
+        match kind:
+            case inspect.StructType():
+                for field in kind.fields:
+                    for value in self.edges(field.type, field.name):
+                        yield replace(self.draw(kind), **{field.name: value})
+            case inspect.UnionType() if name not in ("then", "otherwise"):
+                for option in kind.types:
+                    yield from self.edges(option, name)
+            case inspect.TupleType():
+                yield from [(value, b"") for value in self.edges(kind.item_types[0])]
+            case inspect.VarTupleType() if name != "scores":  # Their number is that of the elements.
+                yield from [(value,) for value in self.edges(kind.item_type, name)]
+                item = call("TIME") if name in ("then", "otherwise") else self.draw(kind.item_type)
+                yield from [(item,) * length for length in both_sides(kind.min_length, kind.max_length)]
+            case inspect.IntType():
+                yield from [number for number in both_sides(kind.ge, kind.le) if number >= -(1 << 63)]
+            case inspect.BytesType() | inspect.StrType():
+                unit = FILLER if isinstance(kind, inspect.BytesType) else "é"
+                yield from [unit * length for length in both_sides(kind.min_length, kind.max_length)]
+
+
+def both_sides(low: int | None, high: int | None) -> list[int]:
+    return ([] if low is None else [low - 1, low]) + ([] if high is None else [high + 1, high])
+
+
+@section(1)
+@section(4)
+@section(5, locks="LEGACY_SWEEP_INTERVAL_NS")
+@section(7)
+@section(rate_limits="SWEEP_INTERVAL_NS", locks="CLAIM_WINDOW_NS SWEEP_INTERVAL_TTLS")
+def commands(log: Recorder) -> None:
+    """Mix the commands of each module, so that they meet each other's state, and then all commands."""
+    source, version = Commands(), log.member.revisions.version
+    known = [kind for kind in TYPES.values() if kind.cls.since <= version]
+    modules = dict.fromkeys(kind.cls.__module__ for kind in known)
+    for group in [*[[kind for kind in known if kind.cls.__module__ == module] for module in modules], known]:
+        # The first commands of a module create what the others need.
+        for kind in source.random.choices(group + 3 * group[:3], k=len(group) * (20 if version >= 9 else 4)):
+            source.learn(log.add(source.draw(kind), after=source.random.choice((0, 1, SECOND // 8))))
+        if version >= Sweep.since:
+            log.sweep()
+    if version >= TransactionCommand.since:
+        log.add(*[SetWithOptions(BUCKET, ((b"%d" % ttl, b""),), ttl) for ttl in (1 << 62, (1 << 62) + 1, 3 << 62)])
+        for _ in range(150 if version >= 9 else 20):
+            transaction = source.draw(TYPES[TransactionCommand])
+            source.learn(log.add(replace(transaction, conditions=transaction.conditions[1:2]), after=SECOND // 8))
+        log.sweep(after=100 * SECOND)
+
+
+@section(
+    limits="BUCKET_NAME_BYTES_MAX LOCK_NAME_BYTES_MAX LABEL_CHARACTERS_MAX KEYS_MAX TTL_NS_MAX",
+    fields="QUEUE_NAME_BYTES_MAX JOB_BYTES_MAX BATCH_JOBS_MAX PRIORITY_MAX TRIES_MAX REASON_CHARACTERS_MAX",
+    backup_schedule="REASON_CHARACTERS_MAX",
+    semaphores="PERMITS_MAX",
+    receipts="RECEIPT_ID_BYTES",
+    calls="WORDS_MAX",
+)
+def field_limits(log: Recorder) -> None:
+    source = Commands()
+    edges = [command for kind in TYPES.values() for command in source.edges(kind)]
+    # Small commands come first, so that a difference shows early.
+    for command in sorted(edges, key=lambda command: len(encode(command)) > 10_000):
+        log.add(command, *[multi(command)] * isinstance(command, Operation | QueueOperation))
+
+
+@section(
+    work="RECORD_WORK BYTES_PER_UNIT KEY_SCAN_WORK",
+    calls="CALL_WORK",
+    tree="SEARCH_WORK CHANGE_WORK PAGE_ENTRIES_MAX",
+    patterns="COMPILE_WORK_PER_BYTE",
+    redis_api="COMMAND_FUEL",
+    store="NEW_TOKEN_WORK STORED_TOKEN_WORK",
+    streams="FIELDS_PER_UNIT",
+    sorted_set_algebra="MEMBER_WORK",
+)
+def table_rows(log: Recorder) -> None:
+    for elements in (6, 20, 200):
+        for group in SYNTAX:
+            generator = CommandGenerator(Random(elements).randrange, (group,), elements)
+            log.add(*[call(*generator.command()) for _ in range(40)])
+            for name in command_names(group):
+                log.add(*[call(*generator.command(other)) for other in ("", "", name, name)], after=SECOND // 8)
+                log.add(*[way(*generator.command(name)) for way in WAYS])
+            log.sweep()
+        log.add(call("FLUSHDB"))
+    log.each_way("PUBLISH", "channel", "message")
+    for way in WAYS:
+        log.add(call("SET", "old", 1), way("RENAMENX", "old", "new"))
+    for name, row in TABLE.items():
+        log.add(*[call(name, *["1"] * count) for count in range(abs(row.arity) + 2)])
+
+
+@section(receipts="RECEIPT_TTL_NS")
+def pops(log: Recorder) -> None:
+    for text in (
+        *("BLPOP none l 0", "BRPOP l 0", "BLMPOP 0 1 l LEFT COUNT 2", "BRPOPLPUSH l m 0", "BLMOVE l m LEFT RIGHT 0.5"),
+        *("BZPOPMIN z 0", "BZPOPMAX z 0", "BZMPOP 0 1 z MAX COUNT 2", "BLPOP none 1", "BLPOP l -1", "BLPOP z x"),
+        *("LPOP l 2", "RPOP l", "LMOVE l l RIGHT LEFT", "ZPOPMIN z 2", "ZMPOP 1 z MIN", "LMPOP 1 l RIGHT"),
+    ):
+        log.add(call("RPUSH", "l", *range(14)), call("ZADD", "z", *range(28)))
+        log.each_way(*text.split())
+        log.add(*[call(*text.split(), kind=PopWithReceipt, receipt=16 * id) for id in (b"1", b"2", b"3", b"3")])
+        log.add(SettleReceipts((16 * b"1",), 16 * b"2"))
+        log.sweep(after=10 * SECOND - 1)
+        log.sweep(after=1)
+
+
+LUA_ARGUMENTS = (
+    *(
+        "",
+        "nil",
+        "3",
+        "-2.5",
+        "0.3, 7",
+        "77, 3",
+        "1/0",
+        "'0x1F', 16",
+        "'a,b', 2",
+        "'a,b', '(%a)'",
+        "'a,b', '%a', '%0%0'",
+    ),
+    *("'%5.2f %q %x', 1/3, 'a\\n', 255", "{3, 1, 2}", "{3, 1, 2}, 2", "{3, 1, 2}, 1, 2", "{z = 1, a = 2}, {}"),
+    *("type, type", "'[1, {\"a\": null}]'", "'PING'", "('Ab'):rep(5000)"),
+)
+
+
+@section(runtime="BYTES_PER_FUEL TABLE_FUEL", numbers="DECIMAL_FUEL", expressions="CALL_FUEL", maths="_RANDOM_MAX")
+def lua_libraries(log: Recorder) -> None:
+    attempts = " ".join(f"try({arguments})" for arguments in LUA_ARGUMENTS)
+    source = f"""local functions = {{{", ".join(f"['{name}'] = {name}" for name in lua_functions())}}}
+        local out = {{}}
+        local function show(...)
+          for _, v in pairs({{...}}) do
+            out[#out + 1] = type(v) == 'number' and ('%.17g'):format(v) or type(v) == 'table' and v or tostring(v)
+          end
+        end
+        local function try(...) show(pcall(functions[ARGV[1]], ...)) show(...) end
+        {attempts} return out"""
+    for name in lua_functions():
+        log.add(script(source, name))
+    for library in ("string", "table", "math", "bit", "cjson", "redis"):
+        log.add(script(f"local r = {{}} for k, v in pairs({library}) do r[#r + 1] = k .. tostring(v) end return r"))
+
+
+@section()
+def lua_programs(log: Recorder) -> None:
+    for seed in range(16):
+        generator = Generator(seed, for_redis=True)
+        source = generator.program() if seed % 4 else generator.pattern_program()
+        log.add(script(source))
+        log.add(script(mutate(source, Random(seed))))
+    log.add(call("HSET", "H", "a", 1), call("SADD", "S", 1), call("ZADD", "Z", 0.5, "a"), call("XADD", "X", "*", 1, 2))
+    for text in (
+        *("HGETALL H", "SMEMBERS S", "ZRANGE Z 0 1 WITHSCORES", "XREAD STREAMS X 0", "MGET a b", "ECHO a", "PING a b"),
+        *("SELECT other", "PUBLISH other/a b", "COPY H H DB other", "SET a b", "DEL a", "MULTI"),
+    ):
+        source = "redis.setresp(3) return redis.pcall(unpack(ARGV))"
+        log.add(*[script(source, *text.split(), **extra) for extra in ({}, {"scope": (BUCKET,)}, {"only_frees": True})])
+    for line in ("", "#!lua", "#!lua flags=no-writes,allow-oom", "#!lua flags=x", "#!lua x", "#!python"):
+        source = line.encode() + b"\nreturn redis.call('INCR', KEYS[1])"
+        runs = [
+            (name, digest(source) if "SHA" in name else source, 1, "n")
+            for name in ("EVAL_RO", "EVALSHA", "EVAL", "EVALSHA_RO")
+        ]
+        manage = [("SCRIPT", "LOAD", source), ("SCRIPT", "EXISTS", digest(source), "x"), ("SCRIPT", "FLUSH")]
+        wrong = [("SCRIPT", "KILL"), ("SCRIPT", "FLUSH", "x"), ("EVAL", source, -1), ("EVAL", source, 1), ("EVAL",)]
+        log.add(*[call(*words, kind=ScriptCall) for words in runs + manage + wrong])
+
+
+@section()
+def unknown_commands(log: Recorder) -> None:
+    """What a later version adds must still fail at this version."""
+    log.add(*[[tag, *[BUCKET] * count] for tag in range(128) for count in range(4)])
+    for text in (
+        *("SETBIT k 1 1", "BITCOUNT k", "PFADD k a", "GEOADD k 1 1 a", "SORT k", "DUMP k", "RANDOMKEY", "LCS a b"),
+        *("XGROUP CREATE k g $ MKSTREAM", "XINFO STREAM k", "XSETID k 1", "HEXPIRE k 1 FIELDS 1 a", "SPUBLISH a b"),
+        *("HSCAN k 0 NOVALUES", "SET k v IFEQ v", "OBJECT ENCODING k", "FLUSHALL", "FCALL f 0"),
+    ):
+        log.each_way(*text.split())
+    log.add(*[script(f"return type({name})") for name in ("cmsgpack", "struct", "os", "_G", "loadstring", "coroutine")])
