@@ -38,6 +38,7 @@ __all__ = [
     "RevisionResult",
     "SettleResult",
     "SumResult",
+    "TakeApartResult",
     "TakeResult",
     "TransactionResult",
     "check_result_size",
@@ -189,6 +190,18 @@ class TakeResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     cluster_time: Revision
 
 
+class TakeApartResult(TakeResult, frozen=True, tag=29):
+    """The result of ``TakeJobsApart``.
+
+    Attributes:
+        levels: the isolation level of each of *jobs*.
+        waiting: the highest isolation level among the jobs that the command passed over or stopped at, or 0.
+    """
+
+    levels: tuple[Revision, ...]
+    waiting: Revision
+
+
 class JobsResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=28):
     """The number of jobs that were revived or deleted, and the id after which to continue, or 0 at the end."""
 
@@ -270,6 +283,7 @@ CommandResult = (
     | PutResult
     | SettleResult
     | TakeResult
+    | TakeApartResult
     | JobsResult
 )
 

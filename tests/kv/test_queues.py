@@ -137,6 +137,7 @@ class Model:
             if job.state == "delayed" and job.at <= now:
                 job.state = "ready"
             elif job.state == "leased" and job.until <= now:
+                job.attempts -= job.reason != LEASE_EXPIRED and job.attempts == job.settings.tries > 1
                 self.fail(job, LEASE_EXPIRED, now, job.at)
 
     def settle(self, settlement, now):
@@ -150,6 +151,8 @@ class Model:
             job.until = now + job.settings.lease
         elif settlement.action == "release":
             job.state, job.attempts = "ready", job.attempts - 1
+            if settlement.delay:
+                job.state, job.at = "delayed", now + settlement.delay
         else:
             delay = settlement.delay
             if delay is None:

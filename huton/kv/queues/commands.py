@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Final, Literal
 
 import msgspec
@@ -10,10 +11,15 @@ from huton.errors import CommandFailed
 from huton.kv.declarations import LogCommand
 from huton.kv.field_types import OneToKeysMax, Revision, Ttl
 from huton.kv.queues.fields import (
+    ALONE,
+    APART,
     BATCH_JOBS_MAX,
+    FAIR_TRIES_SINCE,
     QUEUES_SINCE,
+    TOGETHER,
     BatchSize,
     Duration,
+    IsolationLevel,
     JobKey,
     Payload,
     Priority,
@@ -32,6 +38,7 @@ from huton.kv.queues.state import (
     QueueState,
     get_queue,
     index_id,
+    isolation_level,
     mark_key,
 )
 from huton.kv.results import (
@@ -42,6 +49,7 @@ from huton.kv.results import (
     JobsResult,
     PutResult,
     SettleResult,
+    TakeApartResult,
     TakeResult,
 )
 from huton.statemachine import ApplyContext, StateWriter
@@ -60,6 +68,7 @@ __all__ = [
     "SettleJobs",
     "Settlement",
     "TakeJobs",
+    "TakeJobsApart",
 ]
 
 TAKE_BYTES_MAX: int = 4 << 20
@@ -67,6 +76,9 @@ TAKE_BYTES_MAX: int = 4 << 20
 
 TAKE_DUE_JOBS_MAX: int = 64
 """A take first ends this many expired leases and due delays each, or as many as it asks for. Sweeps end the rest."""
+
+TAKE_SKIPPED_MAX: Final = 1_000
+"""A take reads at most this many jobs more than it asks for, to pass over suspects."""
 
 _AtMostBatch: Final = msgspec.Meta(max_length=BATCH_JOBS_MAX)
 
@@ -94,7 +106,8 @@ class Settlement(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
             makes it dead after its last try. "fail" makes it dead at once. "release" returns it to its old position,
             and does not count as a try.
         reason: for "retry" and "fail", why the try failed.
-        delay: for "retry", the delay in nanoseconds, or None for the job's backoff.
+        delay: for "retry", the delay in nanoseconds, or None for the job's backoff. From data version 10, it also
+            delays a "release".
     """
 
     id: Revision
@@ -194,7 +207,7 @@ class SettleJobs(QueueOperation, frozen=True, tag=55):
         queue, now = get_queue(state, self.name), context.cluster_time
         if queue is None:
             return SettleResult((False,) * len(self.settlements), now)
-        settled = tuple([_settle(queue, settlement, now) for settlement in self.settlements])
+        settled = tuple([_settle(context, queue, settlement) for settlement in self.settlements])
         queue.save(context)
         return SettleResult(settled, now)
 
@@ -213,31 +226,77 @@ class TakeJobs(QueueCommand, frozen=True, tag=56):
         queue, now = get_queue(state, self.name), context.cluster_time
         if queue is None:
             return TakeResult((), (False,) * len(self.settlements), 0, now)
-        settled = tuple([_settle(queue, settlement, now) for settlement in self.settlements])
-        queue.move_due(now, max(self.count, TAKE_DUE_JOBS_MAX))
-        jobs: list[Delivery] = []
-        size = 0
-        while len(jobs) < self.count and (key := queue.first_key(READY)) is not None:
-            job = queue.get_indexed(key)
-            value = queue.value(job)
-            size += len(value)
-            if jobs and size > TAKE_BYTES_MAX:
-                break
-            queue.detach(job)
-            job.attempts += 1
-            job.fence, job.until = context.revision, now + job.lease
-            queue.attach(job, LEASED)
-            jobs.append(
-                Delivery(
-                    job.id, job.fence, value, job.attempts, job.tries, job.lease, job.priority, job.key, job.created_at
-                )
-            )
+        settled = self._prepare(context, queue)
+        jobs = _lease(context, queue, map(queue.get_indexed, list(queue.index(READY).keys(0, self.count))))
         queue.save(context)
-        return TakeResult(tuple(jobs), settled, len(queue.index(READY)), now)
+        return TakeResult(jobs, settled, len(queue.index(READY)), now)
+
+    def _prepare(self, context: ApplyContext, queue: QueueState) -> tuple[bool, ...]:
+        """Apply the settlements and move the due jobs. Return whether each settlement's lease was valid."""
+        settled = tuple([_settle(context, queue, settlement) for settlement in self.settlements])
+        queue.move_due(context.cluster_time, max(self.count, TAKE_DUE_JOBS_MAX), context.version)
+        return settled
 
 
-def _settle(queue: QueueState, settlement: Settlement, now: int) -> bool:
+class TakeJobsApart(TakeJobs, frozen=True, tag=63):
+    """Like ``TakeJobs``, but lease at most one suspect, whose isolation level is at most *offer*.
+
+    The command passes over the other suspects of the level ``APART``. It stops at one of the level ``ALONE``, so that
+    the worker becomes idle, and leases such a job only by itself.
+    """
+
+    offer: IsolationLevel = TOGETHER
+
+    since = FAIR_TRIES_SINCE
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> TakeApartResult:
+        queue, now = get_queue(state, self.name), context.cluster_time
+        if queue is None:
+            return TakeApartResult((), (False,) * len(self.settlements), 0, now, (), TOGETHER)
+        settled = self._prepare(context, queue)
+        chosen: list[JobRecord] = []
+        levels: list[int] = []
+        offer, waiting = self.offer, TOGETHER
+        for key in queue.index(READY).keys(0, self.count + TAKE_SKIPPED_MAX):
+            job = queue.get_indexed(key)
+            level = isolation_level(job)
+            if level > offer:
+                waiting = level
+            else:
+                chosen.append(job)
+                levels.append(level)
+                offer = TOGETHER if level else min(offer, APART)
+            if level == ALONE or len(chosen) == self.count:
+                break
+        jobs = _lease(context, queue, chosen)
+        queue.save(context)
+        return TakeApartResult(jobs, settled, len(queue.index(READY)), now, tuple(levels[: len(jobs)]), waiting)
+
+
+def _lease(context: ApplyContext, queue: QueueState, ready: Iterable[JobRecord]) -> tuple[Delivery, ...]:
+    """Lease as many of the jobs *ready* as fit in one result."""
+    jobs: list[Delivery] = []
+    size = 0
+    for job in ready:
+        value = queue.value(job)
+        size += len(value)
+        if jobs and size > TAKE_BYTES_MAX:
+            break
+        queue.detach(job)
+        job.attempts += 1
+        job.fence, job.until = context.revision, context.cluster_time + job.lease
+        queue.attach(job, LEASED)
+        jobs.append(
+            Delivery(
+                job.id, job.fence, value, job.attempts, job.tries, job.lease, job.priority, job.key, job.created_at
+            )
+        )
+    return tuple(jobs)
+
+
+def _settle(context: ApplyContext, queue: QueueState, settlement: Settlement) -> bool:
     """Apply *settlement*, and return whether its lease was valid."""
+    now = context.cluster_time
     job, action = queue.get_leased(settlement.id, settlement.fence, now), settlement.action
     if job is None:
         return False
@@ -250,12 +309,17 @@ def _settle(queue: QueueState, settlement: Settlement, now: int) -> bool:
         queue.attach(job, LEASED)
     elif action == "release":
         job.attempts -= 1
-        queue.attach(job, READY)
+        if settlement.delay and context.version >= FAIR_TRIES_SINCE:
+            job.at = now + settlement.delay
+            queue.attach(job, DELAYED)
+        else:
+            queue.attach(job, READY)
     elif action == "fail":
-        queue.fail_try(job, settlement.reason, now, None)
+        queue.fail_try(job, settlement.reason, now, None, context.version)
     else:
         backoff = min(job.backoff_min << min(job.attempts - 1, 62), job.backoff_max)
-        queue.fail_try(job, settlement.reason, now, now + (backoff if settlement.delay is None else settlement.delay))
+        delay = backoff if settlement.delay is None else settlement.delay
+        queue.fail_try(job, settlement.reason, now, now + delay, context.version)
     return True
 
 

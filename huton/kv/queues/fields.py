@@ -9,15 +9,20 @@ import msgspec
 from huton.kv.limits import KEY_BYTES_MAX, TTL_NS_MAX
 
 __all__ = [
+    "ALONE",
+    "APART",
     "BATCH_JOBS_MAX",
+    "FAIR_TRIES_SINCE",
     "JOB_BYTES_MAX",
     "PRIORITY_MAX",
     "QUEUES_SINCE",
     "QUEUE_NAME_BYTES_MAX",
     "REASON_CHARACTERS_MAX",
+    "TOGETHER",
     "TRIES_MAX",
     "BatchSize",
     "Duration",
+    "IsolationLevel",
     "JobKey",
     "Payload",
     "Priority",
@@ -29,6 +34,14 @@ __all__ = [
 
 QUEUES_SINCE: Final = 9
 """The data version that introduced work queues."""
+
+FAIR_TRIES_SINCE: Final = 10
+"""The data version from which neither a refusal by huton nor another job's crash makes a job dead."""
+
+TOGETHER: Final = 0
+APART: Final = 1
+ALONE: Final = 2
+"""The isolation levels. A process may run a job beside any job, beside no other suspect, or beside no job at all."""
 
 QUEUE_NAME_BYTES_MAX: Final = 200
 """The maximum length of the name of a queue, and of a schedule. One state key holds both."""
@@ -56,4 +69,5 @@ Priority = Annotated[int, msgspec.Meta(ge=-PRIORITY_MAX, le=PRIORITY_MAX)]
 Tries = Annotated[int, msgspec.Meta(ge=1, le=TRIES_MAX)]
 Duration = Annotated[int, msgspec.Meta(ge=0, le=TTL_NS_MAX)]
 BatchSize = Annotated[int, msgspec.Meta(ge=1, le=BATCH_JOBS_MAX)]
+IsolationLevel = Annotated[int, msgspec.Meta(ge=TOGETHER, le=ALONE)]
 Reason = Annotated[str, msgspec.Meta(max_length=REASON_CHARACTERS_MAX)]

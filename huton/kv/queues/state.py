@@ -43,7 +43,7 @@ import msgspec
 from huton.kv.keyspace import discard_prefix
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX
 from huton.kv.queues.due_index import reschedule
-from huton.kv.queues.fields import PRIORITY_MAX
+from huton.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, PRIORITY_MAX, TOGETHER
 from huton.kv.scratch import ScratchState
 from huton.kv.trees.pages import Page, PageStore
 from huton.kv.trees.tree import Tree
@@ -62,6 +62,7 @@ __all__ = [
     "QUEUE_PREFIX",
     "READY",
     "STATE_NAMES",
+    "WORKER_BLOCKED",
     "JobRecord",
     "QueueRecord",
     "QueueState",
@@ -71,6 +72,7 @@ __all__ = [
     "index_id",
     "index_key",
     "index_time",
+    "isolation_level",
     "mark_key",
     "read_queue",
     "sweep_queue",
@@ -100,6 +102,15 @@ INLINE_VALUE_BYTES_MAX: int = 256
 
 LEASE_EXPIRED: Final = "the lease expired"
 """The reason that is stored for a try whose worker neither settled the job nor renewed its lease."""
+
+WORKER_BLOCKED: Final = "the lease expired while the worker was blocked or paused"
+"""The reason that a worker reports if it notices such an expiry before the cluster does."""
+
+LOST_WORKER_REASONS: Final = (LEASE_EXPIRED, WORKER_BLOCKED)
+"""A job whose last try failed for one of these reasons is a *suspect*: it may have killed or blocked its worker."""
+
+ALONE_FROM_ATTEMPT: Final = 3
+"""A suspect runs alone from this attempt on, and in its last one."""
 
 _TIME_BIAS: Final = 1 << 62
 """Added to the times in index keys. A restored job became ready before the new cluster's clock started at 0."""
@@ -177,6 +188,13 @@ def index_key(job: JobRecord) -> bytes:
     if job.state == DEAD:
         return _ID.pack(job.id)
     return _TIMED_KEY.pack(job.until + _TIME_BIAS, job.id)
+
+
+def isolation_level(job: JobRecord) -> int:
+    """Return the isolation that the next delivery of the ready *job* needs."""
+    if job.reason not in LOST_WORKER_REASONS:
+        return TOGETHER
+    return ALONE if job.attempts + 1 >= min(job.tries, ALONE_FROM_ATTEMPT) else APART
 
 
 def head_key(key: bytes) -> bytes:
@@ -337,11 +355,15 @@ class QueueState:
         if job.key and not self.key_owner(job.key):
             self._state.put(self.prefix + b"k" + job.key, _ID.pack(job.id))
 
-    def fail_try(self, job: JobRecord, reason: str, now: int, ready_at: int | None) -> None:
+    def fail_try(self, job: JobRecord, reason: str, now: int, ready_at: int | None, version: int) -> None:
         """Record that the current try of the detached *job* has failed.
 
-        The job is ready again at *ready_at*. It dies if *ready_at* is None, or if it has no tries left.
+        The job is ready again at *ready_at*. It dies if *ready_at* is None, or if it has no tries left. A job that
+        becomes a suspect in its last try repeats that try alone, unless it may run only once.
         """
+        is_new_suspect = reason in LOST_WORKER_REASONS and job.reason not in LOST_WORKER_REASONS
+        if is_new_suspect and ready_at is not None and job.attempts == job.tries > 1 and version >= FAIR_TRIES_SINCE:
+            job.attempts -= 1
         self.record.failed += 1
         job.reason = reason
         if ready_at is None or job.attempts >= job.tries:
@@ -352,7 +374,7 @@ class QueueState:
             job.at = ready_at
             self.attach(job, DELAYED if ready_at > now else READY)
 
-    def move_due(self, now: int, limit: int) -> None:
+    def move_due(self, now: int, limit: int, version: int) -> None:
         """End up to *limit* expired leases, the oldest first, and as many due delays, in the order of delivery."""
         if not 0 < self.record.swept_at <= now:
             return
@@ -361,7 +383,7 @@ class QueueState:
                 break
             job = self.detach(self.get_indexed(key))
             # The job returns to its old position, so that a crashed worker costs it only the lease.
-            self.fail_try(job, LEASE_EXPIRED, now, job.at)
+            self.fail_try(job, LEASE_EXPIRED, now, job.at, version)
         keys = chain.from_iterable(self.index(DELAYED).keys(due.start, due.stop) for due in self.due_delays(now))
         for key in list(islice(keys, limit)):
             self.attach(self.detach(self.get_indexed(key)), READY)
@@ -443,5 +465,5 @@ def sweep_queue(context: ApplyContext, state: StateWriter, name: bytes, limit: i
     queue = get_queue(state, name)
     assert queue is not None, "the due index names a missing queue"
     queue.mark_unscheduled()
-    queue.move_due(context.cluster_time, limit)
+    queue.move_due(context.cluster_time, limit, context.version)
     queue.save(context)

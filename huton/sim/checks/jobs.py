@@ -13,7 +13,6 @@ from huton.kv.expiry import next_sweep_time
 from huton.kv.keyspace import scan
 from huton.kv.queries import DeadJobsQuery, Query, QueuesQuery
 from huton.kv.queues.commands import QueueCommand, QueueOperation, SettleJobs
-from huton.kv.queues.fields import QUEUES_SINCE
 from huton.kv.queues.reads import is_leased
 from huton.kv.queues.state import QUEUE_NAMESPACE
 from huton.kv.results import FailureResult, TakeResult, TransactionResult
@@ -83,7 +82,7 @@ class JobsCheck(Check):
         state, before = self._replay.newest_state(), self._models[-1]
         found, model = stored_queues(state), before.copy()
         if command == ENCODED_SWEEP:
-            _follow_sweep(model, found, context.cluster_time)
+            _follow_sweep(model, found, context.cluster_time, context.version)
         else:
             self._results.setdefault(command, []).append(result)
             self.check_count(command)
@@ -112,8 +111,8 @@ class JobsCheck(Check):
         try:
             if isinstance(decoded, TransactionCommand):
                 expected = self._transact(model, context, decoded, outcome)
-            elif isinstance(decoded, QueueCommand) and context.version >= QUEUES_SINCE:
-                expected = model.execute(decoded, context.revision, context.cluster_time, self.world.options.limits)
+            elif isinstance(decoded, QueueCommand) and context.version >= decoded.since:
+                expected = model.execute(decoded, context, self.world.options.limits)
         except CommandFailed:
             pass
         if isinstance(outcome, TakeResult):
@@ -143,7 +142,7 @@ class JobsCheck(Check):
             result: Any = actual.results[position] if actual and position < len(actual.results) else None
             if isinstance(part, QueueOperation):
                 try:
-                    result = model.execute(part, context.revision, now, self.world.options.limits)
+                    result = model.execute(part, context, self.world.options.limits)
                 except CommandFailed as error:
                     if not command.continue_on_error:
                         raise
@@ -226,12 +225,12 @@ class JobsCheck(Check):
         return ""
 
 
-def _follow_sweep(model: QueuesModel, found: QueuesModel, now: int) -> None:
+def _follow_sweep(model: QueuesModel, found: QueuesModel, now: int, version: int) -> None:
     """A sweep may move any of the due jobs. Move those that it has moved in *found*."""
     for name, queue in model.queues.items():
         for job in list(queue.jobs.values()):
             if job.is_due(now) and found.queue(name).jobs.get(job.id) != job:
-                queue.end_wait(job, now)
+                queue.end_wait(job, now, version)
 
 
 def _stored_effects(state: StateReader) -> dict[int, int]:

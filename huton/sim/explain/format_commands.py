@@ -15,7 +15,7 @@ from huton.kv import commands, conditions, rate_limits, results, semaphores
 from huton.kv.commands import decode_command
 from huton.kv.keyspace import record_expiry, record_value
 from huton.kv.locks import FREED
-from huton.kv.queues.commands import PutJobs, SettleJobs, TakeJobs
+from huton.kv.queues.commands import PutJobs, SettleJobs, TakeJobs, TakeJobsApart
 from huton.kv.queues.state import QUEUE_NAMESPACE
 from huton.kv.ttl import unpack_time
 from huton.kv.values.messages import MESSAGES_NAMESPACE
@@ -264,6 +264,7 @@ COMMAND_FORMATTERS: Final[Mapping[type, Callable[[Any], str]]] = {
     PutJobs: _format_put,
     SettleJobs: _format_settle_or_take,
     TakeJobs: _format_settle_or_take,
+    TakeJobsApart: _format_settle_or_take,
     rate_limits.Hit: lambda cmd: (
         f"hit rate limit {format_value(cmd.name)} ({cmd.limit} per {_format_rounded_duration(cmd.period)}) "
         f"with cost {cmd.cost}"

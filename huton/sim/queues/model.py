@@ -15,6 +15,7 @@ from huton.kv import queries
 from huton.kv.conditions import LeaseHeld
 from huton.kv.queues import commands
 from huton.kv.queues.commands import JobSettings, QueueCommand, Settlement
+from huton.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, TOGETHER
 from huton.kv.queues.reads import JobInfo, QueueCounts
 from huton.kv.results import (
     BAD_COMMAND,
@@ -24,9 +25,11 @@ from huton.kv.results import (
     JobsResult,
     PutResult,
     SettleResult,
+    TakeApartResult,
     TakeResult,
 )
 from huton.sim.limits import LimitOptions
+from huton.statemachine import ApplyContext
 
 __all__ = ["JobModel", "QueueModel", "QueuesModel"]
 
@@ -35,6 +38,8 @@ MOVED_BY_TAKE: Final = 64
 """The production limits of one take: the size of its values, and how many leases and delays it ends each."""
 
 SKIPPED_IDS: Final = 1 << 40
+
+LOST_WORKER: Final = ("the lease expired", "the lease expired while the worker was blocked or paused")
 
 
 @attrs.frozen(kw_only=True)
@@ -58,6 +63,13 @@ class JobModel:
     def due_at(self) -> int | None:
         """When the job's lease or delay ends, if it has one."""
         return {"leased": self.until, "delayed": self.at}.get(self.state)
+
+    @property
+    def level(self) -> int:
+        """The isolation level of the next delivery."""
+        if self.reason not in LOST_WORKER:
+            return TOGETHER
+        return APART if self.attempts < 2 and self.settings.tries - self.attempts > 1 else ALONE
 
     def is_due(self, now: int) -> bool:
         return self.due_at is not None and self.due_at <= now
@@ -100,7 +112,7 @@ class QueueModel:
         age = max(ages, default=0) / 1e9
         return QueueCounts(ready, delayed, leased, dead, age, self.added, self.finished, self.failed)
 
-    def settle(self, settlement: Settlement, now: int) -> bool:
+    def settle(self, settlement: Settlement, now: int, version: int) -> bool:
         if not self.is_leased(settlement.id, settlement.fence, now):
             return False
         job = self.jobs[settlement.id]
@@ -110,22 +122,27 @@ class QueueModel:
             self.jobs[job.id] = attrs.evolve(job, until=now + job.settings.lease)
         elif settlement.action == "release":
             self.jobs[job.id] = attrs.evolve(job, state="ready", attempts=job.attempts - 1, fence=0, until=0)
+            if settlement.delay and version >= FAIR_TRIES_SINCE:
+                self.jobs[job.id] = attrs.evolve(self.jobs[job.id], state="delayed", at=now + settlement.delay)
         elif settlement.action == "fail":
-            self._fail(job, settlement.reason, now, None)
+            self._fail(job, settlement.reason, now, None, version)
         else:
             backoff = min(job.settings.backoff_min * 2 ** (job.attempts - 1), job.settings.backoff_max)
-            self._fail(job, settlement.reason, now, now + (backoff if settlement.delay is None else settlement.delay))
+            delay = backoff if settlement.delay is None else settlement.delay
+            self._fail(job, settlement.reason, now, now + delay, version)
         return True
 
-    def end_wait(self, job: JobModel, now: int) -> None:
+    def end_wait(self, job: JobModel, now: int, version: int) -> None:
         """End the lease or the delay of *job*, which is due."""
         if job.state == "leased":
-            self._fail(job, "the lease expired", now, job.at)
+            self._fail(job, "the lease expired", now, job.at, version)
         else:
             self.jobs[job.id] = attrs.evolve(job, state="ready")
 
-    def _fail(self, job: JobModel, reason: str, now: int, again_at: int | None) -> None:
+    def _fail(self, job: JobModel, reason: str, now: int, again_at: int | None, version: int) -> None:
         self.failed += 1
+        if version >= FAIR_TRIES_SINCE and reason in LOST_WORKER and job.level == TOGETHER and again_at is not None:
+            job = attrs.evolve(job, attempts=min(job.attempts, max(1, job.settings.tries - 1)))
         job = attrs.evolve(job, reason=reason, fence=0, until=0)
         if again_at is None or job.attempts == job.settings.tries:
             self._free_key(job.id)
@@ -133,14 +150,18 @@ class QueueModel:
         else:
             self.jobs[job.id] = attrs.evolve(job, state="ready" if again_at <= now else "delayed", at=again_at)
 
-    def take(self, count: int, revision: int, now: int, limits: LimitOptions) -> tuple[Delivery, ...]:
+    def take(self, command: commands.TakeJobs, context: ApplyContext, limits: LimitOptions) -> TakeResult:
+        count, revision, now = command.count, context.revision, context.cluster_time
+        settled = tuple([self.settle(settlement, now, context.version) for settlement in command.settlements])
         due = [job for job in self.jobs.values() if job.is_due(now)]
         leased = sorted([job for job in due if job.state == "leased"], key=lambda job: job.until)
         delayed = sorted([job for job in due if job.state == "delayed"], key=lambda job: (-job.priority, job.at))
         limit = max(count, limits.take_due_jobs or MOVED_BY_TAKE)
         for job in leased[:limit] + delayed[:limit]:
-            self.end_wait(job, now)
-        taken = sorted(self.in_state("ready"), key=lambda job: (-job.priority, job.at))[:count]
+            self.end_wait(job, now, context.version)
+        ready = sorted(self.in_state("ready"), key=lambda job: (-job.priority, job.at))
+        offer = command.offer if isinstance(command, commands.TakeJobsApart) else None
+        taken, waiting = (ready[:count], TOGETHER) if offer is None else _choose_apart(ready, count, offer)
         while len(taken) > 1 and sum([len(job.value) for job in taken]) > (limits.take_bytes or TAKEN_BYTES):
             taken.pop()
         deliveries = []
@@ -150,7 +171,10 @@ class QueueModel:
             deliveries.append(
                 Delivery(job.id, revision, job.value, attempt, tries, lease, job.priority, job.key, job.created_at)
             )
-        return tuple(deliveries)
+        fields = (tuple(deliveries), settled, len(ready) - len(taken), now)
+        if offer is None:
+            return TakeResult(*fields)
+        return TakeApartResult(*fields, tuple([job.level for job in taken]), waiting)
 
     def revive(self, ids: Iterable[int], now: int) -> int:
         count = 0
@@ -170,6 +194,17 @@ class QueueModel:
 
     def _free_key(self, id: int) -> None:
         self.owners = {key: owner for key, owner in self.owners.items() if owner != id}
+
+
+def _choose_apart(ready: list[JobModel], count: int, offer: int) -> tuple[list[JobModel], int]:
+    """Return the jobs that ``TakeJobsApart`` leases, and the highest level among those that it leaves waiting."""
+    stop = [*[job.level for job in ready], ALONE].index(ALONE)
+    if stop == 0 and offer == ALONE:
+        return ready[:1], TOGETHER
+    passed = [job for job in ready[:stop] if job.level == APART][1 if offer else 0 :]
+    taken = [job for job in ready[:stop] if job not in passed][:count]
+    seen = ready[: ready.index(taken[-1]) if len(taken) == count else stop + 1]
+    return taken, max([job.level for job in seen if job not in taken], default=TOGETHER)
 
 
 @attrs.define
@@ -214,21 +249,19 @@ class QueuesModel:
     def holds(self, condition: LeaseHeld, now: int) -> bool:
         return self.queue(condition.name).is_leased(condition.id, condition.fence, now)
 
-    def execute(self, command: QueueCommand, revision: int, now: int, limits: LimitOptions) -> object:
+    def execute(self, command: QueueCommand, context: ApplyContext, limits: LimitOptions) -> object:
         """Apply *command*, and return its result.
 
         Raises:
             CommandFailed: the command is invalid, and has changed nothing.
         """
-        queue = self.queue(command.name)
+        queue, now = self.queue(command.name), context.cluster_time
         if isinstance(command, commands.PutJobs):
             return self._put(command, now)
-        if isinstance(command, commands.SettleJobs | commands.TakeJobs):
-            settled = tuple([queue.settle(settlement, now) for settlement in command.settlements])
-            if isinstance(command, commands.SettleJobs):
-                return SettleResult(settled, now)
-            deliveries = queue.take(command.count, revision, now, limits)
-            return TakeResult(deliveries, settled, len(queue.in_state("ready")), now)
+        if isinstance(command, commands.SettleJobs):
+            return SettleResult(tuple([queue.settle(each, now, context.version) for each in command.settlements]), now)
+        if isinstance(command, commands.TakeJobs):
+            return queue.take(command, context, limits)
         if isinstance(command, commands.PurgeQueue):
             return DeleteResult(len(self.queues.pop(command.name, queue).jobs))
         if isinstance(command, commands.DeleteMark):
