@@ -397,6 +397,11 @@ class Replica:
             self._requests.finish_write(id, WriteOutcome(OutcomeStatus.UNKNOWN))
         self._applied.history.restore(self.revision)
 
+    def request_checkpoint(self) -> None:
+        """Save the applied changes early, so that the disk's free space reflects them. Call this during a step."""
+        if self._applied.is_checkpoint_due(disk_full=True) and not self.raft.is_restoring:
+            self._effects.append(self._applied.start_checkpoint(self.raft.log))
+
     def _checkpoint_if_due(self) -> None:
         """Start a checkpoint if one is due, unless a snapshot is about to replace the state.
 
