@@ -49,11 +49,12 @@ NOT_LIMITS = {
 
 SMALLEST_CHANGES = {
     "ttl.LONG_TTL_NS_MAX": (-1, 10**6),
-    "expiry.TIME_MAX": (-1, 10**6),
+    "expiry.TIME_MAX": (-1, 10**9),
+    "keyspace.REMAINING_NS_MIN": (-(10**6), 10**6),
     "limits.INTEGER_MIN": (1,),
     "limits.INTEGER_MAX": (-1,),
 }
-"""The changes to try instead of -1 and 1. Times are rounded to milliseconds, and the decoder has only 64 bits."""
+"""The changes to try instead of -1 and 1. Commands round times, and the decoder has only 64 bits."""
 
 
 @pytest.mark.parametrize(

@@ -85,6 +85,8 @@ def arguments(log: Recorder) -> None:
     log.limit(lambda n: [33, BUCKET, [b"SET", b"k", FILLER * n]], MIB)
     log.row_limit(lambda n: ("RPUSH", "k", FILLER * n), MIB)
     log.row_limit(lambda n: ("SETRANGE", "k", n, "x"), MIB - 1)
+    log.row_limit(lambda n: ("MSET", "k", FILLER * n), MIB)
+    log.limit(lambda n: call("MSET", "k", FILLER * n, bytes_max=10), 10)
     log.row_limit(lambda n: ("APPEND", "k", FILLER * n), MIB)
 
 
@@ -108,6 +110,11 @@ def collections(log: Recorder) -> None:
         log.add(call("DEL", "l"), call("SADD", "s", *range(64 + beyond)))
         log.each_way("SSCAN", "s", 0)
         log.sweep()
+    log.add(call("ZADD", "z", *range(1_200)), call("ZREMRANGEBYRANK", "z", 10, 400), call("ZADD", "z", 0, 301))
+    log.each_way("ZSCAN", "z", 0, "COUNT", 100)
+    log.sweep()
+    log.add(call("PEXPIRE", "z", 1))
+    log.add(Set(BUCKET, b"z", b""), after=SECOND)
     for size in range(MIB - 2, MIB + 1):
         log.add(call("HSET", "wide", "a", FILLER * size, "b", ""))
         log.each_way("HSCAN", "wide", 0)
@@ -284,6 +291,9 @@ def size_limits(log: Recorder) -> None:
     for size in range(4):
         log.each_way("RPUSH", "l", FILLER * (3_000 + 40 * size))
     log.add(SetSizeLimit(BUCKET, 2_000), Clear(BUCKET))
+    log.add(*[call("SET", number, "", "EX", 14 - number) for number in range(14)])
+    for key in (b"a", b"b", b"c"):  # Expired keys are evicted first.
+        log.add(Set(BUCKET, key, FILLER * 400), after=2 * SECOND)
     log.row_limit(lambda n: ("SET", "k", FILLER * n), 1_000, 2_000)
 
 
@@ -323,6 +333,7 @@ def sessions(log: Recorder) -> None:
     sets = [SetSizeLimit(BUCKET, 1_000), *[Set(BUCKET, *item) for item in items(40)]]
     send(member, 50, encode(sets[0]), 50)
     log.entry(encode_batch([(member, 50, list(enumerate(map(encode, sets[1:]), 51)))]))
+    log.entry(encode_batch([(member, 50, list(enumerate([encode(Set(b"plain", b"k", b""))] * 2, 95)))]))
     for beyond in (0, 1):
         assert bool(send(member, 100 + beyond, increment, after=3_600 * SECOND + beyond)) != beyond
     log.entry(encode_batch([(0, 0, [(0, encode_open_client_session(0))] * 16_385)]))

@@ -145,6 +145,14 @@ def field_limits(log: Recorder) -> None:
         log.add(command, *[multi(command)] * isinstance(command, Operation | QueueOperation))
 
 
+RARE_COMMANDS = """
+    SET a 1; RENAME a b; RENAMENX b c; SADD s 1 2; SMOVE s t 1; MOVE t other; RPUSH l 1; LSET l 5 x; LMPOP 1 none LEFT;
+    XADD x 7-7 a 1; XADD x 7-* a 1; XTRIM x LIMIT 0; ZADD z inf a; ZINCRBY z -inf a; ZADD z 0x1p9999 a; KEYS [z-a];
+    HSET h a 9223372036854775807; HINCRBY h a 1; HINCRBYFLOAT h a 1e400
+"""
+"""Cases that the random commands do not reach."""
+
+
 @section(
     work="RECORD_WORK BYTES_PER_UNIT KEY_SCAN_WORK",
     calls="CALL_WORK",
@@ -167,7 +175,9 @@ def table_rows(log: Recorder) -> None:
         log.add(call("FLUSHDB"))
     log.each_way("PUBLISH", "channel", "message")
     for way in WAYS:
-        log.add(call("SET", "old", 1), way("RENAMENX", "old", "new"))
+        log.add(call("FLUSHDB"))
+        for text in RARE_COMMANDS.split(";"):
+            log.add(way(*text.split()))
     for name, row in TABLE.items():
         log.add(*[call(name, *["1"] * count) for count in range(abs(row.arity) + 2)])
 
@@ -224,8 +234,30 @@ def lua_libraries(log: Recorder) -> None:
         log.add(script(f"local r = {{}} for k, v in pairs({library}) do r[#r + 1] = k .. tostring(v) end return r"))
 
 
+RARE_PROGRAMS = r"""
+return cjson.encode({[1] = 1, [3] = 3}), pcall(cjson.encode, {[100] = 1}), pcall(cjson.encode, {[true] = 1})
+return cjson.encode({[1.5] = cjson.null, a = false}), cjson.decode([["\u00e9\ud83d\ude00\n"]])
+return cjson.encode({[10] = 1}), pcall(cjson.encode, {[11] = 1})
+return pcall(cjson.decode, [["\ud83d"]])
+return ('%c %5s %.1s %+d % i %#o %#X %05u %.3d %e %G %%'):format(65, 'a', 'bc', 1, 2, 8, 255, 3, 4, 0.1, 1/0)
+return ('%99d'):format(1), pcall(string.format, '%100d', 1)
+return ('(a(b)) aa'):match('(%b()) %f[%a](a)%2'), ('aab'):match('^a-b$'), ('ab'):gsub('()', {'x'})
+return math.ldexp(1, 5000), 0 ^ -1, 1e300 ^ 2, (-8) ^ 0.5, 2 ^ 1e9, tonumber('0x1p9999'), math.random(2, 5)
+local t = {} t[3] = 3 t[2] = 2 t[1] = 1 t[true] = 4 table.insert(t, 9, 9) t[2] = nil return #t, next(t, 3)
+local t = {} for i = 1, 99 do t['k' .. i] = i t['k' .. i - 3] = nil end return next(t)
+local t = {} for i = 1, 40 do t[i] = i end table.sort(t, function(a, b) return a % 3 < b % 3 end) return unpack(t)
+local t = setmetatable({}, {__newindex = rawset, __metatable = 1}) t.x = 1 return t.x, pcall(setmetatable, t, {})
+local t = {} function t:f() repeat while true do return self end until true end return t:f() == t
+string.x = 1
+x = 1
+"""
+"""Cases that the random programs do not reach, one on each line."""
+
+
 @section()
 def lua_programs(log: Recorder) -> None:
+    for line in RARE_PROGRAMS.strip().splitlines():
+        log.add(script(f"local r = {{(function() {line} end)()}} for i = 1, #r do r[i] = tostring(r[i]) end return r"))
     for seed in range(16):
         generator = Generator(seed, for_redis=True)
         source = generator.program() if seed % 4 else generator.pattern_program()
