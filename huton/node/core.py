@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from threading import get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
 from typing import Final, NoReturn, cast
 
@@ -26,6 +27,7 @@ from huton.node.cross_thread import CrossThreadReader, GuardedStorage
 from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
 from huton.node.event_log import EventLog
+from huton.node.job_admission import check_space_for_jobs
 from huton.node.outage_log import OutageLogger
 from huton.node.read_snapshots import ReadSnapshot, ReadSnapshots
 from huton.node.readiness import ReadinessLogger, not_ready_reason
@@ -379,6 +381,7 @@ class NodeCore:
             },
             reads_max=replica.config.requests_max,
         )
+        replica.writes.queue.admit = partial(check_space_for_jobs, replica, driver.disk.recent_free_space)
         self._snapshot_transfers = SnapshotTransfers(
             self.env, self._storage, driver, self._transport.connect, self.peers.protocol_version
         )

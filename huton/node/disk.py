@@ -292,6 +292,10 @@ class DiskDriver:
         self._free_space, self._written_at = remaining, started_at
         return remaining
 
+    def recent_free_space(self) -> FreeSpace:
+        """Return the free space as it was at most ``FREE_SPACE_CACHE_NS`` ago."""
+        return self._cached_free_space(self._env.clock.now())
+
     def _cached_free_space(self, now: int) -> FreeSpace:
         """Return the last measured free disk space, minus the bytes written since that measurement.
 

@@ -210,6 +210,8 @@ class WriteQueue:
     Attributes:
         queued: the ids of the queued writes, and of some that have finished since.
         inflight, inflight_bytes: the number of writes sent to a leader, and the bytes of their commands.
+        admit: called with each command before its first attempt, and with the bytes of the commands ahead of it. It
+            raises ``StorageFull`` to reject the write.
     """
 
     def __init__(self, config: ReplicaConfig, writes: Mapping[RequestId, PendingWrite]) -> None:
@@ -220,6 +222,7 @@ class WriteQueue:
         self._is_sorted = True
         self.inflight = 0
         self.inflight_bytes = 0
+        self.admit: Callable[[bytes, int], None] | None = None
 
     def sort_and_prune(self) -> None:
         """Sort the queue by id, and drop finished writes from its head."""
@@ -233,14 +236,14 @@ class WriteQueue:
     def pop_batch(
         self,
         capacity: int,
-        reject: Callable[[RequestId, InvalidRequest], None],
+        reject: Callable[[RequestId, RequestError], None],
         group_key: Callable[[bytes], bool] | None = None,
     ) -> list[tuple[RequestId, PendingWrite]]:
         """Dequeue the next writes that may be sent: as many as fit in one message, or one write that is larger.
 
         Args:
             capacity: the byte limit; the last write may exceed it.
-            reject: called for each write that is too large or cannot be encoded.
+            reject: called for each write that is too large, cannot be encoded or is not admitted.
             group_key: computes a key from an encoded command. The batch ends before the first command whose key
                 differs. If None, any commands can share a batch.
         """
@@ -257,7 +260,9 @@ class WriteQueue:
             if write is not None:
                 try:
                     added = len(write.encode()) + COMMAND_OVERHEAD_BYTES
-                except InvalidRequest as error:
+                    if self.admit is not None and not write.attempt_id:
+                        self.admit(write.data, self.inflight_bytes + size)
+                except (InvalidRequest, StorageFull) as error:
                     reject(id, error)
                 else:
                     if size + added > bytes_max and batch:
