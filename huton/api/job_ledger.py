@@ -21,21 +21,36 @@ from typing import Final, Protocol
 import attrs
 
 from huton.api.fencing import JobToken
+from huton.api.job_isolation import Isolation
 from huton.api.lock_lease import CLOCK_DRIFT_DIVISOR, RENEWALS_PER_TTL, TRANSIENT_ERRORS
 from huton.base.text import quote_bytes
 from huton.errors import LeaseLost, OutcomeUnknown
 from huton.kv.limits import INTEGER_MAX
-from huton.kv.queues.commands import SettleJobs, Settlement, TakeJobs
-from huton.kv.queues.fields import BATCH_JOBS_MAX
-from huton.kv.results import Delivery, SettleResult, TakeResult
+from huton.kv.queues.commands import SettleJobs, Settlement, TakeJobs, TakeJobsApart
+from huton.kv.queues.fields import BATCH_JOBS_MAX, FAIR_TRIES_SINCE, TOGETHER
+from huton.kv.queues.state import WORKER_BLOCKED
+from huton.kv.results import Delivery, SettleResult, TakeApartResult, TakeResult
 
 __all__ = ["NEVER", "Batch", "Lease", "Ledger", "Receiver"]
 
 NEVER: Final = INTEGER_MAX
 
 EXPIRED_REASON: Final = "it could not be renewed in time"
-BLOCKED_REASON: Final = "the lease expired while the worker was blocked or paused"
 REFUSED_REASON: Final = "it has expired, or the job was deleted"
+
+POSTPONE_MIN_NS: Final = 1_000_000_000
+POSTPONE_MAX_NS: Final = 60_000_000_000
+"""The bounds of a job's delay after a refusal. The delay is a quarter of the time for which refusals have lasted."""
+
+SUSPECT_POLL_NS: Final = 500_000_000
+"""How often workers repeat a take while the queue has only suspects for them that they cannot run yet."""
+
+PROBES_PER_LEASE: Final = 100
+PROBE_MIN_NS: Final = 10_000_000
+"""While a renewal is pending, the timer runs this often to measure how long the process is blocked."""
+
+BLOCKED_DIVISOR: Final = 6
+"""A process is to blame for an expiry if it was blocked for this fraction of the lease during the renewal."""
 
 _PARTICIPLES: Final = {"ack": "acknowledged", "retry": "retried", "fail": "failed", "release": "released"}
 
@@ -64,6 +79,8 @@ class Lease:
         owner: a weak reference to the caller's ``Job``. Once that object is gone, the lease is no longer renewed.
         renewed_at: the local time at which the take or the last successful renewal was sent.
         is_renewing: whether a renewal is waiting to be sent, or for its reply.
+        blocked_before: the ledger's ``blocked_ns`` at the take or the last successful renewal.
+        is_running: whether a slot of ``Queue.work`` is running the job.
     """
 
     def __init__(self, ledger: Ledger, delivery: Delivery, sent_at: int) -> None:
@@ -71,7 +88,8 @@ class Lease:
         self.delivery: Final = delivery
         self.ending: Settlement | None = None
         self.loss_reason = ""
-        self.is_done = self.in_doubt = self.is_renewing = False
+        self.is_done = self.in_doubt = self.is_renewing = self.is_running = False
+        self.blocked_before = ledger.blocked_ns
         self.error: Exception | None = None
         self.on_done: list[Callable[[Lease], object]] = []
         self.owner: Callable[[], object] | None = None
@@ -140,22 +158,32 @@ class Lease:
         """Return the job to the queue without counting a try, unless the delivery has ended."""
         self.end(Settlement(self.delivery.id, self.delivery.fence, "release"))
 
+    def postponement(self, reason: str) -> Settlement:
+        """Return the ending for a try that huton has prevented. Any thread may call this method."""
+        id, fence, ledger = self.delivery.id, self.delivery.fence, self.ledger
+        if self.delivery.tries == 1 or ledger.version < FAIR_TRIES_SINCE:
+            return Settlement(id, fence, "retry", reason)
+        delay = max(POSTPONE_MIN_NS, min((ledger.now() - ledger.refused_since) // 4, POSTPONE_MAX_NS))
+        return Settlement(id, fence, "release", "", delay)
+
     def lose(self, reason: str) -> None:
         """Stop the holder's work, unless the delivery has ended.
 
         The cluster may still consider the lease valid, because cluster time stops during an outage. The job is
-        then released, so the outage costs it no try. But if this process did not even attempt a renewal, the try
-        counts: a job that blocks the event loop would otherwise be delivered forever.
+        then released, so the outage costs it no try. But if this process was too blocked to renew in time, the try
+        counts: a job that blocks the event loop or holds the GIL would otherwise be delivered forever.
         """
         if self.ending is not None:
             return
         if self._commits:
             self._deferred_loss = reason
             return
-        id, fence, was_blocked = self.delivery.id, self.delivery.fence, not (self.is_held or self.is_renewing)
+        id, fence = self.delivery.id, self.delivery.fence
+        was_slow = self.ledger.measure_blocking() - self.blocked_before > self.delivery.lease // BLOCKED_DIVISOR
+        was_blocked = not self.is_held and (was_slow or not self.is_renewing)
         self.loss_reason = reason
         self.ending = (
-            Settlement(id, fence, "retry", BLOCKED_REASON, 0) if was_blocked else Settlement(id, fence, "release")
+            Settlement(id, fence, "retry", WORKER_BLOCKED, 0) if was_blocked else Settlement(id, fence, "release")
         )
         self.ledger.send(self, self.ending)
         on_loss, self._on_loss = self._on_loss, None
@@ -167,6 +195,8 @@ class Lease:
         if not self.is_done:
             self.is_done, self.error = True, error
             self.ledger.forget(self)
+            if self.ending is not None and self.ending.action == "ack":
+                self.ledger.refused_since = NEVER
             while self.on_done:
                 self.on_done.pop()(self)
 
@@ -206,18 +236,39 @@ class Ledger:
     Args:
         now: returns the local time in nanoseconds.
         on_change: called when ``has_work`` or ``needs_turn`` may have changed, or ``deadline`` has become earlier.
+        isolation: shared by all ledgers of the process.
 
     Attributes:
         has_turn: whether a take is likely to get a job.
         deadline: the local time at which the driver must call ``on_timer``.
+        version: the cluster's data version, which the driver sets.
+        offered: the isolation level that the take in flight offers, or None if no take for slots is in flight.
+        waiting: the isolation level of the suspect that the last take had to leave, or ``TOGETHER``.
+        is_held_back: whether idle slots may be waiting because of a suspect.
+        blocked_ns: by how much the timer has been late in total.
+        refused_since: when the first job since the last acknowledgement was postponed, or ``NEVER``.
     """
 
-    def __init__(self, name: bytes, now: Callable[[], int], on_change: Callable[[], object]) -> None:
+    def __init__(
+        self, name: bytes, now: Callable[[], int], on_change: Callable[[], object], isolation: Isolation
+    ) -> None:
         self.name: Final = name
         self.now: Final = now
         self.has_turn = False
         self.deadline = NEVER
-        self._on_change = on_change
+        self.on_change: Final = on_change
+        self.isolation: Final = isolation
+        self.version = self.blocked_ns = self._measured_at = 0
+        self.offered: int | None = None
+        self.waiting = TOGETHER
+        self.is_held_back = False
+        self.refused_since = NEVER
+        isolation.ledgers[self] = None
+        # Until ``_poll_at``, a take must offer more than ``_futile_offer``.
+        self._poll_at, self._futile_offer = 0, TOGETHER
+        # Callers of ``Queue.take`` may need several jobs at once, so only the slots of ``Queue.work`` are isolated.
+        self._slots: dict[Receiver, None] = {}
+        self._took_for_slots = False
         self._receivers: dict[Receiver, None] = {}
         self._leases: dict[Lease, None] = {}
         self._outbox: dict[Lease, Settlement] = {}
@@ -226,50 +277,73 @@ class Ledger:
     @property
     def has_receivers(self) -> bool:
         """Whether any caller waits for a job."""
-        return bool(self._receivers)
+        return bool(self._receivers or self._slots)
+
+    @property
+    def has_slots(self) -> bool:
+        """Whether any slot of ``Queue.work`` waits for a job."""
+        return bool(self._slots)
+
+    @property
+    def wants_jobs(self) -> bool:
+        """Whether any caller waits for a job, and may start one now."""
+        return bool(self._receivers) or self._offer() is not None
+
+    def _offer(self) -> int | None:
+        """Return the isolation level for a take on behalf of the slots, or None if there must be no such take."""
+        offer = self.isolation.offer(self) if self._slots else None
+        if offer is not None and self._poll_at and offer <= self._futile_offer:
+            offer = None
+        if offer is None and self._slots:
+            self.is_held_back = True
+        return offer
 
     @property
     def has_work(self) -> bool:
         """Whether ``next_batch`` would return a command."""
-        return bool(self._outbox) or (self.has_turn and bool(self._receivers))
+        return bool(self._outbox) or (self.has_turn and self.wants_jobs)
 
     @property
     def needs_turn(self) -> bool:
         """Whether the driver must wait for a ready job, and then call ``give_turn``."""
-        return bool(self._receivers) and not self.has_turn
+        return not self.has_turn and self.wants_jobs
 
     @property
     def is_idle(self) -> bool:
         """Whether there are no receivers, no leases and nothing to send."""
-        return not (self._receivers or self._leases or self._outbox)
+        return not (self.has_receivers or self._leases or self._outbox)
 
-    def add_receiver(self, receiver: Receiver) -> None:
-        """Deliver one job to *receiver*, after those for earlier receivers."""
-        self._receivers[receiver] = None
-        self._on_change()
+    def add_receiver(self, receiver: Receiver, *, is_slot: bool = False) -> None:
+        """Deliver one job to *receiver*, after those for earlier receivers. A slot must call ``Isolation.stop``."""
+        (self._slots if is_slot else self._receivers)[receiver] = None
+        self.on_change()
 
     def remove_receiver(self, receiver: Receiver) -> None:
         """Deliver nothing to *receiver*. If a take is in flight, its job goes to another receiver or is released."""
-        if receiver in self._receivers:
-            del self._receivers[receiver]
-            self._on_change()
+        if receiver in self._receivers or receiver in self._slots:
+            del (self._slots if receiver in self._slots else self._receivers)[receiver]
+            self._notify_all()
 
     def fail_receivers(self, error: Exception) -> None:
         """End the wait of every receiver with *error*."""
-        receivers, self._receivers = self._receivers, {}
+        receivers, self._receivers, self._slots = self._receivers | self._slots, {}, {}
         for receiver in receivers:
             receiver.deliver(error)
-        self._on_change()
+        self._notify_all()
+
+    def _notify_all(self) -> None:
+        self.on_change()
+        self.isolation.notify()
 
     def give_turn(self) -> None:
         """Record that a job is ready."""
         self.has_turn = True
-        self._on_change()
+        self.on_change()
 
     def send(self, lease: Lease, settlement: Settlement) -> None:
         """Add *settlement* to the next command. It replaces an unsent renewal."""
         self._outbox[lease] = settlement
-        self._on_change()
+        self.on_change()
 
     def forget(self, lease: Lease) -> None:
         """Stop the timers of *lease*. An unsent ending is still sent."""
@@ -288,6 +362,7 @@ class Ledger:
         for lease in list(self._leases):
             lease.finish(OutcomeUnknown(f"the cluster has not confirmed the end of {lease}: {reason}"))
         self._outbox.clear()
+        self.isolation.ledgers.pop(self, None)
 
     # ------------------------------------------------------------------ commands
 
@@ -297,7 +372,13 @@ class Ledger:
             return None
         leases = list(islice(self._outbox, BATCH_JOBS_MAX))
         settlements = tuple([self._outbox.pop(lease) for lease in leases])
-        count = min(len(self._receivers), BATCH_JOBS_MAX)
+        # If both kinds of receivers wait, they take turns.
+        offer = self.offered = None if self._receivers and self._took_for_slots else self._offer()
+        self._took_for_slots = offer is not None
+        self.is_held_back &= offer is None
+        count = min(len(self._receivers if offer is None else self._slots), BATCH_JOBS_MAX)
+        if offer is not None and self.version >= FAIR_TRIES_SINCE:
+            return Batch(TakeJobsApart(self.name, count, settlements, offer), leases, self.now())
         command = TakeJobs(self.name, count, settlements) if count else SettleJobs(self.name, settlements)
         return Batch(command, leases, self.now())
 
@@ -306,37 +387,57 @@ class Ledger:
         for lease, settlement, is_settled in zip(batch.leases, batch.command.settlements, result.settled, strict=True):
             if settlement.action != "renew":
                 lease.finish(None if is_settled else _refusal(lease))
+                if settlement.action == "release" and settlement.delay:
+                    self.refused_since = min(self.refused_since, batch.sent_at)
             elif not is_settled:
                 lease.lose(REFUSED_REASON)
             elif lease.is_held:  # Once ``check`` may have failed, the lease must stay lost.
-                lease.renewed_at, lease.is_renewing = batch.sent_at, False
+                lease.renewed_at, lease.is_renewing, lease.blocked_before = (
+                    batch.sent_at,
+                    False,
+                    self.measure_blocking(),
+                )
                 self.deadline = min(self.deadline, lease.renew_at)
         if isinstance(result, TakeResult):
             self.has_turn = result.ready > 0
-            self._deliver([Lease(self, delivery, batch.sent_at) for delivery in result.jobs])
-        self._on_change()
+            self.waiting = self.waiting if self.has_turn else TOGETHER
+            levels = result.levels if isinstance(result, TakeApartResult) else (TOGETHER,) * len(result.jobs)
+            self.measure_blocking()
+            self._deliver([Lease(self, delivery, batch.sent_at) for delivery in result.jobs], levels)
+        if isinstance(result, TakeApartResult) and isinstance(batch.command, TakeJobsApart):
+            self.waiting, self._poll_at = result.waiting, 0
+            if result.waiting and not result.jobs:
+                self._poll_at, self._futile_offer = self.now() + SUSPECT_POLL_NS, batch.command.offer
+                self.deadline = min(self.deadline, self._poll_at)
+        self.offered = None
+        self._notify_all()
 
-    def _deliver(self, leases: list[Lease]) -> None:
-        """Give each of the new *leases* to a receiver, or release it."""
+    def _deliver(self, leases: list[Lease], levels: tuple[int, ...]) -> None:
+        """Give each of the new *leases*, which have the isolation *levels*, to a receiver, or release it."""
+        receivers = self._slots if self._took_for_slots else self._receivers
         now, was_late, self._was_late = self.now(), self._was_late, False
-        for lease in leases:
+        for lease, level in zip(leases, levels, strict=True):
             # A lease that leaves no time for a renewal is released and taken again, but not twice in a row: that would
             # never end if the lease is shorter than a round trip.
             is_late = not was_late and lease.expires_at - now < lease.delivery.lease // RENEWALS_PER_TTL
             self._was_late |= is_late
             self._leases[lease] = None
             self.deadline = min(self.deadline, lease.renew_at)
-            if is_late or not self._receivers:
+            if is_late or not receivers:
                 lease.is_renewing = True  # The delay is not the job's fault, so an expired lease must cost no try.
                 lease.release()
             else:
-                receiver = next(iter(self._receivers))
-                del self._receivers[receiver]
+                receiver = next(iter(receivers))
+                del receivers[receiver]
+                if self._took_for_slots:
+                    self.isolation.start(lease, level, now)
                 receiver.deliver(lease)
 
     def on_error(self, batch: Batch, error: Exception) -> None:
         """Process the failure of *batch*. After a transient error, the next command repeats it."""
         is_transient = isinstance(error, TRANSIENT_ERRORS)
+        self.offered = None
+        self.isolation.notify()
         for lease, settlement in zip(batch.leases, batch.command.settlements, strict=True):
             if settlement.action == "renew":
                 if not is_transient:
@@ -353,9 +454,22 @@ class Ledger:
 
     # ------------------------------------------------------------------ time
 
+    def measure_blocking(self) -> int:
+        """Add the time by which the timer is overdue to ``blocked_ns``, and return the sum.
+
+        A cluster that does not reply leaves the timer punctual. A job that blocks this process does not.
+        """
+        now = self.now()
+        self.blocked_ns += max(0, now - max(self.deadline, self._measured_at))
+        self._measured_at = now
+        return self.blocked_ns
+
     def on_timer(self) -> None:
         """Renew the leases that are due, end those that have expired, and set ``deadline``."""
-        now, deadline = self.now(), NEVER
+        self.measure_blocking()
+        now = self.now()
+        self._poll_at = self._poll_at if now < self._poll_at else 0
+        deadline = self._poll_at or NEVER
         for lease in list(self._leases):
             if now >= lease.expires_at:
                 self._expire(lease)
@@ -371,7 +485,11 @@ class Ledger:
                     self.forget(lease)
                     continue
             deadline = min(deadline, lease.expires_at)
+            if lease.is_renewing and lease.ending is None:
+                deadline = min(deadline, now + max(lease.delivery.lease // PROBES_PER_LEASE, PROBE_MIN_NS))
         self.deadline = deadline
+        if self.is_held_back:
+            self.on_change()
 
     def _expire(self, lease: Lease) -> None:
         lease.lose(EXPIRED_REASON)

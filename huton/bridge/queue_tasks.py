@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
+from traceback import walk_tb
 from typing import Any
 
+from huton.api.queues.child_signals import current_lease
 from huton.api.queues.job import Job, ending_after
 from huton.api.queues.worker import Slot, Worker
 from huton.bridge import asyncio as tasks
 from huton.bridge.call_queue import CallQueue
-from huton.bridge.queues import BridgedBlock, Handler, failure_from
+from huton.bridge.queues import BridgedBlock, Handler
 from huton.bridge.trio_thread import Loop
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
@@ -82,13 +85,15 @@ async def work_in_tasks(loop: Loop, worker: Worker, function: Handler) -> None:
     """Run the slots of *worker* in asyncio tasks until it has stopped."""
     worker.refuse_stop_event_of("trio")
     slots: list[asyncio.Task[None]] = []
-    stopper = None
+    helpers: list[asyncio.Task[None]] = []
     try:
         await tasks.call(loop, worker.start)
         wakeups = CallQueue(asyncio.get_running_loop().call_soon_threadsafe)
-        slots += [asyncio.create_task(_run_task(loop, worker, function, wakeups)) for _ in range(worker.concurrency)]
+        helpers.append(asyncio.create_task(_wait_for(_ExitWatch(loop, worker))))
+        run = partial(_run_task, loop, worker, function, wakeups, tasks.current_task())
+        slots += [asyncio.create_task(run()) for _ in range(worker.concurrency)]
         if worker.stop_event is not None:
-            stopper = asyncio.create_task(_stop_task(loop, worker))
+            helpers.append(asyncio.create_task(_stop_task(loop, worker)))
         await _wait_in_task(loop, worker)
     except BaseException:
         loop.call_soon(worker.abort)  # This cancels the running functions.
@@ -96,8 +101,8 @@ async def work_in_tasks(loop: Loop, worker: Worker, function: Handler) -> None:
             await _wait_in_task(loop, worker)
         raise
     finally:
-        if stopper is not None:
-            stopper.cancel()
+        for helper in helpers:
+            helper.cancel()
         if slots:
             await asyncio.wait(slots)
     if worker.error is not None:
@@ -118,7 +123,9 @@ async def _stop_task(loop: Loop, worker: Worker) -> None:
     loop.call_soon(worker.stop)
 
 
-async def _run_task(loop: Loop, worker: Worker, function: Handler, wakeups: CallQueue) -> None:
+async def _run_task(
+    loop: Loop, worker: Worker, function: Handler, wakeups: CallQueue, caller: asyncio.Task[Any]
+) -> None:
     task, woken = tasks.current_task(), asyncio.Event()
 
     def wake() -> None:
@@ -137,31 +144,56 @@ async def _run_task(loop: Loop, worker: Worker, function: Handler, wakeups: Call
             if (job := slot.job) is None:
                 return
             canceller = _TaskCanceller(task)
-            if slot.start(job, canceller.on_loss):
-                await _call_in_task(worker, slot, job, function, canceller)
+            if not slot.start(job, canceller.on_loss):
+                continue
+            try:
+                await _call_in_task(worker, slot, job, function)
+            except BaseException as error:
+                if canceller.close() and isinstance(error, asyncio.CancelledError):
+                    continue
+                # Unless the caller is cancelled too, as at a shutdown, the job has cancelled its own task.
+                while task.cancelling() and not caller.cancelling():
+                    task.uncancel()
+                if not slot.survives(job, error):
+                    raise
+            finally:
+                canceller.close()
     except BaseException as error:
         loop.call_soon(slot.end_job)
         loop.call_soon(partial(worker.abort, error))
-        if isinstance(error, asyncio.CancelledError | GeneratorExit):
+        if isinstance(error, asyncio.CancelledError | GeneratorExit) or worker.consumer.guard.is_forked:
             raise
 
 
-async def _call_in_task(
-    worker: Worker, slot: Slot, job: Job[Any], function: Handler, canceller: _TaskCanceller
-) -> None:
-    try:
-        result = function(job)
-        if isinstance(result, Awaitable):
-            result = await result
-        if worker.check_result(result):
-            slot.finish(job, None)
-    except Exception as error:
-        slot.finish(job, error)
-    except asyncio.CancelledError as error:
-        if not canceller.close():
-            if tasks.current_task().cancelling():
-                raise
-            # This task was not cancelled: the function awaited another task that was.
-            slot.finish(job, failure_from(error))
-    finally:
-        canceller.close()
+async def _call_in_task(worker: Worker, slot: Slot, job: Job[Any], function: Handler) -> None:
+    result = function(job)
+    if isinstance(result, Awaitable):
+        result = await result
+    if worker.check_result(result):
+        slot.finish(job, None)
+
+
+class _ExitWatch(asyncio.Future[None]):
+    """Fails the try of a job whose subtask has called ``sys.exit``. A task waits for this future, which never ends.
+
+    asyncio does not pass such an exit to the job. It stops the event loop, and ``asyncio.run`` then cancels all tasks
+    while it handles the exception. That alone would release the job, and the next worker would meet it again.
+    """
+
+    def __init__(self, loop: Loop, worker: Worker) -> None:
+        super().__init__()
+        self._node_loop, self._ledger = loop, worker.consumer.ledger
+
+    def cancel(self, msg: object = None) -> bool:
+        if isinstance(error := sys.exception(), SystemExit):
+            for frame, _ in walk_tb(error.__traceback__):
+                # The handle that ran the subtask has its context. Python 3.11 has no public accessor.
+                if isinstance(handle := frame.f_locals.get("self"), asyncio.Handle):
+                    lease = getattr(handle, "_context", {}).get(current_lease)
+                    if lease is not None and lease.ledger is self._ledger:
+                        self._node_loop.call_soon(partial(lease.end, ending_after(lease, error)))
+        return super().cancel(msg)
+
+
+async def _wait_for(future: asyncio.Future[None]) -> None:
+    await future

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from huton.api.queues.failures import failures_in, is_survivable
 from huton.api.queues.job import Job, ending_after
 from huton.api.queues.worker import Slot, Worker
 from huton.bridge import threads
@@ -104,13 +105,14 @@ def _call_in_thread(loop: Loop, worker: Worker, slot: Slot, job: Job[Any], funct
     try:
         if worker.check_result(function(job)):
             slot.finish(job, None)
-    except Exception as error:
-        slot.finish(job, error)
-    except SystemExit as exit:
-        # No signal handler runs in this thread, so the job itself has called ``sys.exit``.
-        slot.finish(job, failure_from(exit))
     except BaseException as error:
-        loop.call_soon(partial(worker.abort, error))
+        if job._guard.is_forked:
+            raise
+        # Nothing can interrupt this thread, so even a ``KeyboardInterrupt`` is the job's own failure.
+        slot.finish(job, error if failures_in(error) else failure_from(error))
+        if not is_survivable(error):
+            loop.call_soon(slot.end_job)
+            loop.call_soon(partial(worker.abort, error))
 
 
 def _ignore_loss() -> None:

@@ -46,7 +46,7 @@ IO_MODULES: Final = (
     *("api/blocking.py", "api/coded_bucket.py", "api/lock_tasks.py", "eventloop/wakeup.py", "node/error_log.py"),
     *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
     # The simulator uses ``Job`` and ``ending_after``, but not the block and the waits that need trio.
-    "api/queues/job.py",
+    *("api/queues/job.py", "api/queues/failures.py", "api/queues/child_signals.py"),
     # This module uses ``datetime.timedelta``, which is not a clock.
     "api/arguments.py",
 )
@@ -60,7 +60,7 @@ SIMULATED: Final = sorted(
         *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),
         *("api/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
         *("api/job_ledger.py", "api/queues/queue.py", "api/queues/status.py", "api/queues/waiter.py"),
-        "api/queues/transaction_queue.py",
+        *("api/queues/transaction_queue.py", "api/job_isolation.py"),
         *(
             "statemachine/context.py",
             "statemachine/protocols.py",

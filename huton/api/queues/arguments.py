@@ -139,8 +139,6 @@ def check_reason(reason: object) -> str:
 
 def describe_failure(error: BaseException) -> str:
     """Return the reason to store for a try that raised *error*."""
-    if isinstance(error, BaseExceptionGroup):
-        return check_reason("; ".join(map(describe_failure, error.exceptions)))
     with suppress(Exception):  # ``__str__`` is the application's code.
         if text := str(error):
             return check_reason(f"{type(error).__name__}: {text}")

@@ -18,6 +18,7 @@ import trio
 from huton.api.backend import require_version
 from huton.api.blocking import GRACE_S
 from huton.api.interface import NodeBackend
+from huton.api.job_isolation import Isolation
 from huton.api.job_ledger import Batch, Lease, Ledger
 from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.api.lock_tasks import NODE_CLOSED_REASON
@@ -28,7 +29,7 @@ from huton.eventloop.wakeup import Wakeup
 from huton.kv.commands import decode_result, encode_command
 from huton.kv.queries import ReadyAtQuery
 from huton.kv.queues.commands import TakeJobs
-from huton.kv.queues.fields import QUEUES_SINCE
+from huton.kv.queues.fields import FAIR_TRIES_SINCE, QUEUES_SINCE
 from huton.kv.results import SettleResult, TakeResult
 from huton.node.error_log import ErrorLog
 from huton.replica.write_types import RetriedCommand
@@ -51,7 +52,9 @@ class Consumer:
     """
 
     def __init__(self, backend: NodeBackend, name: bytes) -> None:
-        self.ledger: Final = Ledger(name, backend.clock.now, self._on_change)
+        sibling = next(iter(backend.held_locks.consumers.values()), None)
+        isolation: Isolation = sibling.ledger.isolation if isinstance(sibling, Consumer) else Isolation()
+        self.ledger: Final[Ledger] = Ledger(name, backend.clock.now, self._on_change, isolation)
         self.guard: Final = backend.guard
         self.users = 0
         self._backend = backend
@@ -61,7 +64,7 @@ class Consumer:
         self._wait_scope: trio.CancelScope | None = None
         self._timer_scope, self._timer_at = trio.CancelScope(), 0
         self._is_sending = self._is_waiter_idle = self._got_jobs = False
-        self._reply_count = 0
+        self._reply_count = self._version_check_at = 0
         self._replied = trio.lowlevel.ParkingLot()
         self._allow_close: Callable[[], None] | None = None
 
@@ -158,7 +161,7 @@ class Consumer:
                 self._replied.unpark_all()
                 if self._allow_close is not None:
                     self._scope.cancel()
-        if self._wait_scope is not None and not ledger.has_receivers:
+        if self._wait_scope is not None and not ledger.wants_jobs:
             self._wait_scope.cancel()
         elif self._is_waiter_idle and ledger.needs_turn:
             self._needs_turn.set()
@@ -199,6 +202,7 @@ class Consumer:
     async def _send_commands(self) -> None:
         while True:
             await self._has_work.wait()
+            self.ledger.version = self._backend.data_version
             while (batch := self.ledger.next_batch()) is not None:
                 self._is_sending = True
                 try:
@@ -212,6 +216,10 @@ class Consumer:
         try:
             if backend.data_version < QUEUES_SINCE:
                 await require_version(backend, QUEUES_SINCE)
+            elif backend.data_version < FAIR_TRIES_SINCE and batch.sent_at >= self._version_check_at:
+                self._version_check_at = batch.sent_at + IDLE_CHECK_NS
+                await backend.wait_for_cluster()  # A remote client learns of an upgrade only by asking.
+            ledger.version = backend.data_version
             # An unknown outcome could hide leased jobs, so a node in this process retries until it knows the outcome.
             result = decode_result(await backend.submit(RetriedCommand(partial(encode_command, batch.command))))
             if not isinstance(result, TakeResult | SettleResult):

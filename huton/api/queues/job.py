@@ -16,7 +16,9 @@ from huton.api.interrupt_cleanup import current_guard, guard_exit
 from huton.api.job_ledger import Lease
 from huton.api.lock_tasks import RELEASE_TIMEOUT_S
 from huton.api.queues.arguments import check_reason, decode_name, delay_ns, describe_failure
-from huton.errors import InvalidRequest
+from huton.api.queues.child_signals import current_lease
+from huton.api.queues.failures import REFUSALS, failures_in, is_caused_by
+from huton.errors import InvalidRequest, OutcomeUnknown
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.limits import describe_value
 from huton.kv.queues.commands import Settlement
@@ -37,8 +39,9 @@ class Job(Generic[V]):
     """A job that this worker has taken from a queue. Its lease is renewed in the background until the job is finished.
 
     Process it in an ``async with`` block. A normal end acknowledges the job. An exception counts as a failed try, and
-    is raised. Cancellation, ``KeyboardInterrupt`` and ``SystemExit`` release the job. The end of the block does nothing
-    if the job is already finished, by one of its methods or by a transaction.
+    is raised. Cancellation, ``KeyboardInterrupt`` and an exit from a signal handler release the job. After a refusal by
+    huton, such as ``StorageFull``, the job runs again later without using a try, unless ``tries`` is 1. The end of the
+    block does nothing if the job is already finished, by one of its methods or by a transaction.
 
     If the lease is lost, the block is cancelled and raises ``LeaseLost``. To be safe against pauses of the process too,
     pass ``holding=job.token`` to writes, or ``finishing=job`` to a transaction.
@@ -198,11 +201,21 @@ def ending_after(lease: Lease, error: BaseException | None) -> Settlement:
     id, fence = lease.delivery.id, lease.delivery.fence
     if error is None:
         # A retry has no effect if the transaction was committed. An acknowledgement would lose the job if it was not.
-        return Settlement(id, fence, "retry", IN_DOUBT_REASON) if lease.is_unclear else Settlement(id, fence)
-    failure = error.subgroup(Exception) if isinstance(error, BaseExceptionGroup) else error
-    if isinstance(failure, Exception):
-        return Settlement(id, fence, "retry", describe_failure(failure))
-    return Settlement(id, fence, "release")
+        return _after_unknown_outcome(lease, IN_DOUBT_REASON) if lease.is_unclear else Settlement(id, fence)
+    if not (failures := failures_in(error)):
+        return Settlement(id, fence, "release")
+    reason = check_reason("; ".join(map(describe_failure, failures)))
+    if all(is_caused_by(each, REFUSALS) for each in failures):
+        return lease.postponement(reason)
+    if all(is_caused_by(each, (*REFUSALS, OutcomeUnknown)) for each in failures):
+        return _after_unknown_outcome(lease, reason)
+    return Settlement(id, fence, "retry", reason)
+
+
+def _after_unknown_outcome(lease: Lease, reason: str) -> Settlement:
+    """Count the try, because it may have had an effect, but do not make the job dead."""
+    job = lease.delivery
+    return Settlement(job.id, job.fence, "retry", reason) if job.attempt < job.tries else lease.postponement(reason)
 
 
 def unwrap_job(finishing: object) -> Job[Any]:
@@ -219,6 +232,7 @@ class JobBlock:
     def __init__(self, job: Job[Any]) -> None:
         self.job: Final = job
         self.lease: Final = job._lease
+        self._outer_lease = current_lease.get()
 
     @property
     def must_end(self) -> bool:
@@ -237,11 +251,14 @@ class JobBlock:
         if self.job._blocks[0] is not self:
             self.job._blocks.remove(self)
             raise InvalidRequest(f"{self.lease} is already in a with block")
+        current_lease.set(self.lease)
 
     def unregister(self) -> None:
         """Record that the caller has left this block. Idempotent."""
         if self in self.job._blocks:
             self.lease.watch(None)
+            if current_lease.get() is self.lease:
+                current_lease.set(self._outer_lease)
             self.job._blocks.remove(self)
 
     def resolve_exit(self, error: BaseException | None, *, cancelled: bool = False) -> bool:

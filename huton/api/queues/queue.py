@@ -7,10 +7,13 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from huton.api.arguments import Seconds, check_flag, check_timeout
-from huton.api.backend import submit
+from huton.api.backend import submit, submit_transaction
 from huton.api.blocking import on_discard
+from huton.api.fencing import fencing_condition
 from huton.api.interface import Backend, NodeBackend
+from huton.api.job_ledger import Lease
 from huton.api.queues.arguments import QueueOptions, check_job_id, decode_name
+from huton.api.queues.child_signals import current_lease
 from huton.api.queues.consumer import Consumer
 from huton.api.queues.job import Job
 from huton.api.queues.periodic import PeriodicJob
@@ -18,6 +21,8 @@ from huton.api.queues.slots import TimeZone, parse_slots
 from huton.api.queues.status import JobStatus, job_status
 from huton.api.queues.worker import StopEvent, Worker, work_on_trio
 from huton.base.text import quote_bytes
+from huton.errors import StorageFull
+from huton.kv.commands import TransactionCommand
 from huton.kv.limits import INTEGER_MAX, check_integer
 from huton.kv.queries import DeadJobsQuery, JobQuery, QueueCountsQuery, QueuesQuery
 from huton.kv.queues.commands import DeleteDeadJobs, DeleteJobs, PurgeQueue, PutJobs, ReviveDeadJobs, ReviveJobs
@@ -29,6 +34,9 @@ __all__ = ["JobIterator", "Queue", "list_queues"]
 
 V = TypeVar("V")
 T = TypeVar("T")
+
+_Put = tuple[PutJobs, Lease | None]
+"""A put, and the lease of the job that makes it, if any."""
 
 
 class Queue(Generic[V]):
@@ -112,6 +120,9 @@ class Queue(Generic[V]):
         If the function raises an exception, the worker logs it to the logger ``huton.queues``, and the try counts as
         failed. The worker also continues after a lost lease, a leader change or a loss of quorum.
 
+        Of the jobs that were running when a worker died, this process runs one at a time. If another crash could make
+        such a job dead, it runs no other job meanwhile.
+
         Cancelling the call cancels the running functions, and releases their jobs.
 
         Args:
@@ -160,7 +171,7 @@ class Queue(Generic[V]):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        put = self._put_command(value, delay=0, priority=priority, key=key)
+        put, _ = self._put_command(value, delay=0, priority=priority, key=key)
         return PeriodicJob(self._backend, name, put, parse_slots(every, cron, timezone), catch_up)
 
     async def counts(self) -> QueueCounts:
@@ -214,25 +225,41 @@ class Queue(Generic[V]):
 
     # ------------------------------------------------------------------ in the caller's thread
 
-    def _put_command(self, value: V, *, delay: Seconds, priority: int, key: str | bytes | None) -> PutJobs:
-        return self._options.put_command(value, delay, priority, key, self._backend.value_bytes_max)
+    def _put_command(self, value: V, *, delay: Seconds, priority: int, key: str | bytes | None) -> _Put:
+        return self._options.put_command(
+            value, delay, priority, key, self._backend.value_bytes_max
+        ), current_lease.get()
 
-    def _put_many_command(self, values: Iterable[V], *, delay: Seconds, priority: int) -> PutJobs:
-        return self._options.put_many_command(values, delay, priority, self._backend.value_bytes_max)
+    def _put_many_command(self, values: Iterable[V], *, delay: Seconds, priority: int) -> _Put:
+        return self._options.put_many_command(
+            values, delay, priority, self._backend.value_bytes_max
+        ), current_lease.get()
 
     def _new_worker(self, function: object, **arguments: Any) -> Worker:  # Any: the arguments of ``Worker``
         return Worker(self._backend, self._options, function, **arguments)
 
     # ------------------------------------------------------------------ in the node's event loop
 
-    async def _put(self, command: PutJobs) -> int:
-        return (await submit(self._backend, command, PutResult)).id
+    async def _put(self, put: _Put) -> int:
+        command, lease = put
+        try:
+            return (await submit(self._backend, command, PutResult)).id
+        except StorageFull:
+            if lease is None or not lease.is_held:
+                raise
+            # A running job may use the space that is kept for finishing the backlog.
+            fenced = TransactionCommand((fencing_condition(lease.token),), (command,))
+            for result in (await submit_transaction(self._backend, fenced)).results:
+                if isinstance(result, PutResult):
+                    return result.id
+            raise
 
-    async def _put_many(self, command: PutJobs) -> list[int]:
+    async def _put_many(self, put: _Put) -> list[int]:
+        command, _ = put
         if not command.values:
             await self._backend.checkpoint()
             return []
-        first = await self._put(command)
+        first = await self._put(put)
         return list(range(first, first + len(command.values)))
 
     async def _change_dead_jobs(self, kind: type[ReviveDeadJobs | DeleteDeadJobs]) -> int:

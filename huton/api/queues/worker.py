@@ -27,7 +27,9 @@ from huton.api.job_ledger import Lease
 from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.api.lock_tasks import RELEASE_TIMEOUT_S
 from huton.api.queues.arguments import QueueOptions, delay_ns
+from huton.api.queues.child_signals import current_lease, running_workers
 from huton.api.queues.consumer import Consumer, log
+from huton.api.queues.failures import is_survivable
 from huton.api.queues.job import Job, ending_after
 from huton.errors import HutonError, InvalidRequest, LeaseLost
 from huton.eventloop.thread_guard import Closed
@@ -148,6 +150,7 @@ class Worker:
         return False
 
     async def _supervise(self) -> None:
+        running_workers[self] = None
         try:
             with self._stop_scope:
                 if self._is_burst:
@@ -169,6 +172,7 @@ class Worker:
             self.abort(None if self.is_stopping else Closed("this node is closed"))
             raise
         finally:
+            running_workers.pop(self, None)
             self.consumer.users -= 1
             self._done.set()
 
@@ -181,6 +185,8 @@ class Worker:
             try:
                 if await self.consumer.is_empty() and count == self._delivery_count:
                     return
+                if self.consumer.ledger.is_held_back:
+                    await trio.sleep(RETRY_NS / 1e9)
             except TRANSIENT_ERRORS:
                 await trio.sleep(RETRY_NS / 1e9)
 
@@ -195,7 +201,7 @@ class Worker:
             slot.wake()
         else:
             self._idle[slot] = None
-            self.consumer.ledger.add_receiver(slot)
+            self.consumer.ledger.add_receiver(slot, is_slot=True)
             self._on_change()
 
     def _on_change(self) -> None:
@@ -255,6 +261,7 @@ class Slot:
             job._lease.release()
         else:
             job._lease.end(ending)
+        job._lease.ledger.isolation.stop(job._lease)
         del self._worker._busy[self]
         self._worker._on_change()
 
@@ -270,19 +277,32 @@ class Slot:
         if not job._lease.is_held or (stop is not None and stop.is_set()):
             return False
         self.cancel = cancel
+        current_lease.set(job._lease)
         job._lease.watch(cancel)
         return True
 
-    def finish(self, job: Job[Any], error: Exception | None) -> None:
+    def finish(self, job: Job[Any], error: BaseException | None) -> None:
         """Record that the function has returned, or raised *error*."""
         lease = job._lease
         lease.watch(None)
+        current_lease.set(None)
         if lease.ending is None:
             self._ending = ending_after(lease, error)
             if isinstance(error, LeaseLost) and not lease.is_held:
                 return  # After a pause, the function can notice the expiry first. ``Worker`` logs the loss.
-        if error is not None and not lease.loss_reason:
+            if self._ending.action == "release":
+                if self._ending.delay:
+                    log.warning("%s will run again in %.0f s, after %r", lease, self._ending.delay / 1e9, error)
+                return
+        if error is not None and not lease.loss_reason and is_survivable(error):
             log.error("%s failed in attempt %d of %d", lease, job.attempt, job.tries, exc_info=error)
+
+    def survives(self, job: Job[Any], error: BaseException) -> bool:
+        """Record that the function has raised *error*, and return whether the worker continues."""
+        if job._guard.is_forked:
+            return False  # The error must end the job's child process.
+        self.finish(job, error)
+        return is_survivable(error)
 
 
 def _check_function(function: object, *, is_async: bool) -> None:
@@ -361,7 +381,8 @@ async def _run_slot(worker: Worker, function: Callable[[Job[Any]], object]) -> N
                         result = await result
                     if worker.check_result(result):
                         slot.finish(job, None)
-            except Exception as error:
-                slot.finish(job, error)
+            except BaseException as error:
+                if not slot.survives(job, error):
+                    raise
     finally:
         slot.end_job()

@@ -38,6 +38,7 @@ from huton.sim.checks.durability import (
 from huton.sim.checks.expiry import ExpiredKeysSwept, ExpiryConsistency, SweptUnderLoad
 from huton.sim.checks.follower_commit import FollowerCommitCheck
 from huton.sim.checks.job_leases import JobLeaseCheck
+from huton.sim.checks.job_tries import JobTriesCheck
 from huton.sim.checks.jobs import JobsCheck
 from huton.sim.checks.legacy_prevote import LegacyPreVote
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
@@ -163,6 +164,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     PopConservation,
     JobsCheck,
     JobLeaseCheck,
+    JobTriesCheck,
     BackupScheduleCheck,
     SessionConsistency,
     SnapshotEqualsReplay,

@@ -9,16 +9,18 @@ from typing import Any, Final, cast
 
 from huton.api.bucket import Bucket
 from huton.api.interface import NodeBackend
+from huton.api.job_isolation import Isolation
 from huton.api.job_ledger import Lease
 from huton.api.queues.arguments import QueueOptions
 from huton.api.queues.job import ending_after
 from huton.api.queues.queue import Queue, list_queues
 from huton.api.transactions import Transaction
-from huton.errors import Conflict, OutcomeUnknown, RequestError
+from huton.errors import Conflict, NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageFull
 from huton.kv.commands import TransactionCommand, decode_command, decode_result
 from huton.kv.conditions import LeaseHeld
 from huton.kv.queues import commands
 from huton.kv.queues.commands import JobSettings, PutJobs
+from huton.kv.queues.fields import FAIR_TRIES_SINCE
 from huton.kv.queues.reads import ready_at
 from huton.sim.checks.job_leases import JobLeaseCheck
 from huton.sim.checks.jobs import EFFECTS_BUCKET
@@ -31,6 +33,9 @@ from huton.sim.violation import Violation
 __all__ = ["ApiUser"]
 
 DEAD_PAGE: Final = 3
+
+POISON_EVERY: Final = 7
+"""A job whose id is a multiple of this number kills each worker that runs it in a slot."""
 
 
 class ApiUser(QueueUser):
@@ -51,6 +56,8 @@ class ApiUser(QueueUser):
         super().__init__(process, label, draw)
         self._leases = leases
         self._spawn = spawn
+        self._tries = process.tries if process.data_version >= FAIR_TRIES_SINCE else None
+        self._running: dict[Lease, None] = {}
         ready = [name for name in QUEUE_NAMES if ready_at(process.state(), name) == 0]
         self._name, self._job_settings = self._pick(*QUEUE_NAMES, *ready, *ready, *ready), self._settings()
         self._options = QueueOptions.parse(self._name.decode(), "text", None, **_arguments(self._job_settings))
@@ -111,28 +118,55 @@ class ApiUser(QueueUser):
     # ------------------------------------------------------------------ workers
 
     async def consume(self) -> None:
-        """Run a few workers that share one consumer, like the slots of ``Queue.work``."""
-        consumer = SimConsumer(self._process, self._name, self._pick(1, 2, 3))
-        for _ in range(consumer.users):
-            self._spawn(self._work(consumer))
-        await consumer.run()
+        """Run a few workers on one or two queues, like the slots of ``Queue.work`` or like callers of ``take``."""
+        isolation, is_slot = Isolation(), self._draw(4) > 0
+        names = dict.fromkeys([self._name, self._pick(*QUEUE_NAMES)])
+        consumers = [SimConsumer(self._process, name, self._pick(1, 2, 3), isolation) for name in names]
+        for consumer in consumers:
+            for _ in range(consumer.users):
+                self._spawn(self._work(consumer, is_slot=is_slot))
+        for consumer in consumers[1:]:
+            self._spawn(consumer.run())
+        await consumers[0].run()
 
-    async def _work(self, consumer: SimConsumer) -> None:
+    async def _work(self, consumer: SimConsumer, *, is_slot: bool) -> None:
         try:
             for _ in range(self._pick(2, 3, 4)):
-                lease = await consumer.take(self._process.sleeper.now() + self._pick(30 * MS, 100 * MS, 200 * MS))
-                if lease is None:
+                deadline = self._process.sleeper.now() + self._pick(30 * MS, 100 * MS, 200 * MS)
+                lease = await consumer.take(deadline, is_slot=is_slot)
+                if lease is None or self._process.is_killed:
                     break
-                await self._run_block(SimJob(lease, self._options.coder, consumer), lease)
+                run = self._run_in_slot if is_slot else self._run_block
+                await run(SimJob(lease, self._options.coder, consumer), lease)
         except RequestError:
             pass  # The cluster has no queues yet. The consumer itself repeats the commands that fail for other reasons.
         finally:
             consumer.users -= 1
             consumer.notify()
 
+    async def _run_in_slot(self, job: SimJob, lease: Lease) -> None:
+        self._running[lease] = None
+        if self._tries is not None:
+            self._tries.check_neighbors(self._running)
+        if job.id % POISON_EVERY:
+            await self._run_block(job, lease)
+        else:
+            await self._pause(1 * MS, 20 * MS)
+            self._crash(lease)
+        del self._running[lease]
+        lease.ledger.isolation.stop(lease)
+
+    def _crash(self, culprit: Lease) -> None:
+        if self._tries is not None and not self._process.is_killed:
+            for lease in self._running:
+                self._tries.blame(lease, "its own crash" if lease is culprit else "another job's crash")
+        self._process.kill()
+        for ledger in culprit.ledger.isolation.ledgers:
+            ledger.on_change()
+
     async def _run_block(self, job: SimJob, lease: Lease) -> None:
         """Work on *job*, and then end its delivery as ``async with job`` does."""
-        self._expect("take", (job.queue, job.value.encode()), (self._name.decode(), job.data))
+        self._expect("take", (job.queue, job.value.encode()), (lease.ledger.name.decode(), job.data))
         error: BaseException | None = None
         in_transaction = self._draw(2) == 0
         if self._leases is not None:
@@ -151,9 +185,14 @@ class ApiUser(QueueUser):
                 endings += [partial(job.retry, 0.05, reason="busy"), partial(job.fail, "bad input")]
                 await self._pick(*endings)()
             else:
-                error = self._pick(None, None, None, ValueError("bad input"), SystemExit())
+                error = self._pick(None, None, None, ValueError("bad input"), SystemExit(), KeyboardInterrupt())
         except RequestError as raised:
             error = raised
+        if self._tries is not None and not self._process.is_killed:
+            if isinstance(error, StorageFull | NoLeader | Overloaded):
+                self._tries.blame(lease, "a refusal")
+            elif type(error) in (ValueError, SystemExit):
+                self._tries.blame(lease, "its own error")
         lease.end(ending_after(lease, error))
 
     async def _write_fenced(self, job: SimJob) -> None:
@@ -161,7 +200,7 @@ class ApiUser(QueueUser):
         await bucket.set(b"job", value, holding=job.token)
         sent = [command for command in self._process.sent if value in command][-1]
         conditions = getattr(decode_command(sent), "conditions", ())
-        self._expect("a fenced write", conditions, (LeaseHeld(self._name, job.id, job.token.fence),))
+        self._expect("a fenced write", conditions, (LeaseHeld(job.token.name, job.id, job.token.fence),))
 
     async def _finish_in_transaction(self, job: SimJob) -> None:
         async with Transaction(self._backend, finishing=job) as transaction:

@@ -11,6 +11,7 @@ from huton.kv.queries import Query
 from huton.replica import CommandSource
 from huton.replica.watchers import Watcher
 from huton.sim.app.backend import EncodingBackend
+from huton.sim.checks.job_tries import JobTriesCheck
 from huton.sim.checks.jobs import JobsCheck
 from huton.sim.options import SECOND
 from huton.sim.workloads.process import ProcessBackend, ProcessSleeper
@@ -42,7 +43,7 @@ class JobProcess(ProcessBackend):
     """The access to one process of *member*.
 
     Attributes:
-        check: the check of the run, unless it is disabled.
+        check, tries: the checks of the run, unless they are disabled.
         sleeper: the process's clock and timer.
         sent: the commands that were submitted.
         reply: the latest reply.
@@ -54,6 +55,12 @@ class JobProcess(ProcessBackend):
         self.sleeper: Final = ProcessSleeper(world, member)
         self.sent: Final[list[bytes]] = []
         self.reply = b""
+        self.is_killed = False
+        self.tries: Final = world.checks.find(JobTriesCheck)
+
+    def kill(self) -> None:
+        """End the client's process. Its member keeps running, as a shared node does."""
+        self.is_killed, self._replica = True, None
 
     def sleep(self, duration_ns: int) -> CallbackFuture[None]:
         """Wait for *duration_ns* on the process's clock."""

@@ -138,6 +138,8 @@ class CommandUser(QueueUser):
         settlements: list[Settlement] = []
         for _ in range(self._pick(1, 2, 3)):
             take = TakeJobs(name, self._pick(1, 1, 2, 5), tuple(settlements))
+            if self._process.data_version >= commands.TakeJobsApart.since and self._draw(2):
+                take = commands.TakeJobsApart(name, take.count, take.settlements, self._draw(3))
             jobs = (await submit(self._process, take, TakeResult)).jobs
             self._deliveries[:] = [*self._deliveries[-12:], *[(name, job) for job in jobs]]
             # The last pause ends at about the same time as the lease, so that the next command races the sweep.

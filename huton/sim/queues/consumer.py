@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 
 from huton.api.backend import require_version
 from huton.api.codecs import Coder
+from huton.api.job_isolation import Isolation
 from huton.api.job_ledger import NEVER, Lease, Ledger
 from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.api.queues.job import Job
@@ -31,8 +32,8 @@ class SimConsumer:
         users: the number of callers. The background tasks end once it is 0 and the ledger is idle.
     """
 
-    def __init__(self, process: JobProcess, name: bytes, users: int) -> None:
-        self.ledger: Final = Ledger(name, process.sleeper.now, self.notify)
+    def __init__(self, process: JobProcess, name: bytes, users: int, isolation: Isolation) -> None:
+        self.ledger: Final = Ledger(name, process.sleeper.now, self.notify, isolation)
         self.users = users
         self._process = process
         self._watchers = process.watchers
@@ -41,7 +42,7 @@ class SimConsumer:
 
     @property
     def _has_ended(self) -> bool:
-        return not self.users and self.ledger.is_idle
+        return self._process.is_killed or (not self.users and self.ledger.is_idle)
 
     def notify(self) -> None:
         """Let every task that is in ``wait_until`` check its condition."""
@@ -53,15 +54,15 @@ class SimConsumer:
         sleeper, signal = self._process.sleeper, self._watchers.new_signal()
         self._signals[signal] = None
         try:
-            while not condition() and sleeper.now() < deadline:
+            while not (condition() or self._process.is_killed) and sleeper.now() < deadline:
                 await sleeper.wake_at(min(deadline, sleeper.now() + FOREVER_NS), signal)
         finally:
             del self._signals[signal]
 
-    async def take(self, deadline: int) -> Lease | None:
+    async def take(self, deadline: int, *, is_slot: bool) -> Lease | None:
         """Return the lease of the next job, or None at *deadline*."""
         receiver = _Receiver()
-        self.ledger.add_receiver(receiver)
+        self.ledger.add_receiver(receiver, is_slot=is_slot)
         await self.wait_until(lambda: receiver.outcome is not None, deadline)
         self.ledger.remove_receiver(receiver)
         if isinstance(receiver.outcome, Exception):
@@ -75,6 +76,9 @@ class SimConsumer:
         run_in_background(self._wait_for_turns())
         while not self._has_ended:
             await self.wait_until(lambda: ledger.has_work or self._has_ended)
+            if process.is_killed:
+                break
+            ledger.version = process.data_version
             if (batch := ledger.next_batch()) is None:
                 continue
             try:

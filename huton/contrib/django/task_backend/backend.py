@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 import time
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import cached_property
 from typing import Any, Final
 
@@ -24,7 +26,7 @@ from huton.contrib.django.task_backend.options import CENTURY_S, TaskOptions, pa
 from huton.contrib.django.task_backend.records import Call, State, keys_of
 from huton.contrib.django.task_backend.results import find_task, to_result
 
-__all__ = ["HutonTaskBackend"]
+__all__ = ["HutonTaskBackend", "running_job"]
 
 JOB_TRIES: Final = 1_000_000
 """The tries of each job in huton's queue.
@@ -36,6 +38,9 @@ letter without any worker learning of it, and its result would stay RUNNING.
 RESULT_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 READY: Final = State(status="READY")
+
+running_job: Final[ContextVar[huton.JobToken | None]] = ContextVar("running_job", default=None)
+"""The token of the task that the caller is part of. With it, a task can enqueue others in a nearly full store."""
 
 _parsed: Final[dict[str, tuple[Mapping[str, Any], TaskOptions]]] = {}
 """The latest settings of each alias, with their options. Under ASGI, Django creates a backend for each request."""
@@ -84,8 +89,13 @@ class HutonTaskBackend(BaseTaskBackend):
             InvalidRequest: the arguments are too large.
         """
         result_id, call = uuid.uuid4().hex, self._to_call(task, args, kwargs)
-        with self.get_node().transaction() as transaction:
-            self._store(transaction, result_id, call)
+        node = self.get_node()
+        try:
+            with node.transaction() as transaction:
+                self._store(transaction, result_id, call)
+        except huton.StorageFull as error:
+            with _as_running_job(error) as token, node.transaction(holding=token) as transaction:
+                self._store(transaction, result_id, call)
         result = to_result(self.alias, result_id, call, READY)
         task_enqueued.send(type(self), task_result=result)
         return result
@@ -93,8 +103,14 @@ class HutonTaskBackend(BaseTaskBackend):
     async def aenqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """See ``enqueue``."""
         result_id, call = uuid.uuid4().hex, self._to_call(task, args, kwargs)
-        async with (await self.aget_node()).transaction() as transaction:
-            self._store(transaction, result_id, call)
+        node = await self.aget_node()
+        try:
+            async with node.transaction() as transaction:
+                self._store(transaction, result_id, call)
+        except huton.StorageFull as error:
+            with _as_running_job(error) as token:
+                async with node.transaction(holding=token) as transaction:
+                    self._store(transaction, result_id, call)
         result = to_result(self.alias, result_id, call, READY)
         await task_enqueued.asend(type(self), task_result=result)
         return result
@@ -156,6 +172,17 @@ class HutonTaskBackend(BaseTaskBackend):
         if call is None or state is None:
             raise TaskResultDoesNotExist(result_id)
         return to_result(self.alias, str(result_id), Call.decode(call.value), State.decode(state.value))
+
+
+@contextmanager
+def _as_running_job(refusal: huton.StorageFull) -> Iterator[huton.JobToken]:
+    """Provide the running task's token for a second attempt. Raise *refusal* if there is no valid one."""
+    if (token := running_job.get()) is None:
+        raise refusal
+    try:
+        yield token
+    except huton.LeaseLost:  # For example, the running task belongs to another store.
+        raise refusal from None
 
 
 def _checked_keys(result_id: object) -> tuple[str, str]:

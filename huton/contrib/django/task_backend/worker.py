@@ -22,7 +22,7 @@ from django.utils.json import normalize_json
 
 import huton
 import huton.sync
-from huton.contrib.django.task_backend.backend import HutonTaskBackend
+from huton.contrib.django.task_backend.backend import HutonTaskBackend, running_job
 from huton.contrib.django.task_backend.records import Call, State, keys_of
 from huton.contrib.django.task_backend.results import to_result
 
@@ -34,6 +34,10 @@ T = TypeVar("T")
 
 TEMPORARY_ERRORS: Final = (huton.NoLeader, huton.Overloaded, huton.StorageFull, huton.OutcomeUnknown)
 RETRY_INTERVAL_S: Final = 0.5
+
+SUSPECT_REASON: Final = "the lease expired"
+ALONE_FROM_ATTEMPT: Final = 3
+"""``Queue.work`` runs a job alone from this attempt on, if its last try failed with ``SUSPECT_REASON``."""
 
 
 class WorkerLost(TaskException):
@@ -108,6 +112,7 @@ class Worker:
         # Django does the same around each request.
         db.reset_queries()
         db.close_old_connections()
+        running_job.set(job.token)
         try:
             delivery.run()
         except huton.LeaseLost:
@@ -163,11 +168,16 @@ class _Delivery:
                 raise WorkerLost(f"the worker {state.worker_ids[-1]} stopped renewing the task's lease")
             except WorkerLost as error:
                 state = state.with_error(error)
-                if len(state.errors) >= self._options.tries:
+                tries, kinds = self._options.tries, [kind for kind, _ in state.errors]
+                # Another task may have killed the worker, unless this one was running alone after an earlier loss.
+                if len(kinds) >= tries and (tries == 1 or kinds[-2] == kinds[-1]):
                     self._fail(call, state, error)
                     return
+                if len(kinds) + 1 >= tries and self._job.attempt < ALONE_FROM_ATTEMPT:
+                    self._job.retry(0, reason=SUSPECT_REASON)  # The queue does not know that this try is the last.
+                    return
                 log.warning("%s runs again: %r", self, error)
-        self._execute(call, state.started(self._worker_id, self._job.attempt, time.time()))
+        self._execute(call, state)
 
     def abandon(self) -> None:
         """After the job was released, mark its task as ready, unless the task's state has changed since it started."""
@@ -177,7 +187,8 @@ class _Delivery:
             with suppress(huton.RequestError):
                 self._bucket.compare_and_set(self._state_key, state.ready().encode(), expected_revision=revision)
 
-    def _execute(self, call: Call, state: State) -> None:
+    def _execute(self, call: Call, before: State) -> None:
+        state = before.started(self._worker_id, self._job.attempt, time.time())
         # This precedes the task's import, so that an import that kills the process also counts as a try.
         self._started = (state, self._store(state))
         log.info("%s started (attempt %d)", self, len(state.worker_ids))
@@ -188,6 +199,9 @@ class _Delivery:
             context = [TaskContext(task_result=result)] if result.task.takes_context else []
             returned = result.task.call(*context, *result.args, **result.kwargs)
         except BaseException as error:  # Includes SystemExit, which must end only the task.
+            if self._options.tries > 1 and _is_refusal(error):
+                self._store(before.ready())
+                raise  # ``Queue.work`` delivers the job again later.
             state = state.with_error(error)
             if isinstance(error, self._options.retry_on) and len(state.errors) < self._options.tries:
                 self._store(state.ready())
@@ -246,6 +260,13 @@ class _Delivery:
     def _send_finished(self, call: Call, state: State) -> None:
         result = to_result(self._backend.alias, self._id, call, state)
         task_finished.send_robust(type(self._backend), task_result=result)
+
+
+def _is_refusal(error: BaseException) -> bool:
+    """Return whether *error* says that huton was unavailable or full, which is not the task's fault."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_refusal, error.exceptions))
+    return isinstance(error, TEMPORARY_ERRORS) or isinstance(error.__cause__, TEMPORARY_ERRORS)
 
 
 def _describe(error: BaseException) -> str:
