@@ -3,21 +3,32 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import suppress
 from functools import cached_property
+from importlib import import_module
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.cache import DEFAULT_CACHE_ALIAS, caches
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache, default_key_func
 from django.core.exceptions import ImproperlyConfigured
 
 import huton
 import huton.aio
 import huton.sync
-from huton.contrib.django.encoding import batches, decode_value, encode_key, encode_value, is_counter, to_ttl
+from huton.contrib.django.encoding import (
+    batches,
+    decode_builtin_value,
+    decode_value,
+    encode_key,
+    encode_value,
+    is_counter,
+    to_ttl,
+)
 from huton.contrib.django.options import CacheOptions, parse_options
 
 __all__ = ["SESSION_PREFIX", "HutonCache", "aget_node", "get_node"]
@@ -33,6 +44,15 @@ CACHED_DB_PREFIX: Final = "django.contrib.sessions.cached_db"
 PARSED_MAX: Final = 64
 """How many parsed ``CACHES`` entries a process remembers. At the limit, it forgets all of them."""
 
+LOGGED_MAX: Final = 100
+LOG_INTERVAL: Final = 1000
+"""A process logs a cache's first ``LOGGED_MAX`` problems of each kind, and then one in ``LOG_INTERVAL``."""
+
+DOES_NOT_FIT: Final = (huton.InvalidRequest, huton.ValueTooLarge, huton.StorageFull)
+"""The errors of a write whose value is too large, or for which the store has no space."""
+
+_MISSING: Final = object()
+
 # Any, throughout this module: Django accepts any key, value and timeout, and returns what the caller stored.
 
 
@@ -44,8 +64,11 @@ class HutonCache(BaseCache):
     Sessions have a bucket of their own, which has no size limit and which ``clear`` does not touch. ``close`` does
     nothing, because all requests of a process share one node.
 
-    Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum, and ``InvalidRequest`` or
-    ``ValueTooLarge`` for a value that is too large.
+    Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum. If a value is too large or the store is
+    full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session.
+
+    As in Django's own backends, the async methods run key functions and pickling in the request's synchronous thread,
+    which owns the database connections.
     """
 
     def __init__(self, location: object, params: Mapping[str, Any]) -> None:
@@ -62,6 +85,10 @@ class HutonCache(BaseCache):
         """The validated settings. Raises ``ImproperlyConfigured`` if one is invalid."""
         return _parse_once(self._location, self._params)
 
+    def skipped_writes(self) -> int:
+        """Return how many values this process did not store, because they were too large or the store was full."""
+        return self._buckets().failures["store"]
+
     def validate_key(self, key: str) -> None:
         """Warn about keys that memcached would refuse, as Django's other backends do."""
         # Most keys skip Django's check, which would take a sixth of a cache hit's time.
@@ -72,17 +99,24 @@ class HutonCache(BaseCache):
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         data = self._buckets().sync[_is_session(key)].get(self._key(key, version))
-        return default if data is None else decode_value(data)
+        return default if data is None else self._decode(key, data, default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        data = await (await self._abuckets()).aio[_is_session(key)].get(self._key(key, version))
-        return default if data is None else decode_value(data)
+        # Switching threads takes much longer than a hit, so stay in the event loop while no code of the site can run.
+        if not self._has_builtin_key(key, version):
+            return await super().aget(key, default, version)
+        data = await self._bind(await self.options.nodes.aget()).aio[_is_session(key)].get(self._key(key, version))
+        if data is None:
+            return default
+        with suppress(Exception):
+            return decode_builtin_value(data)
+        return await sync_to_async(self._decode)(key, data, default)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         return self._buckets().sync[_is_session(key)].get(self._key(key, version)) is not None
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
-        return await (await self._abuckets()).aio[_is_session(key)].get(self._key(key, version)) is not None
+        return await sync_to_async(self.has_key)(key, version)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
@@ -93,38 +127,38 @@ class HutonCache(BaseCache):
                 if not work.split():
                     raise
             else:
-                found.update(work.decode(entries))
-        return found
+                found.update({key: self._decode(key, data, _MISSING) for key, data in work.by_key(entries).items()})
+        return {key: value for key, value in found.items() if value is not _MISSING}
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
-        for is_session, batch in work:
-            try:
-                entries = await (await self._abuckets()).aio[is_session].get_many(list(batch))
-            except huton.InvalidRequest:
-                if not work.split():
-                    raise
-            else:
-                found.update(work.decode(entries))
-        return found
+        return await sync_to_async(self.get_many)(keys, version)
 
     # ------------------------------------------------------------------ writes
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
-        bucket = self._buckets().for_storing(_is_session(key))
         if ttl == 0:
-            bucket.delete(name)
-        else:
-            bucket.set(name, data, ttl=ttl)
+            self._buckets().sync[_is_session(key)].delete(name)
+            return
+        try:
+            self._buckets().for_storing(_is_session(key)).set(name, data, ttl=ttl)
+        except DOES_NOT_FIT as error:
+            self._skip([key], error)
+            self._delete_outdated([name])
 
-    async def aset(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
-        bucket = await (await self._abuckets()).afor_storing(_is_session(key))
-        if ttl == 0:
-            await bucket.delete(name)
-        else:
-            await bucket.set(name, data, ttl=ttl)
+    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        if (value := self.get(key, _MISSING, version)) is not _MISSING:
+            return value
+        return self._add_and_get(key, default() if callable(default) else default, timeout, version)
+
+    async def aget_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        if (value := await self.aget(key, _MISSING, version)) is not _MISSING:
+            return value
+        # Django's own backends also call *default* in the event loop.
+        value = default() if callable(default) else default
+        return await sync_to_async(self._add_and_get)(key, value, timeout, version)
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store *value* unless *key* exists, and return whether it was stored. Only one concurrent caller succeeds."""
@@ -138,45 +172,28 @@ class HutonCache(BaseCache):
             return False
         return True
 
-    async def aadd(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
-        bucket = await (await self._abuckets()).afor_storing(_is_session(key))
-        if ttl == 0:
-            return await bucket.get(name) is None
-        try:
-            await bucket.set(name, data, ttl=ttl, only_if="absent")
-        except huton.CompareFailed:
-            return False
-        return True
-
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        """Store *data*, and return the keys whose values are too large. The old values of those keys are deleted."""
-        work, ttl = _Batches(self, _encode_values(data), version), self._ttl(timeout)
+        """Store *data*, and return the keys whose values did not fit. The old values of those keys are deleted."""
+        work, ttl, skipped = _Batches(self, _encode_values(data), version), self._ttl(timeout), []
         for is_session, batch in work:
-            bucket = self._buckets().for_storing(is_session)
+            if ttl == 0:
+                self._buckets().sync[is_session].delete(*batch)
+                continue
             try:
-                _ = bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl)
-            except (huton.InvalidRequest, huton.ValueTooLarge) as error:
-                if not work.split():
-                    work.reject(error)
-                    bucket.delete(*batch)
-        return work.rejected
+                self._buckets().for_storing(is_session).set_many(batch, ttl=ttl)
+            except DOES_NOT_FIT as error:
+                if isinstance(error, huton.StorageFull) or not work.split():
+                    self._skip(work.current_keys(), error)
+                    self._delete_outdated(list(batch))
+                    skipped += work.current_keys()
+        return skipped
 
     async def aset_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        work, ttl = _Batches(self, _encode_values(data), version), self._ttl(timeout)
-        for is_session, batch in work:
-            bucket = await (await self._abuckets()).afor_storing(is_session)
-            try:
-                await (bucket.delete(*batch) if ttl == 0 else bucket.set_many(batch, ttl=ttl))
-            except (huton.InvalidRequest, huton.ValueTooLarge) as error:
-                if not work.split():
-                    work.reject(error)
-                    await bucket.delete(*batch)
-        return work.rejected
+        return await sync_to_async(self.set_many)(data, timeout, version)
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Atomically add *delta* to the value of *key*, and return the sum. The key keeps its timeout.
@@ -197,16 +214,7 @@ class HutonCache(BaseCache):
         return node.transact(_add_to_value, bucket.name, name, key, delta)
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        name, node = self._key(key, version), await self.options.nodes.aget()
-        bucket = self._bind(node).aio[_is_session(key)]
-        if is_counter(delta):
-            try:
-                return await bucket.increment(name, delta, only_if="present")
-            except huton.CompareFailed:
-                raise _not_found(key) from None
-            except huton.NotAnInteger:
-                pass
-        return await huton.aio.Node.from_sync(node).transact(_add_to_value, bucket.name, name, key, delta)
+        return await sync_to_async(self.incr)(key, delta, version)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl, bucket = self._key(key, version), self._ttl(timeout), self._buckets().sync[_is_session(key)]
@@ -214,34 +222,59 @@ class HutonCache(BaseCache):
             return bucket.persist(name) or bucket.ttl(name) is not None
         return bucket.expire(name, ttl)
 
-    async def atouch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        name, ttl, bucket = self._key(key, version), self._ttl(timeout), (await self._abuckets()).aio[_is_session(key)]
-        if ttl is None:
-            return await bucket.persist(name) or await bucket.ttl(name) is not None
-        return await bucket.expire(name, ttl)
-
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._buckets().sync[_is_session(key)].delete(self._key(key, version)) > 0
-
-    async def adelete(self, key: Any, version: int | None = None) -> bool:
-        return await (await self._abuckets()).aio[_is_session(key)].delete(self._key(key, version)) > 0
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         for is_session, batch in _Batches(self, dict.fromkeys(keys, b""), version):
             self._buckets().sync[is_session].delete(*batch)
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        for is_session, batch in _Batches(self, dict.fromkeys(keys, b""), version):
-            await (await self._abuckets()).aio[is_session].delete(*batch)
+        await sync_to_async(self.delete_many)(keys, version)
 
     def clear(self) -> None:
         """Delete all values in the cache's bucket, whatever their ``KEY_PREFIX``. Sessions are not deleted."""
         self._buckets().sync[False].clear()
 
-    async def aclear(self) -> None:
-        await (await self._abuckets()).aio[False].clear()
-
     # ------------------------------------------------------------------ internals
+
+    def _add_and_get(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
+        """Store *value* unless another caller was faster, and return the value that *key* then has."""
+        try:
+            is_added = self.add(key, value, timeout, version)
+        except DOES_NOT_FIT as error:
+            self._skip([key], error)
+            return value
+        if (stored := self.get(key, _MISSING, version)) is not _MISSING:
+            return stored
+        if not is_added:  # The existing value does not decode.
+            self.set(key, value, timeout, version)
+        return value
+
+    def _skip(self, keys: list[Any], error: huton.RequestError) -> None:
+        """Log and count that *keys* were not stored. Raise *error* for a session, which has no other copy."""
+        if any(_is_session(key) or _is_custom_session(key) for key in keys):
+            raise error
+        for key in keys:
+            self._buckets().report("store", key, error)
+
+    def _delete_outdated(self, names: list[bytes]) -> None:
+        # A completely full disk refuses even deletions, which must not fail a call that has nothing to delete.
+        bucket = self._buckets().sync[False]
+        if len(names) > 1 or bucket.ttl(names[0]) is not None:
+            bucket.delete(*names)
+
+    def _decode(self, key: Any, data: bytes, default: Any) -> Any:
+        try:
+            return decode_value(data)
+        except Exception as error:  # For example, the value's class no longer exists.
+            self._buckets().report("decode", key, error)
+            return default
+
+    def _has_builtin_key(self, key: Any, version: int | None) -> bool:
+        """Return whether only Django's and huton's code takes part in looking up *key*."""
+        parts = {type(key), type(self.key_prefix), type(self.version if version is None else version)}
+        return type(self) is HutonCache and self.key_func is default_key_func and parts <= {str, int}
 
     def _key(self, key: Any, version: int | None) -> bytes:
         return encode_key(self.make_and_validate_key(key, version))
@@ -251,9 +284,6 @@ class HutonCache(BaseCache):
 
     def _buckets(self) -> _Buckets:
         return self._bind(self.options.nodes.get())
-
-    async def _abuckets(self) -> _Buckets:
-        return self._bind(await self.options.nodes.aget())
 
     def _bind(self, node: huton.sync.Node) -> _Buckets:
         # The node changes when a test run begins or ends, and from one simulated process to another.
@@ -312,6 +342,7 @@ class _Buckets:
     Attributes:
         sync, aio: the bucket of cached values and the bucket of sessions, in this order, with each API.
         limit_checked: whether this process has made sure that the bucket of cached values has its size limit.
+        failures: how many values this process could not "store", and how many it could not "decode".
     """
 
     _by_node: Final[WeakKeyDictionary[huton.sync.Node, dict[tuple[str, int | None], _Buckets]]] = WeakKeyDictionary()
@@ -321,6 +352,7 @@ class _Buckets:
         self.sync: Final = (node.bucket(options.bucket), node.bucket(options.sessions_bucket))
         self.aio: Final = (aio_node.bucket(options.bucket), aio_node.bucket(options.sessions_bucket))
         self.limit_checked = False
+        self.failures: Final[Counter[str]] = Counter()
         self._size_limit: Final = options.size_limit
         self._has_warned = False
 
@@ -332,21 +364,21 @@ class _Buckets:
     def for_storing(self, is_session: bool) -> huton.sync.Bucket:
         """Return the bucket for a write that stores a value. Before the first such write, set the size limit."""
         if not (self.limit_checked or is_session):
-            with self._checking_limit():
-                self.sync[False].set_size_limit(self._size_limit)
+            self._set_limit()
         return self.sync[is_session]
 
-    async def afor_storing(self, is_session: bool) -> huton.aio.Bucket:
-        """See ``for_storing``."""
-        if not (self.limit_checked or is_session):
-            with self._checking_limit():
-                await self.aio[False].set_size_limit(self._size_limit)
-        return self.aio[is_session]
+    def report(self, action: str, key: object, error: Exception) -> None:
+        """Count and log that *action* failed for *key*."""
+        count = self.failures[action] = self.failures[action] + 1
+        if count <= LOGGED_MAX or count % LOG_INTERVAL == 0:
+            # The key of a session is a secret.
+            is_secret = str(key).startswith(SESSION_PREFIX) or _is_custom_session(key)
+            subject = "a session" if is_secret else f"the value of {key!r}"
+            log.warning("the cache cannot %s %s (%d so far): %s", action, subject, count, error)
 
-    @contextmanager
-    def _checking_limit(self) -> Iterator[None]:
+    def _set_limit(self) -> None:
         try:
-            yield
+            self.sync[False].set_size_limit(self._size_limit)
         except huton.NotUpgraded:
             # The cache must keep working during a rolling upgrade. The next write tries again.
             if self._size_limit is None:
@@ -359,14 +391,9 @@ class _Buckets:
 
 
 class _Batches:
-    """The requests of one ``..._many`` call. Iterating yields whether a batch holds sessions, and the batch's items.
-
-    Attributes:
-        rejected: the caller's keys that were passed to ``reject``.
-    """
+    """The requests of one ``..._many`` call. Iterating yields whether a batch holds sessions, and the batch's items."""
 
     def __init__(self, cache: HutonCache, items: Mapping[Any, bytes], version: int | None) -> None:
-        self.rejected: Final[list[Any]] = []
         # Several of the caller's keys, such as 1 and "1", can have the same name in the bucket.
         self._keys: Final[dict[bytes, list[Any]]] = {}
         by_bucket: tuple[dict[bytes, bytes], dict[bytes, bytes]] = ({}, {})
@@ -391,29 +418,33 @@ class _Batches:
             self._stack.extend([(is_session, dict(items[middle:])), (is_session, dict(items[:middle]))])
         return middle > 0
 
-    def reject(self, error: huton.RequestError) -> None:
-        """Record that the only key of the current batch cannot be stored."""
-        [name] = self._current[1]
-        self.rejected.extend(self._keys[name])
-        log.warning("set_many did not store the key %r: %s", self._keys[name][0], error)
+    def current_keys(self) -> list[Any]:
+        """Return the caller's keys of the current batch."""
+        return [key for name in self._current[1] for key in self._keys[name]]
 
-    def decode(self, entries: Iterable[huton.KeyValue | None]) -> dict[Any, Any]:
+    def by_key(self, entries: Iterable[huton.KeyValue | None]) -> dict[Any, bytes]:
         """Return the values of the *entries* that exist, by the caller's keys."""
         strings = [entry for entry in entries if entry is not None and entry.type == "string"]
-        return {key: decode_value(entry.value) for entry in strings for key in self._keys[entry.key]}
+        return {key: entry.value for entry in strings for key in self._keys[entry.key]}
 
 
 def _is_session(key: object) -> bool:
     return isinstance(key, str) and key.startswith(SESSION_PREFIX) and not key.startswith(CACHED_DB_PREFIX)
 
 
+def _is_custom_session(key: object) -> bool:
+    """Return whether *key* belongs to the site's subclass of the cache session engine, whatever its prefix."""
+    from django.contrib.sessions.backends.cache import SessionStore
+
+    store = import_module(settings.SESSION_ENGINE).SessionStore
+    return issubclass(store, SessionStore) and isinstance(key, str) and key.startswith(store.cache_key_prefix)
+
+
 def _encode_values(data: Mapping[Any, Any]) -> dict[Any, bytes]:
     return {key: encode_value(value) for key, value in data.items()}
 
 
-def _add_to_value(
-    transaction: huton.sync.Transaction | huton.aio.Transaction, bucket_name: bytes, name: bytes, key: Any, delta: Any
-) -> Any:
+def _add_to_value(transaction: huton.sync.Transaction, bucket_name: bytes, name: bytes, key: Any, delta: Any) -> Any:
     """Add numbers that huton cannot increment by itself, such as floats and integers beyond 64 bits."""
     bucket = transaction.bucket(bucket_name)
     data = bucket.get(name)

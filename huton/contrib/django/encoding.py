@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import math
 import pickle
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
-__all__ = ["batches", "decode_value", "encode_key", "encode_value", "is_counter", "to_ttl"]
+__all__ = ["batches", "decode_builtin_value", "decode_value", "encode_key", "encode_value", "is_counter", "to_ttl"]
 
 KEY_BYTES_MAX: Final = 400
 BATCH_KEYS_MAX: Final = 10_000
@@ -48,6 +49,16 @@ def encode_value(value: object) -> bytes:
 def decode_value(data: bytes) -> Any:  # Any: whatever the caller stored
     """Reverse ``encode_value``."""
     return pickle.loads(data) if data[:1] == pickle.PROTO else int(data)  # noqa: S301  # see ``HutonCache``
+
+
+def decode_builtin_value(data: bytes) -> Any:
+    """Like ``decode_value``, but raise ``UnpicklingError`` instead of calling any class or function."""
+    return _BuiltinUnpickler(io.BytesIO(data)).load() if data[:1] == pickle.PROTO else int(data)
+
+
+class _BuiltinUnpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str, /) -> NoReturn:
+        raise pickle.UnpicklingError(f"the value refers to {module}.{name}")
 
 
 def to_ttl(timeout: float | timedelta | None) -> float | None:

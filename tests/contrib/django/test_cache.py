@@ -13,9 +13,11 @@ from datetime import timedelta
 from decimal import Decimal
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
+from asgiref.sync import async_to_sync
+from django.contrib.sessions.backends import cache as cache_engine
 from django.core.cache import CacheKeyWarning, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
@@ -27,6 +29,7 @@ from huton.kv import limits
 from huton.kv.buckets import SetSizeLimit
 from huton.kv.commands import COMMAND_SINCE
 from huton.raft.types import DATA_VERSION
+from tests.support.full_store import SMALL_QUOTA, fill
 
 pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")]
 
@@ -187,17 +190,60 @@ def test_batches_may_exceed_the_limits_of_one_request(cache: Any) -> None:
 
 
 @pytest.mark.parametrize(("alias", "size"), [("default", 1 << 20), ("small", 20_000)])
-def test_a_value_that_is_too_large_is_reported(site: None, api: Any, alias: str, size: int) -> None:
-    """``set`` raises. ``set_many`` returns the key, and removes its old value because callers rarely check."""
-    cache, large = api(caches[alias]), b"x" * size
-    cache.set("b", "old")
+def test_a_value_that_is_too_large_is_skipped(site: None, api: Any, alias: str, size: int, caplog) -> None:
+    cache, large, before = api(caches[alias]), b"x" * size, caches[alias].skipped_writes()
+    cache.set_many({"b": "old", "d": "old"})
 
-    with pytest.raises((huton.InvalidRequest, huton.ValueTooLarge)):
-        cache.set("b", large)
-    assert cache.get("b") == "old"
-
+    cache.set("d", large)
     assert cache.set_many({"a": 1, "b": large, "c": 3}) == ["b"]
-    assert cache.get_many("abc") == {"a": 1, "c": 3}
+    assert cache.get_or_set("e", lambda: large) == large
+    with pytest.raises((huton.InvalidRequest, huton.ValueTooLarge)):
+        cache.add("f", large)
+
+    assert cache.get_many("abcdef") == {"a": 1, "c": 3}
+    assert caches[alias].skipped_writes() - before == caplog.text.count("cannot store the value of") == 3
+
+
+def test_a_full_store_skips_only_cached_values(tmp_path: Path, api: Any) -> None:
+    backend = HutonCache(tmp_path, {"OPTIONS": EMBEDDED | SMALL_QUOTA})
+    cache = api(backend)
+    cache.set_many(dict.fromkeys("abn", 1))
+    fill(backend.options.nodes.get())
+
+    cache.set("a", 2)
+    assert cache.set_many({"b": 2, "c": 2}) == ["b", "c"]
+    assert cache.get_or_set("d", 2) == 2
+    for write, key in [(cache.add, "e"), (cache.incr, "n"), (cache.set, cache_engine.KEY_PREFIX + "123")]:
+        with pytest.raises(huton.StorageFull):
+            write(key, 2)
+
+    assert (cache.get_many("abcden"), backend.skipped_writes()) == ({"n": 1}, 4)
+
+
+class SessionStore(cache_engine.SessionStore):
+    """Makes this module a session engine with a prefix of its own."""
+
+    cache_key_prefix = "login"
+
+
+@pytest.mark.parametrize("engine", [*SESSION_ENGINES, __name__])
+def test_a_session_that_is_too_large_raises_and_keeps_its_data(site: None, api: Any, engine: str) -> None:
+    with override_settings(SESSION_ENGINE=engine):
+        session = import_module(engine).SessionStore()
+        session["user"] = "ada"
+        session.create()
+        session["cart"] = bytes(1 << 20)
+        with pytest.raises(huton.InvalidRequest):
+            api(session).save()
+        assert session.load() == {"user": "ada"}
+
+
+@pytest.mark.parametrize("data", [b"", b"text", b"\x80\x05cremoved_module\nClass\n."])
+def test_a_value_that_does_not_decode_is_a_miss(cache: Any, data: bytes) -> None:
+    get_node().bucket("django").set(":1:key", data)
+
+    assert (cache.get("key", "miss"), cache.get_many(["key"])) == ("miss", {})
+    assert (cache.get_or_set("key", "new"), cache.get("key")) == ("new", "new")
 
 
 @pytest.mark.parametrize("engine", SESSION_ENGINES)
@@ -229,21 +275,52 @@ def test_requests_share_one_node(site: None) -> None:
         assert pool.submit(lambda: (get_node(), caches["default"].get("key"))).result() == (get_node("small"), 1)
 
 
-def test_async_calls_use_no_worker_thread(site: None) -> None:
-    async def work() -> set[str]:
-        cache, before = caches["default"], set(threading.enumerate())
-        await cache.aget_or_set("n", 1)
-        await cache.aincr_version("n")
-        await cache.aset_many(await cache.aget_many(["n"], version=2))
-        await cache.adecr("n")
-        await cache.atouch("n")
-        await cache.adelete("n")
-        await cache.aclear()
-        async with (await aget_node()).lock("job"):
-            return {thread.name for thread in set(threading.enumerate()) - before if "Executor" in thread.name}
+class Spy:
+    """A key or value that records the threads in which it is created, pickled, formatted or added to."""
 
-    get_node()
-    assert asyncio.run(work()) == set()
+    threads: ClassVar[set[threading.Thread]] = set()
+
+    def __init__(self) -> None:
+        self.threads.add(threading.current_thread())
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(Spy()), ()
+
+    def __str__(self) -> str:
+        return type(Spy()).__name__
+
+    def __add__(self, other: int) -> Spy:
+        return Spy()
+
+
+@pytest.mark.parametrize(
+    ("key", "params"),
+    [("k", {}), (Spy(), {}), ("k", {"KEY_PREFIX": Spy()}), ("k", {"KEY_FUNCTION": lambda *parts: f"{Spy()}{parts}"})],
+)
+def test_async_calls_run_the_sites_code_in_the_synchronous_thread(site: None, directory: Path, key, params) -> None:
+    cache, value = HutonCache(directory, {"OPTIONS": EMBEDDED, **params}), Spy()
+
+    async def work() -> None:
+        for write in (cache.aget_or_set, cache.aset, cache.aadd):
+            await write(key, value)
+        await cache.aset_many(await cache.aget_many([key]))
+        for call in (cache.aget, cache.ahas_key, cache.adecr, cache.atouch, cache.aincr_version, cache.adelete):
+            await call(key)
+        await cache.adelete_many([key])
+
+    Spy.threads.clear()
+    async_to_sync(work)()
+    assert Spy.threads == {threading.current_thread()}
+
+
+def test_aget_of_builtin_values_and_the_async_node_need_no_thread(site: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work() -> list[object]:
+        async with (await aget_node()).lock("job"):
+            return [await caches["default"].aget(key) for key in "abc"]
+
+    caches["default"].set_many({"a": 1, "b": {"rows": [1.5, b""]}})
+    monkeypatch.delattr("asgiref.sync.SyncToAsync.__call__")
+    assert asyncio.run(work()) == [1, {"rows": [1.5, b""]}, None]
 
 
 def test_get_node_refuses_another_backend() -> None:
