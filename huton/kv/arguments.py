@@ -10,6 +10,7 @@ import attrs
 from huton.kv.command_table import Words, arity_error
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX
 from huton.kv.patterns import GlobPattern, MeteredPattern, compile_pattern
+from huton.kv.refusals import Unsupported
 from huton.kv.replies import command_error
 from huton.kv.work import WorkMeter
 
@@ -19,6 +20,7 @@ __all__ = [
     "SYNTAX_ERROR",
     "ScanOptions",
     "index_range",
+    "is_redis_cursor",
     "pairs",
     "parse_at_least",
     "parse_choice",
@@ -95,10 +97,15 @@ def parse_multi_pop(arguments: Words, ends: tuple[bytes, bytes]) -> tuple[Words,
     return arguments[1 : key_count + 1], from_end, count
 
 
+def is_redis_cursor(argument: bytes) -> bool:
+    """Return whether Redis would accept *argument* as the cursor of a scan, as it does any number."""
+    return re.fullmatch(rb"(?:[+-]?[0-9]+)?", argument) is not None
+
+
 def parse_key(key: bytes) -> bytes:
     """Return *key*, or raise ``CommandFailed`` if it is empty or too long."""
     if not 1 <= len(key) <= KEY_BYTES_MAX:
-        raise command_error(f"expected a key of 1 to {KEY_BYTES_MAX} bytes, got {len(key)}")
+        raise Unsupported(f"expected a key of 1 to {KEY_BYTES_MAX} bytes, got {len(key)}")
     return key
 
 
@@ -154,6 +161,6 @@ def parse_scan_options(options: Words, meter: WorkMeter | None = None, *, allows
             raise command_error(SYNTAX_ERROR)
     if not allows_type and len(pattern) > KEY_BYTES_MAX:
         # ``compile_pattern`` assumes that no longer text exists, but an element may be longer than a key.
-        raise command_error(f"expected a pattern of at most {KEY_BYTES_MAX} bytes, got {len(pattern)}")
+        raise Unsupported(f"expected a pattern of at most {KEY_BYTES_MAX} bytes, got {len(pattern)}")
     compiled = compile_pattern(pattern) if meter is None else MeteredPattern(pattern, meter)
     return ScanOptions(compiled, min(count, SCAN_COUNT_MAX), type)

@@ -32,6 +32,7 @@ from huton.kv.limits import KEYS_MAX
 from huton.kv.locks import is_held
 from huton.kv.queues.commands import QueueOperation
 from huton.kv.queues.reads import is_leased
+from huton.kv.refusals import REFUSALS_ABORT_SINCE, is_refusal
 from huton.kv.replies import encode_reply
 from huton.kv.results import (
     BAD_COMMAND,
@@ -89,7 +90,8 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
     An operation's own precondition (*only_if*, *when*, *expected_revision*) affects only that operation. If it is not
     met, the operation changes nothing and returns a ``FailureResult`` with the code ``compare-failed``, or
     ``ChangeResult(False)``. Any other failure, such as incrementing a non-numeric value, rolls back and fails the whole
-    transaction. With *continue_on_error*, it fails only that operation, as in Redis' EXEC.
+    transaction. With *continue_on_error*, it fails only that operation, as in Redis' EXEC, unless it is a refusal:
+    see ``huton.kv.refusals``.
 
     *then* and *otherwise* may each use at most ``KEYS_MAX`` keys. The same limit applies to the total number of keys in
     the ranges that the conditions check. Nothing is written if the result would exceed ``RESULT_BYTES_MAX``.
@@ -132,6 +134,8 @@ def _try_operation(
             return operation.execute(context, state, meter)
         return operation.execute(context, state)
     except CommandFailed as error:
+        if context.version >= REFUSALS_ABORT_SINCE and isinstance(operation, Operation) and is_refusal(error):
+            raise
         # Nothing needs a rollback: a single-bucket command fails before its first write.
         if _exceeds_limit(error, meter) or not (continue_on_error or isinstance(error, CompareFailed)):
             raise
@@ -153,7 +157,7 @@ def evaluate_reads(command: TransactionCommand, state: StateReader, now: int) ->
     """Return the result of the read-only *command* on *state*, with the revision 0. *now* is the current cluster time.
 
     Raises:
-        CommandFailed: the transaction exceeds a limit.
+        CommandFailed: huton refuses a call, or the transaction exceeds a limit.
     """
     unmet = first_unmet(command.conditions, state)
     results: list[CallResult | FailureResult] = []
@@ -166,7 +170,7 @@ def evaluate_reads(command: TransactionCommand, state: StateReader, now: int) ->
             check_result_size(size)
             results.append(CallResult(reply, 0))
         except CommandFailed as error:
-            if _exceeds_limit(error, meter):
+            if is_refusal(error):
                 raise
             results.append(FailureResult(error.code, str(error)))
     return TransactionResult(unmet, 0, state.cluster_time, tuple(results))

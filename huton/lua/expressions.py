@@ -11,7 +11,7 @@ from huton.lua.closures import FIRST_VARIABLE, Closure, Evaluate, EvaluateAll, F
 from huton.lua.parser import TOO_DEEP
 from huton.lua.runtime import TABLE_FUEL, Function
 from huton.lua.syntax import Expression
-from huton.lua.values import LuaSyntaxError, Table, Value, show
+from huton.lua.values import SourceTooLarge, Table, Value, show
 
 __all__ = ["CALL_FUEL", "LEVELS_MAX", "ExpressionCompiler", "describe", "frame_position"]
 
@@ -76,7 +76,7 @@ class ExpressionCompiler:
         self.highest_level = max(self.highest_level, self.level)
         self.line = getattr(node, "line", self.line)
         if self.level > LEVELS_MAX:
-            raise LuaSyntaxError(TOO_DEEP, self.line)
+            raise SourceTooLarge(TOO_DEEP, self.line)
 
     def expression(self, node: Expression) -> Evaluate:
         """Compile *node* for its first value."""
@@ -164,6 +164,7 @@ class ExpressionCompiler:
             value = runtime.globals.get(name)
             if value is None:
                 runtime.line = line
+                runtime.check_implemented(name)
                 raise runtime.error(f"Script attempted to access nonexistent global variable '{show(name)}'")
             return value
 

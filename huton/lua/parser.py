@@ -7,7 +7,7 @@ from typing import Final
 from huton.lua import syntax
 from huton.lua.lexer import END, NAME, NUMBER, STRING, Token, tokenize
 from huton.lua.syntax import Block, Constant, Expression, Local, Statement, Variable
-from huton.lua.values import LuaSyntaxError
+from huton.lua.values import LuaSyntaxError, SourceTooLarge
 
 __all__ = ["NESTING_MAX", "TOKENS_MAX", "TOO_DEEP", "parse"]
 
@@ -92,7 +92,7 @@ class _Parser:
         self._token, self._lookahead, self._line = self._lookahead or next(self._tokens), None, token.line
         self.token_count += 1
         if self.token_count > TOKENS_MAX:
-            raise LuaSyntaxError(f"chunk has more than {TOKENS_MAX} tokens", token.line)
+            raise SourceTooLarge(f"chunk has more than {TOKENS_MAX} tokens", token.line)
         return token
 
     def _peek(self) -> Token:
@@ -124,7 +124,7 @@ class _Parser:
     def _nest(self) -> None:
         self._nesting += 1
         if self._nesting > NESTING_MAX:
-            raise LuaSyntaxError(TOO_DEEP, self._token.line)
+            raise SourceTooLarge(TOO_DEEP, self._token.line)
 
     # ------------------------------------------------------------------ variables
 

@@ -82,6 +82,7 @@ class Runtime:
         line: the line of the latest operation that can fail.
         caller_line: the line that called the running Lua function, or 0 if no Lua code did.
         has_position: whether errors start with ``line``. False while a library function calls another one.
+        missing_names: the variables and functions that Lua code may expect, but that are not implemented.
     """
 
     def __init__(self, globals: Mapping[bytes, Value], fuel: int, *, seed: int = 0, host: Any = None) -> None:
@@ -93,6 +94,7 @@ class Runtime:
         self.line = 0
         self.caller_line = 0
         self.has_position = True
+        self.missing_names: frozenset[bytes] = frozenset()
         self._reserved_depth = 0
         self._addresses: dict[Value, int] = {}
 
@@ -133,6 +135,11 @@ class Runtime:
             self._reserved_depth = min(self.depth + _DEPTH_STEP, DEPTH_MAX)
             reserve_stack(self._reserved_depth)
 
+    def check_implemented(self, name: bytes) -> None:
+        """Raise ``LimitExceeded`` if *name*, whose value is nil, is one of the ``missing_names``."""
+        if name in self.missing_names:
+            raise LimitExceeded(f"the script uses '{name.decode()}', which is not implemented")
+
     def error(self, message: str) -> LuaError:
         """Return an error with *message*, preceded by the current position."""
         self.spend(30)
@@ -153,6 +160,8 @@ class Runtime:
             return value
         handler = metamethod(value, b"__call")
         if not isinstance(handler, Function):
+            if value is None:
+                self.check_implemented(name.partition(" ")[2].strip("'").encode())
             raise self.type_error("call", value, name)
         arguments.insert(0, value)
         return handler

@@ -22,6 +22,7 @@ __all__ = [
     "LimitExceeded",
     "LuaError",
     "LuaSyntaxError",
+    "SourceTooLarge",
     "Table",
     "Userdata",
     "Value",
@@ -57,8 +58,12 @@ class LuaSyntaxError(Exception):
         super().__init__(f"{CHUNK_NAME}:{line}: {message}" + ("" if near is None else f" near '{show(near)}'"))
 
 
+class SourceTooLarge(LuaSyntaxError):
+    """The source exceeds a limit that is lower than in the reference implementation of Lua."""
+
+
 class LimitExceeded(Exception):
-    """The run has exceeded a limit on its fuel, memory or depth. Lua code cannot catch this error."""
+    """The run has exceeded a limit on its fuel, memory or depth, or needs a missing feature. Lua cannot catch this."""
 
 
 class Userdata:

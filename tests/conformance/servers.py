@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,10 +23,11 @@ MEMORY_DIRECTORY: Final = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
 @contextmanager
-def open_agent() -> Iterator[Address]:
-    """Run a cluster of one agent for the duration of the block, and yield its Redis address."""
+def open_agent(module: str = "huton.cli.demo") -> Iterator[Address]:
+    """Run a cluster of one agent from *module* for the duration of the block, and yield its Redis address."""
     with tempfile.TemporaryDirectory(prefix="huton-conformance-", dir=MEMORY_DIRECTORY) as data:
         [agent] = children = make_agents("a", Path(data))
+        agent.command = sys.executable, "-m", module
         with stop_on_exit(children):
             agent.start()
             agent.wait_ready()

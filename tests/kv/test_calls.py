@@ -157,8 +157,8 @@ def test_elements_count_towards_the_size_limit() -> None:
     world.call("SET", "s", "v" * 300)
     world.call("HSET", "h", "f", "v" * 600)
     assert (world.call("KEYS", "*"), bucket_usage(world.state, BUCKET).size) == ([b"h"], 1 + 128 + 601 + 16)
-    result = world.apply(TransactionCommand((), (make_call("HSET", "h", "g", "v" * 600),), continue_on_error=True))
-    assert result.results[0].code == ValueTooLarge.CODE
+    with pytest.raises(ValueTooLarge):
+        world.call("HSET", "h", "g", "v" * 600)
     assert (world.call("HKEYS", "h"), audit_collections(world.state)) == ([b"f"], [])
 
 

@@ -16,6 +16,7 @@ from huton.sim.datatypes.observer import ModelObserver
 from huton.sim.datatypes.store import MODELS
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.option_types import MS
+from huton.statemachine import ApplyContext
 from tests.kv.call_harness import CallHarness
 
 DEEP_TREES = LimitOptions(tree_page_entries=3, tree_removed_at_once=2, sweep_keys=3, scan_whole_elements=1)
@@ -32,7 +33,8 @@ def run_random_commands(seed: int, actions: int, elements: int) -> None:
             outcome = harness.apply(command)
         except CommandFailed as error:
             outcome, harness.changes = error, []
-        observer.follow(command, outcome, harness.index, harness.state.cluster_time, harness.changes)
+        context = ApplyContext(harness.index, harness.state.cluster_time, version=harness.version)
+        observer.follow(command, outcome, context, harness.changes)
         observer.compare(harness.state, harness.index, thorough=harness.index % 20 == 0)
         assert harness.index % 20 or audit_collections(harness.state) == []
 

@@ -16,7 +16,7 @@ REPLY_NESTING_MAX: Final = 32
 """The limit on the nesting of a script's reply. Encoding and decoding a reply are recursive."""
 
 MESSAGE_BYTES_MAX: Final = 4096
-"""An error or a status from a script is cut to this length."""
+"""The limit on a status from a script. An error is cut to this length."""
 
 
 def error_table(text: bytes) -> Table:
@@ -74,6 +74,7 @@ def to_reply(runtime: Runtime, value: Value, nesting: int = 0) -> Reply:
 
     Raises:
         LimitExceeded: the reply is too large or too deeply nested.
+        Unsupported: a reply cannot hold the value.
     """
     runtime.spend(4)
     if type(value) is bytes:
@@ -95,6 +96,8 @@ def _table_to_reply(runtime: Runtime, value: Table, nesting: int) -> Reply:
         return failure(text)
     if type(text := value.get(b"ok")) is bytes:
         runtime.allocate(4 * len(text))
+        if len(text) > MESSAGE_BYTES_MAX:
+            runtime.host.refuse(f"expected a status reply of at most {MESSAGE_BYTES_MAX} bytes, got {len(text)}")
         return _one_line(text).decode("ascii", "backslashreplace")
     if type(number := value.get(b"double")) is float:
         return number if number == number else b"nan"  # noqa: PLR0124  # the bits of a NaN depend on the processor
@@ -104,6 +107,8 @@ def _table_to_reply(runtime: Runtime, value: Table, nesting: int) -> Reply:
     if type(table := value.get(b"set")) is Table:
         runtime.spend(3 * table.slot_count)
         return SetReply([_to_name(runtime, key) for key, _ in table.items()])
+    if type(value.get(b"big_number")) is bytes or type(value.get(b"verbatim_string")) is Table:
+        runtime.host.refuse("a script cannot return a big number or a verbatim string")
     items = []
     for item in value.array:
         if item is None:
@@ -114,4 +119,7 @@ def _table_to_reply(runtime: Runtime, value: Table, nesting: int) -> Reply:
 
 def _to_name(runtime: Runtime, key: Value) -> Any:
     """Return the reply for a key of a map or a member of a set. A table cannot be one."""
-    return None if type(key) is Table else to_reply(runtime, key)
+    if type(key) is not Table:
+        return to_reply(runtime, key)
+    runtime.host.refuse("a script cannot return a table as a key of a map or a member of a set")
+    return None

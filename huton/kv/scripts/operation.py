@@ -11,6 +11,7 @@ from huton.kv.calls import Call
 from huton.kv.command_table import Words, arity_error
 from huton.kv.field_types import AtMostKeysMax, BucketName
 from huton.kv.limits import INTEGER_MAX
+from huton.kv.refusals import Unsupported
 from huton.kv.replies import FailureReply, Reply, command_error, encode_reply
 from huton.kv.results import CallResult, check_result_size
 from huton.kv.scratch import ScratchState
@@ -138,6 +139,6 @@ class ScriptCall(Call, frozen=True, tag=50):
                 return FailureReply("NOPERM the credential is limited to some buckets, but all buckets share scripts")
             flush_scripts(store)
             return "OK"
-        raise command_error(
+        raise Unsupported(
             "unknown subcommand or wrong number of arguments for 'script': SCRIPT supports LOAD, EXISTS, FLUSH and KILL"
         )

@@ -10,9 +10,11 @@ from huton.kv.call_context import CallContext, CallEnvironment, run_command
 from huton.kv.calls import WORDS_MAX, Call
 from huton.kv.command_table import DELETE, TABLE, Words
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX
-from huton.kv.replies import Reply, error_text, format_double
+from huton.kv.refusals import REFUSALS_ABORT_SINCE, Unsupported, is_refusal
+from huton.kv.replies import INVALID_ARGUMENT, Reply, error_text, format_double
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.conversions import error_table, failure, to_lua, to_reply
+from huton.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES
 from huton.kv.scripts.store import digest
 from huton.kv.values.messages import PUBLISH
 from huton.kv.work import TOO_MUCH_WORK
@@ -37,10 +39,11 @@ _NOT_IN_SCRIPTS: Final = frozenset(
 """Commands that depend on a connection or a node. This list only improves the error message."""
 
 _CONNECTION_ARITIES: Final = {b"SELECT": (2,), b"ECHO": (2,), b"PING": (1, 2)}
+_NOTHING_WRITTEN: Final = "; nothing was written"
 _WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 
 
-class _Refused(Exception):
+class _InvalidCall(Exception):
     """A command was not run. The message is the text of the error reply."""
 
 
@@ -66,18 +69,21 @@ class ScriptRun:
         self._bucket = bucket
         self._scope = scope
         self._only_frees = only_frees
+        self._aborts = environment.context.version >= REFUSALS_ABORT_SINCE
         self._selected: dict[bytes, None] = {}
 
     def execute(self, name: bytes, chunk: Chunk, keys: Words, arguments: Words) -> Reply:
         """Run *chunk*, which is the script *name*. A Lua error gives an error reply, and keeps the earlier writes.
 
         Raises:
-            CommandFailed: the script has exceeded a limit. The caller must discard its writes and change events.
+            CommandFailed: huton refuses a part of the script. The caller must discard its writes and change events.
         """
         meter = self._environment.meter
         variables = {**_GLOBALS, b"KEYS": Table(list(keys)), b"ARGV": Table(list(arguments))}
         seed = self._environment.random_below(1 << 48)
         runtime = Runtime(variables, meter.limit - meter.spent, seed=seed, host=self)
+        if self._aborts:
+            runtime.missing_names = MISSING_NAMES
         try:
             try:
                 results = runtime.run(chunk.function)
@@ -93,6 +99,11 @@ class ScriptRun:
             CallContext(self._environment, self._state, bucket).save(evict=True)
         return reply
 
+    def refuse(self, reason: str, code: str = INVALID_ARGUMENT) -> None:
+        """Abort the script, which ``pcall`` cannot prevent. Before ``REFUSALS_ABORT_SINCE``, return instead."""
+        if self._aborts:
+            raise Unsupported(f"{reason.removesuffix(_NOTHING_WRITTEN)}{_NOTHING_WRITTEN}", code)
+
     def call(self, runtime: Runtime, arguments: Sequence[Value]) -> tuple[bool, Value]:
         """Run a command. Return whether it succeeded, and its reply as a Lua value."""
         runtime.spend(COMMAND_FUEL)
@@ -104,11 +115,13 @@ class ScriptRun:
                 reply = self._run(words)
             finally:
                 runtime.spend(runtime.fuel - (meter.limit - meter.spent))  # The script cannot catch a lack of fuel.
-        except _Refused as error:
+        except _InvalidCall as error:
             return False, error_table(str(error).encode())
         except CommandFailed as error:
             if error.code == NEEDS_SPACE:
                 raise
+            if is_refusal(error):
+                self.refuse(str(error), error.code)
             return False, error_table(error_text(error).encode())
         return True, to_lua(runtime, reply, self.protocol)
 
@@ -118,11 +131,13 @@ class ScriptRun:
             return self._run_connection_command(name, words)
         row = TABLE.get(name)
         if row is None or row.since > self._environment.context.version:
+            if name in MISSING_COMMANDS:
+                self.refuse(f"huton does not support {name.decode()} in scripts")
             if name in _NOT_IN_SCRIPTS:
-                raise _Refused(f"ERR This Redis command is not allowed from script: '{show(words[0])}'")
-            raise _Refused(f"ERR Unknown Redis command called from script: '{show(words[0])}'")
+                raise _InvalidCall(f"ERR This Redis command is not allowed from script: '{show(words[0])}'")
+            raise _InvalidCall(f"ERR Unknown Redis command called from script: '{show(words[0])}'")
         if len(words) != row.arity if row.arity >= 0 else len(words) < -row.arity:
-            raise _Refused(_WRONG_ARITY)
+            raise _InvalidCall(_WRONG_ARITY)
         if self._scope:
             self._check_scope(name, words)
         if self._only_frees and not row.is_read_only and row.flags != DELETE:
@@ -135,11 +150,11 @@ class ScriptRun:
 
     def _run_connection_command(self, name: bytes, words: Words) -> Reply:
         if len(words) not in _CONNECTION_ARITIES[name]:
-            raise _Refused(_WRONG_ARITY)
+            raise _InvalidCall(_WRONG_ARITY)
         if name != b"SELECT":
             return words[1] if len(words) == 2 else "PONG"
         if not 1 <= len(words[1]) <= BUCKET_NAME_BYTES_MAX:
-            raise _Refused(f"ERR expected a bucket name of 1 to {BUCKET_NAME_BYTES_MAX} bytes, got {len(words[1])}")
+            raise _InvalidCall(f"ERR expected a bucket name of 1 to {BUCKET_NAME_BYTES_MAX} bytes, got {len(words[1])}")
         self._check_bucket(words[1])
         self._bucket = words[1]
         self._selected[words[1]] = None
@@ -147,27 +162,29 @@ class ScriptRun:
 
     def _check_scope(self, name: bytes, words: tuple[bytes, ...]) -> None:
         if name == PUBLISH and not any(words[1].startswith(bucket + b"/") for bucket in self._scope):
-            raise _Refused(f"NOPERM the script's credential may not use the channel '{show(words[1])}'")
+            raise _InvalidCall(f"NOPERM the script's credential may not use the channel '{show(words[1])}'")
         for bucket in Call(self._bucket, words).buckets:
             self._check_bucket(bucket)
 
     def _check_bucket(self, bucket: bytes) -> None:
         if self._scope and bucket not in self._scope:
-            raise _Refused(f"NOPERM the script's credential may not use the bucket '{show(bucket)}'")
+            raise _InvalidCall(f"NOPERM the script's credential may not use the bucket '{show(bucket)}'")
 
 
 def _to_words(runtime: Runtime, arguments: Sequence[Value]) -> tuple[bytes, ...]:
     if not arguments:
-        raise _Refused("ERR Please specify at least one argument for this redis lib call")
+        raise _InvalidCall("ERR Please specify at least one argument for this redis lib call")
     if len(arguments) > WORDS_MAX:
-        raise _Refused(f"ERR expected a command of at most {WORDS_MAX} words, got {len(arguments)}")
+        reason = f"expected a command of at most {WORDS_MAX} words, got {len(arguments)}"
+        runtime.host.refuse(reason)
+        raise _InvalidCall(f"ERR {reason}")
     words = []
     for argument in arguments:
         if type(argument) is float:
             runtime.spend(5 if argument.is_integer() else 30)
             argument = format_double(argument)
         elif type(argument) is not bytes:
-            raise _Refused("ERR Lua redis lib command arguments must be strings or integers")
+            raise _InvalidCall("ERR Lua redis lib command arguments must be strings or integers")
         words.append(argument)
     runtime.spend(4 * len(words) + sum(map(len, words)) // 64)
     return tuple(words)
@@ -265,7 +282,10 @@ def _replicate_commands(_runtime: Runtime) -> list[Value]:
 @REDIS.function("set_repl", "i")
 def _set_repl(runtime: Runtime, targets: int) -> list[Value]:
     if targets != 3:
-        raise _error(runtime, b"redis.set_repl() supports only REPL_ALL: huton replicates every write")
+        reason = "redis.set_repl() supports only REPL_ALL: huton replicates every write"
+        if 0 <= targets < 3:
+            runtime.host.refuse(reason)
+        raise _error(runtime, reason.encode())
     return []
 
 

@@ -15,11 +15,12 @@ from hashlib import sha1
 from struct import Struct
 from typing import Final, NamedTuple
 
+from huton.kv.refusals import Unsupported, argument_error
 from huton.kv.replies import command_error
 from huton.kv.work import WorkMeter
 from huton.lua import Chunk, LuaSyntaxError, compile_chunk
 from huton.lua.parser import TOKENS_MAX
-from huton.lua.values import show
+from huton.lua.values import SourceTooLarge, show
 from huton.statemachine import StateReader, StateWriter
 
 __all__ = ["EVALUATED", "LOADED", "Script", "add_script", "compile_script", "digest", "find_script", "flush_scripts"]
@@ -130,7 +131,7 @@ def compile_script(text: bytes, meter: WorkMeter, *, is_stored: bool) -> Script:
         CommandFailed: the script is invalid or too large.
     """
     if len(text) > SCRIPT_BYTES_MAX:
-        raise command_error(f"expected a script of at most {SCRIPT_BYTES_MAX} bytes, got {len(text)}")
+        raise Unsupported(f"expected a script of at most {SCRIPT_BYTES_MAX} bytes, got {len(text)}")
     script = _CACHE.scripts.get(text)
     if script is None:
         first_line = text.partition(b"\n")[0] if text.startswith(b"#!") else b""
@@ -139,7 +140,8 @@ def compile_script(text: bytes, meter: WorkMeter, *, is_stored: bool) -> Script:
             script = Script(compile_chunk(text[len(first_line) :]), is_read_only)
         except LuaSyntaxError as error:
             meter.spend(NEW_TOKEN_WORK * min(len(text), TOKENS_MAX))
-            raise command_error(f"Error compiling script (new function): {error}") from None
+            message = f"Error compiling script (new function): {error}"
+            raise argument_error(message, redis_accepts=isinstance(error, SourceTooLarge)) from None
         _CACHE.add(text, script)
     tokens = script.chunk.token_count
     meter.spend(STORED_TOKEN_WORK * tokens if is_stored else NEW_TOKEN_WORK * tokens + len(text))

@@ -7,12 +7,15 @@ from decimal import ROUND_HALF_EVEN, Context, Decimal, localcontext
 from typing import Final
 
 from huton.errors import CommandFailed
+from huton.kv.refusals import argument_error
 from huton.kv.results import NOT_A_NUMBER
 
-__all__ = ["add_decimals", "is_decimal", "is_infinite"]
+__all__ = ["add_decimals", "is_decimal", "is_infinite", "number_error"]
 
 FLOAT_BYTES_MAX: Final = 5_000
-"""The maximum length of a decimal number in bytes, as in Redis."""
+"""The maximum length of a decimal number in bytes."""
+
+_REDIS_BUFFER_BYTES: Final = 5_120
 
 PRECISION: Final = Decimal("1e-17")
 """Sums are rounded to 17 decimal places, as in Redis."""
@@ -21,6 +24,7 @@ EXPONENT_MAX: Final = 308
 """The largest allowed decimal exponent, which is that of a double."""
 
 _NUMBER: Final = re.compile(rb"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,6})?")
+_HEXADECIMAL: Final = re.compile(rb"[+-]?0x[0-9a-f.]+(?:p[+-]?[0-9]+)?", re.IGNORECASE)
 _INFINITE: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 
 _CONTEXT: Final = Context(
@@ -58,10 +62,16 @@ def is_infinite(text: bytes) -> bool:
     return _INFINITE.fullmatch(text) is not None
 
 
+def number_error(text: bytes, message: str) -> CommandFailed:
+    """Return the exception for the rejected operand *text*. Redis also accepts hexadecimal and larger numbers."""
+    is_number = len(text) < _REDIS_BUFFER_BYTES and bool(_NUMBER.fullmatch(text) or _HEXADECIMAL.fullmatch(text))
+    return argument_error(message, redis_accepts=is_number, code=NOT_A_NUMBER)
+
+
 def _parse_decimal(text: bytes) -> Decimal:
     if not is_infinite(text) and not is_decimal(text):
-        raise CommandFailed(NOT_A_NUMBER, "value is not a valid float")
+        raise number_error(text, "value is not a valid float")
     number = Decimal(text.decode())
     if is_infinite(text) or (number and number.adjusted() > EXPONENT_MAX):
-        raise CommandFailed(NOT_A_NUMBER, "increment would produce NaN or Infinity")
+        raise number_error(text, "increment would produce NaN or Infinity")
     return number

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from huton.kv.arguments import ScanOptions, parse_integer
+from huton.kv.arguments import ScanOptions, is_redis_cursor, parse_integer
 from huton.kv.call_context import CallContext
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
+from huton.kv.refusals import argument_error
 from huton.kv.replies import command_error
 from huton.kv.trees.tree import Tree
 
@@ -55,7 +56,7 @@ def make_cursor(position: bytes | None) -> bytes:
 def parse_cursor(cursor: bytes) -> bytes:
     """Return the position in *cursor*, which is empty at the start, or raise ``CommandFailed``."""
     if cursor != b"0" and not cursor.startswith(b">"):
-        raise command_error("invalid cursor")
+        raise argument_error("invalid cursor", redis_accepts=is_redis_cursor(cursor))
     return cursor[1:]
 
 

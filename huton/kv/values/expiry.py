@@ -13,6 +13,7 @@ from huton.kv.call_context import CallContext
 from huton.kv.command_table import NO_KEYS, READ, WRITE, Words, command
 from huton.kv.keyspace import record_expiry, remaining_ns
 from huton.kv.limits import TTL_NS_MAX, ExpireCondition
+from huton.kv.refusals import argument_error
 from huton.kv.replies import Reply, command_error
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time
 from huton.kv.values.keys import Expire
@@ -29,6 +30,8 @@ __all__ = [
 
 SECOND_NS: Final = 1_000_000_000
 MILLISECOND_NS: Final = 1_000_000
+
+_PAST_UNIX_TIME_NS: Final = 1_700_000_000 * SECOND_NS
 
 TIME_MAX: Final = (1 << 63) * MILLISECOND_NS
 """How far in the past an expiry time may lie.
@@ -79,7 +82,10 @@ def parse_ttl(
     number = parse_integer(argument)
     ttl = number * unit - origin
     if number < minimum or ttl > ttl_max_ns:
-        raise command_error(f"invalid expire time in '{name.lower().decode()}' command")
+        message = f"invalid expire time in '{name.lower().decode()}' command"
+        # Redis adds the current time to a TTL, so it also rejects TTLs just below its maximum.
+        redis_max = TIME_MAX if origin else TIME_MAX - _PAST_UNIX_TIME_NS
+        raise argument_error(message, redis_accepts=minimum <= number and number * unit < redis_max)
     return max(ttl, 0)
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from huton.errors import CommandFailed, NotAnInteger
+from huton.errors import NotAnInteger
 from huton.kv.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_scan_options, to_integer
 from huton.kv.call_context import CallContext
 from huton.kv.command_table import DELETE, READ, SLOW_READ, WRITE, Words, command
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
 from huton.kv.replies import PairsReply, Reply, command_error
-from huton.kv.results import NOT_A_NUMBER
 from huton.kv.trees.collection import HASH
 from huton.kv.trees.tree import Tree
-from huton.kv.values.decimals import add_decimals, is_decimal, is_infinite
+from huton.kv.values.decimals import add_decimals, is_decimal, is_infinite, number_error
 from huton.kv.values.elements import parse_cursor, parse_random_count, random_entries, scan_tree
 
 __all__: list[str] = []
@@ -66,11 +65,11 @@ def increment_field_by_float(call: CallContext, words: Words) -> Reply:
     """``HINCRBYFLOAT key field amount``: reply with the new value. A missing field counts as 0."""
     if not is_decimal(words[3]):
         message = "value is NaN or Infinity" if is_infinite(words[3]) else "value is not a valid float"
-        raise CommandFailed(NOT_A_NUMBER, message)
+        raise number_error(words[3], message)
     fields = call.open(words[1], HASH)
     old = fields.get(words[2])
     if old is not None and not is_decimal(old) and not is_infinite(old):
-        raise CommandFailed(NOT_A_NUMBER, "hash value is not a float")
+        raise number_error(old, "hash value is not a float")
     total = add_decimals(old or b"0", words[3])
     fields.put(words[2], total)
     return total

@@ -7,7 +7,8 @@ from typing import Final
 from huton.kv.call_context import CallContext
 from huton.kv.command_table import NO_KEYS, Words, command
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
-from huton.kv.replies import Reply, command_error
+from huton.kv.refusals import Unsupported
+from huton.kv.replies import Reply
 from huton.kv.work import BYTES_PER_UNIT
 
 __all__ = ["CHANNEL_BYTES_MAX", "MESSAGES_NAMESPACE", "PUBLISH"]
@@ -26,7 +27,7 @@ def publish(call: CallContext, words: Words) -> Reply:
     """``PUBLISH channel message``: reply with 0. The Redis server replaces that with its node's subscriber count."""
     _, channel, message = words
     if len(channel) > CHANNEL_BYTES_MAX:
-        raise command_error(f"expected a channel of at most {CHANNEL_BYTES_MAX} bytes, got {len(channel)}")
+        raise Unsupported(f"expected a channel of at most {CHANNEL_BYTES_MAX} bytes, got {len(channel)}")
     call.environment.meter.spend(1 + len(message) // BYTES_PER_UNIT)
     context = call.environment.context
     # An empty message is recorded as None, because empty bytes mean that the buffer has omitted the message.

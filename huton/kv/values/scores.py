@@ -10,6 +10,7 @@ from struct import Struct
 from typing import Final
 
 from huton.kv.arguments import index_range, parse_integer
+from huton.kv.refusals import argument_error
 from huton.kv.replies import command_error
 from huton.kv.trees.pages import SCORE_BYTES
 from huton.kv.trees.scored import ScoredTree
@@ -77,7 +78,7 @@ def parse_score(text: bytes, message: str = "value is not a valid float") -> flo
     """Parse a score, or raise ``CommandFailed`` with *message*."""
     parsed = _parse_double(text)
     if parsed is None or not parsed[1]:
-        raise command_error(message)
+        raise argument_error(message, redis_accepts=len(text) > SCORE_TEXT_BYTES_MAX)
     return parsed[0]
 
 
@@ -99,7 +100,7 @@ def parse_score_span(low: bytes, high: bytes) -> Span:
         number = text.removeprefix(b"(")
         parsed = _parse_double(number.lstrip() if number else b"0")
         if parsed is None:
-            raise command_error("min or max is not a float")
+            raise argument_error("min or max is not a float", redis_accepts=len(number) > SCORE_TEXT_BYTES_MAX)
         is_after = is_high != text.startswith(b"(")
         return (int.from_bytes(pack_score(parsed[0]), "big") + is_after).to_bytes(SCORE_BYTES, "big")
 

@@ -5,6 +5,8 @@ Outside a transaction, the Redis server submits those operations directly, becau
 
 from __future__ import annotations
 
+from typing import Final
+
 import attrs
 
 from huton.errors import CommandFailed, CompareFailed
@@ -13,6 +15,7 @@ from huton.kv.call_context import CallContext
 from huton.kv.command_table import ALL_KEYS, DELETE, READ, WRITE, Words, command
 from huton.kv.keyspace import record_kind, record_value
 from huton.kv.limits import COMMAND_BYTES_MAX, INTEGER_MIN, OnlyIf
+from huton.kv.refusals import argument_error
 from huton.kv.replies import Reply, command_error
 from huton.kv.results import VALUE_TOO_LONG
 from huton.kv.ttl import pack_time
@@ -21,6 +24,8 @@ from huton.kv.values.keys import Delete, Expire
 from huton.kv.values.strings import AddDecimal, Append, Increment, Overwrite, SetWithOptions
 
 __all__ = ["SetOptions", "parse_amount", "parse_offset", "parse_set_options", "substring"]
+
+REDIS_STRING_BYTES_MAX: Final = 512 << 20
 
 
 # ------------------------------------------------------------------------- reading
@@ -224,7 +229,8 @@ def parse_offset(words: Words, bytes_max: int) -> int:
     if offset < 0:
         raise command_error("offset is out of range")
     if part and offset + len(part) > bytes_max:
-        raise command_error("string exceeds maximum allowed size (proto-max-bulk-len)")
+        message = "string exceeds maximum allowed size (proto-max-bulk-len)"
+        raise argument_error(message, redis_accepts=offset + len(part) <= REDIS_STRING_BYTES_MAX)
     # With an empty value nothing is written, so any offset is valid.
     return offset if part else 0
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv import commands, conditions, results
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, Operation, TransactionCommand
+from huton.kv.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.results import BAD_COMMAND, NOT_A_NUMBER, VALUE_TOO_LONG
 from huton.kv.ttl import LONG_TTL_SINCE, pack_time, unpack_time
 from huton.sim.app.model import NEVER, BucketModel, StoreModel
@@ -169,6 +170,8 @@ def execute(store: StoreModel, command: Operation | TransactionCommand, version:
         try:
             outcomes.append(OPERATIONS[type(operation)](BucketModel(store, operation.bucket), operation))
         except CommandFailed as error:
+            if error.code == VALUE_TOO_LONG and version >= REFUSALS_ABORT_SINCE:
+                raise
             if not (command.continue_on_error or isinstance(error, CompareFailed)):
                 raise
             outcomes.append(results.FailureResult(error.code, ""))

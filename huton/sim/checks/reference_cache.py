@@ -22,6 +22,7 @@ from huton.kv.commands import (
     Sweep,
     TransactionCommand,
 )
+from huton.kv.refusals import REFUSALS_ABORT_SINCE
 
 __all__ = ["BrokenRule", "CachedKey", "ReferenceCache"]
 
@@ -65,7 +66,7 @@ class ReferenceCache:
         """The size of the bucket."""
         return sum([_size(key, cached.value) for key, cached in self.keys.items()])
 
-    def apply(self, command: Command, revision: int, now: int) -> bool:
+    def apply(self, command: Command, revision: int, now: int, version: int) -> bool:
         """Apply the writes of *command*, without evicting. Return False if it must be refused as too large."""
         self._now = now
         operations: Sequence[Command] = (command,)
@@ -76,7 +77,8 @@ class ReferenceCache:
             operations = command.then
         own = [part for part in operations if isinstance(part, Operation) and part.bucket == self._bucket]
         fitting = [operation for operation in own if self._fits(operation)]
-        if len(fitting) < len(own) and not (isinstance(command, TransactionCommand) and command.continue_on_error):
+        continues = isinstance(command, TransactionCommand) and command.continue_on_error
+        if len(fitting) < len(own) and not (continues and version < REFUSALS_ABORT_SINCE):
             return False
         for operation in fitting:
             self._write(operation, revision)

@@ -39,7 +39,7 @@ class CacheObserver:
     def follow(self, context: ApplyContext, data: bytes, *, was_refused: bool, before: StateReader) -> None:
         """Check the changes of the command *data*. *before* is the state before the command, or before its batch."""
         command, model = decode_command(data), self.model
-        if model.apply(command, context.revision, context.cluster_time) == was_refused:
+        if model.apply(command, context.revision, context.cluster_time, context.version) == was_refused:
             raise BrokenRule(f"{'refused' if was_refused else 'accepted'} {command} with the limit {model.limit}")
         if was_refused:
             return

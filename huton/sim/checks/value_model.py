@@ -73,7 +73,7 @@ class ValueModelCheck(Check):
         recorded = () if isinstance(outcome, CommandFailed) else map(context.changes.get, range(len(context.changes)))
         changes = [change for change in recorded if change.revision == revision]
         with self.reporting(member, revision):
-            self.observer.follow(decode_command(command), outcome, revision, context.cluster_time, changes)
+            self.observer.follow(decode_command(command), outcome, context, changes)
         self._unchecked_revision = revision
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:

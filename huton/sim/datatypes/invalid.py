@@ -7,7 +7,9 @@ from typing import Final
 
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX, KEY_BYTES_MAX
 
-__all__ = ["INVALID_COMMANDS"]
+__all__ = ["INVALID_COMMANDS", "REFUSED_COMMANDS"]
+
+_LONG_KEY: Final = "HSET " + "k" * (KEY_BYTES_MAX + 1) + " field value"
 
 _BY_MESSAGE: Final = {
     "syntax error": (
@@ -45,7 +47,7 @@ _BY_MESSAGE: Final = {
     "timeout is negative": ("XREAD BLOCK -1 STREAMS x1 0",),
     "are the same": ("COPY h1 h1",),
     "unknown command": ("NOTHING h1",),
-    "expected a key": ("HSET " + "k" * (KEY_BYTES_MAX + 1) + " field value",),
+    "expected a key": (_LONG_KEY,),
     "expected a bucket name": ("MOVE h1 " + "b" * (BUCKET_NAME_BYTES_MAX + 1),),
 }
 
@@ -53,3 +55,6 @@ INVALID_COMMANDS: Final[Mapping[tuple[bytes, ...], str]] = {
     tuple(command.encode().split()): message for message, commands in _BY_MESSAGE.items() for command in commands
 }
 """The words of each command, and a part of its error message."""
+
+REFUSED_COMMANDS: Final = (tuple(_LONG_KEY.encode().split()),)
+"""Those that Redis would run, and that therefore abort a transaction."""

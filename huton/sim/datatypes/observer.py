@@ -9,12 +9,13 @@ from typing import Any, Final
 
 import attrs
 
-from huton.errors import CommandFailed, command_failed
+from huton.errors import CommandFailed, ValueTooLarge, command_failed
 from huton.kv.bucket_writer import BUCKET_CLEARED, DELETED, EXPIRED, TTL
 from huton.kv.calls import Call
 from huton.kv.commands import Clear, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
 from huton.kv.conditions import AtRevision
 from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_revisions, record_value, scan_with_expired
+from huton.kv.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.replies import FailureReply, KeyedReply, PairsReply, SetReply, decode_reply, error_text
 from huton.kv.results import CallResult, FailureResult
 from huton.kv.scratch import ScratchState
@@ -25,9 +26,9 @@ from huton.kv.values.streams import decode_fields
 from huton.kv.work import WorkMeter
 from huton.sim.datatypes import containers, sorted_sets, streams, strings  # noqa: F401  # they fill ``MODELS``
 from huton.sim.datatypes.generator import BUCKETS, JUNK
-from huton.sim.datatypes.invalid import INVALID_COMMANDS
+from huton.sim.datatypes.invalid import INVALID_COMMANDS, REFUSED_COMMANDS
 from huton.sim.datatypes.store import LAST_ID, MODELS, NEVER, Mismatch, ModelCall, Refused, Store, Value
-from huton.statemachine import ChangeRecord, StateReader
+from huton.statemachine import ApplyContext, ChangeRecord, StateReader
 
 __all__ = ["ModelObserver", "check_command", "check_reply", "read_value"]
 
@@ -48,12 +49,12 @@ class ModelObserver:
         """Return the model as of *revision*. The caller must not change it."""
         return self._stores[bisect_right(self._revisions, revision) - 1]
 
-    def follow(
-        self, command: object, outcome: object, revision: int, time: int, changes: Sequence[ChangeRecord]
-    ) -> None:
+    def follow(self, command: object, outcome: object, context: ApplyContext, changes: Sequence[ChangeRecord]) -> None:
         """Check the *outcome* of *command*, which is a result or a ``CommandFailed``, and its events for watchers."""
-        before = self._stores[-1]
-        store = check_command(before, command, outcome, time).copy()
+        before, revision, time = self._stores[-1], context.revision, context.cluster_time
+        store = check_command(
+            before, command, outcome, time, refusals_abort=context.version >= REFUSALS_ABORT_SINCE
+        ).copy()
         events = [change for change in changes if change.namespace in BUCKETS]
         _follow_evictions(store, events, time)
         _follow_writes(before, store, events, revision)
@@ -101,12 +102,14 @@ def read_value(state: StateReader, record: bytes) -> Value:
     return Value(type, data, expiry, modified)
 
 
-def check_command(store: Store, command: object, outcome: Any, time: int) -> Store:
+def check_command(store: Store, command: object, outcome: Any, time: int, *, refusals_abort: bool = True) -> Store:
     """Check the *outcome* of a log *command* on *store*, and return the new store without evictions and revisions."""
     if isinstance(command, TransactionCommand):
         if not any(getattr(part, "bucket", None) in BUCKETS for part in command.then):
             return store
         holds = [_holds(store, condition, time) for condition in command.conditions]
+        if refusals_abort and all(holds) and _check_abort(store, command, outcome):
+            return store
         if isinstance(outcome, CommandFailed) or outcome.unmet != (None if all(holds) else holds.index(False)):
             raise Mismatch(f"{command} returns {outcome!r}, but its conditions evaluate to {holds}")
         for operation, result in zip(command.then if all(holds) else (), outcome.results, strict=True):
@@ -118,6 +121,20 @@ def check_command(store: Store, command: object, outcome: Any, time: int) -> Sto
     elif isinstance(command, Call | Set | SetMany | Delete | Clear):
         store = check_reply(store, command.bucket, _words_of(command), _reply_of(command, outcome), time)
     return store
+
+
+def _check_abort(store: Store, transaction: TransactionCommand, outcome: Any) -> bool:
+    """Check that *transaction* has not committed despite a refusal. Return whether a refusal has aborted it."""
+    calls = [call for call in transaction.then if isinstance(call, Call)]
+    is_refused = any(call.words in REFUSED_COMMANDS for call in calls)
+    if isinstance(outcome, ValueTooLarge):
+        # The sizes can depend on random replies, which an aborted transaction does not return.
+        return any(store.limits.get(bucket) for call in calls for bucket in call.buckets)
+    if isinstance(outcome, CommandFailed):
+        return is_refused
+    if is_refused or ValueTooLarge.CODE in [part.code for part in outcome.results if isinstance(part, FailureResult)]:
+        raise Mismatch(f"{transaction} returns {outcome!r}, but a refusal must abort it")
+    return False
 
 
 def _holds(store: Store, condition: object, time: int) -> bool:

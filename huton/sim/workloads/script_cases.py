@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from huton.kv.replies import FailureReply, SetReply
 from huton.kv.scripts.store import digest
 
-__all__ = ["BUCKET", "CASES", "COUNT", "LOADED_SCRIPT", "Step"]
+__all__ = ["BUCKET", "CASES", "COUNT", "LOADED_SCRIPT", "REFUSALS", "Step"]
 
 BUCKET: Final = b"scripts"
 OTHER_BUCKET: Final = b"scripts2"
@@ -72,7 +72,6 @@ _CONVERSIONS: Final = (
     _on(_STREAM, "return redis.call('XREAD', 'STREAMS', 'k', 0)", [[b"k", [[b"1-1", [b"f", b"v"]]]]]),
     _eval("return {redis.call('ECHO', 1e30), redis.call('ECHO', 2^63)}", [b"1e+30", b"9223372036854776000"]),
     _eval("return {3.9, true, false, 'x', nil, 'y'}", [3, 1, None, b"x"]),
-    _eval("local t = {} t[1] = t return t", _error("nested tables")),
 )
 
 _LIBRARY: Final = (
@@ -86,7 +85,7 @@ _LIBRARY: Final = (
     _eval("redis.log(1)", _error("two arguments or more")),
     _eval("redis.log('x', 'y')", _error("must be a number")),
     _eval("redis.setresp(4)", _error("must be 2 or 3")),
-    _eval("redis.set_repl(redis.REPL_NONE)", _error("only REPL_ALL")),
+    _eval("redis.set_repl(4)", _error("only REPL_ALL")),
     _eval("return {pcall(error, {err = 'E'})}", [None, b"E"]),
     _eval("return {pcall(type, 1)}", [1, b"number"]),
     _eval("error('mine')", _error("user_script:1: mine")),
@@ -101,7 +100,6 @@ _INVALID_CALLS: Final = (
     _eval("return redis.pcall('MULTI')", _error("not allowed from script")),
     _eval("return redis.pcall('NOTHING')", _error("Unknown Redis command")),
     _eval("return redis.pcall('SELECT', '')", _error("expected a bucket name")),
-    _eval("return redis.pcall('PUBLISH', ('c'):rep(401), 'm')", _error("expected a channel")),
     _eval("return +", _error("Error compiling script")),
     _eval("#!python\nreturn 1", _error("Unexpected engine")),
     _eval("#!lua name=x\nreturn 1", _error("Unknown lua shebang option")),
@@ -112,15 +110,30 @@ _INVALID_CALLS: Final = (
     _command("EVALSHA abc 0", _error("NOSCRIPT")),
     _command("FCALL f 0", _error("unknown command")),
     _command("SCRIPT FLUSH NOW", _error("SYNC|ASYNC")),
+)
+
+REFUSALS: Final = (
+    _eval("redis.pcall('GET', ('k'):rep(401))", _error("expected a key")),
+    _eval("pcall(redis.call, 'SETRANGE', 'k', 2^24, 'v')", _error("exceeds maximum allowed size")),
+    _on(_SET, "redis.pcall('SRANDMEMBER', 'k', -100001)", _error("a reply is limited")),
+    _eval("redis.pcall('PUBLISH', ('c'):rep(401), 'm')", _error("expected a channel")),
+    _eval("redis.pcall('SORT', 'k')", _error("does not support SORT")),
+    _eval("pcall(function() return cmsgpack end)", _error("not implemented")),
+    _eval("redis.set_repl(redis.REPL_NONE)", _error("only REPL_ALL")),
+    _eval("local t = {} t[1] = t return t", _error("nested tables")),
+    _eval("return {ok = ('x'):rep(4097)}", _error("expected a status reply")),
+    _eval("return {big_number = '1'}", _error("big number")),
+    _eval("return {set = {[{}] = true}}", _error("a table as a key")),
+    _eval("redis.call('DEL', 'k') redis.pcall('SET', 'k', 'new')", _error("only remove data"), only_frees=True),
     _command("SCRIPT DEBUG YES", _error("unknown subcommand")),
 )
+"""Steps that Redis would run. Each aborts its transaction with the expected error."""
 
 _WRITE: Final = "return redis.call('SET', 'k', 'new')"
 
 _REFUSED_WRITES: Final = (
     _eval("#!lua flags=no-writes,allow-stale\n" + _WRITE, _error("not allowed from read-only")),
     Step((b"EVAL_RO", _WRITE.encode(), b"0"), _error("not allowed from read-only")),
-    _eval("redis.call('DEL', 'k') return redis.pcall('SET', 'k', 'new')", _error("only remove data"), only_frees=True),
     _eval(_WRITE, _error("may not use the bucket"), (OTHER_BUCKET,)),
     _eval("redis.call('SELECT', 'scripts2')", _error("may not use the bucket"), (BUCKET,)),
     _eval("redis.call('MOVE', 'k', 'scripts2')", _error("may not use the bucket"), (BUCKET,)),

@@ -13,6 +13,7 @@ from huton.api.backend import submit
 from huton.errors import CommandFailed, NotUpgraded, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.commands import TransactionCommand
+from huton.kv.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.replies import FailureReply, decode_reply, error_text
 from huton.kv.results import RESULT_TOO_LONG, CallResult, FailureResult, TransactionResult
 from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
@@ -20,7 +21,7 @@ from huton.kv.scripts.store import digest
 from huton.replica import Overtaken
 from huton.sim.violation import Violation
 from huton.sim.workloads.process import ProcessBackend, ProcessDied
-from huton.sim.workloads.script_cases import BUCKET, CASES, COUNT, LOADED_SCRIPT
+from huton.sim.workloads.script_cases import BUCKET, CASES, COUNT, LOADED_SCRIPT, REFUSALS, Step
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -86,18 +87,35 @@ class ScriptClient:
             return
         # The cases do not predict the size of a result, which these limits would need.
         limits = self._world.options.limits
-        if self._draw(3) == 0 and not (limits.result_bytes or limits.cached_results_bytes):
-            await self._run_cases(backend)
-        else:
+        if self._draw(2) or limits.result_bytes or limits.cached_results_bytes:
             await self._count(backend)
+        elif self._draw(3) == 0 and backend.data_version >= REFUSALS_ABORT_SINCE:
+            await self._run_refusal(backend)
+        else:
+            await self._run_cases(backend)
 
-    async def _run_cases(self, backend: ProcessBackend) -> None:
-        steps = [step for _ in range(CASES_PER_TRANSACTION) for step in CASES[self._draw(len(CASES))]]
+    def _transaction(self, steps: list[Step]) -> TransactionCommand:
         calls = [
             ScriptCall(BUCKET, words, self._draws, int(self.name[1:]), scope=scope, only_frees=only_frees)
             for words, _, scope, only_frees in steps
         ]
-        transaction = TransactionCommand((), tuple(calls), continue_on_error=True)
+        return TransactionCommand((), tuple(calls), continue_on_error=True)
+
+    async def _run_refusal(self, backend: ProcessBackend) -> None:
+        """Count in a transaction that must abort. A later script finds the counter too high if the write was kept."""
+        count = Step((b"EVAL", COUNT, b"1", self.name.encode()), None)
+        step = REFUSALS[self._draw(len(REFUSALS))]
+        reply: object
+        try:
+            reply = await submit(backend, self._transaction([count, step]), TransactionResult)
+        except CommandFailed as error:
+            reply = FailureReply(error_text(error))
+        if not step.accepts(reply):
+            raise Violation("scripts", f"{step.words} must abort the transaction of {self.name}, which got {reply!r}")
+
+    async def _run_cases(self, backend: ProcessBackend) -> None:
+        steps = [step for _ in range(CASES_PER_TRANSACTION) for step in CASES[self._draw(len(CASES))]]
+        transaction = self._transaction(steps)
         for step, result in zip(steps, (await submit(backend, transaction, TransactionResult)).results, strict=True):
             reply = decode_reply(result.reply) if isinstance(result, CallResult) else result
             if isinstance(result, FailureResult):

@@ -27,12 +27,13 @@ class Scripts:
         context: the context of the latest command.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, version: int = DATA_VERSION) -> None:
+        self.version = version
         self.state = ScratchState(Overlay(DictState()))
         self.context = ApplyContext(0, 0)
 
     def apply(self, command: Command, earlier_work: int = 0) -> Any:
-        self.context = ApplyContext(self.context.index + 1, 0, version=DATA_VERSION)
+        self.context = ApplyContext(self.context.index + 1, 0, version=self.version)
         self.context.earlier_work = earlier_work
         transaction = ScratchState(self.state)
         result = KeyValueMachine().apply(self.context, encode_command(command), transaction)

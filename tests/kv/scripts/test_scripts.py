@@ -131,14 +131,14 @@ def test_fuel_costs_are_part_of_the_log_format() -> None:
 def test_error_keeps_the_earlier_writes() -> None:
     scripts = Scripts()
 
-    assert scripts.eval(WRITE + b"return cmsgpack").value.startswith(
-        "ERR user_script:1: Script attempted to access nonexistent global variable 'cmsgpack'"
+    assert scripts.eval(WRITE + b"return typo").value.startswith(
+        "ERR user_script:1: Script attempted to access nonexistent global variable 'typo'"
     )
     assert (scripts.run(b"GET", b"k")) == b"1"
 
 
-def test_transaction_continues_without_the_writes_of_a_script_that_is_too_deep() -> None:
-    scripts = Scripts()
+def test_version_9_continues_without_the_writes_of_a_script_that_is_too_deep() -> None:
+    scripts = Scripts(version=9)
     calls = (operation(b"EVAL", WRITE + RUNAWAYS["recursion"], b"0"), operation(b"SET", b"other", b"1"))
     result = scripts.apply(TransactionCommand((), calls, continue_on_error=True))
 

@@ -8,6 +8,8 @@ Commands after MULTI are validated and queued. EXEC then works in three steps:
 
 Commands therefore behave the same inside and outside a transaction. If the cluster supports it, a command of
 ``huton.kv.command_table`` submits a ``Call``, and a transaction whose calls only read is not written to the log.
+
+A refusal (``huton.kv.refusals``) in step 1 or 2 aborts the transaction.
 """
 
 from __future__ import annotations
@@ -17,9 +19,10 @@ from functools import partial
 from typing import Final, NoReturn
 
 from huton.api.backend import ReadWriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
-from huton.errors import InvalidRequest, RequestError, command_failed
+from huton.errors import CommandFailed, InvalidRequest, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.command_table import TABLE
+from huton.kv.arguments import is_redis_cursor
+from huton.kv.command_table import CALLS_SINCE, TABLE
 from huton.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
@@ -29,6 +32,7 @@ from huton.kv.commands import (
     check_keys,
     decode_command,
 )
+from huton.kv.conditions import Condition
 from huton.kv.keyspace import KeyValue, remaining_ns
 from huton.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
 from huton.kv.scripts.operation import SCRIPT_COMMANDS
@@ -159,6 +163,15 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
         conditions = await session.server.watches.conditions(session.watched.values())
     finally:
         session.discard_transaction()
+    return await _commit(session, queued, conditions)
+
+
+async def _commit(
+    session: RedisSession,
+    queued: Sequence[tuple[CommandKind | LocalCommand, Command]],
+    conditions: Sequence[Condition] | None,
+) -> Reply:
+    """Run the *queued* commands, and return the reply to EXEC. *conditions* is None if a watched key has changed."""
     aborted = NULL_ARRAY if session.protocol == 2 else None
     if conditions is None:
         return aborted
@@ -172,21 +185,46 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
             start_coroutine(batch.submit(session, backend), partial(_set_batch_replies, replies, parts, batch))
         if len(batch.commands) == 1 or batch.validation_error is not None:
             for number, (action, command) in enumerate(batch.commands, position):
+                replies[number] = None
                 start_coroutine(_execute_queued(session, action, command), partial(replies.__setitem__, number))
         position = parts.stop
     # A queued SELECT takes effect only if the transaction commits.
     session.backend, session.bucket, selected_bucket = backend, bucket, session.bucket
+    for (action, command), reply in zip(queued, replies, strict=True):
+        if isinstance(reply, ErrorReply) and _is_refusal(session, action, command, reply):
+            return _abort_reply(reply)
     if recorder.operations or conditions:
         transaction = TransactionCommand(tuple(conditions), tuple(recorder.operations), continue_on_error=True)
-        if is_read_only(transaction):
-            result = evaluate_reads(transaction, await linearizable_state(backend), backend.cluster_time)
-        else:
-            result = await submit_transaction(backend, transaction)
+        try:
+            if is_read_only(transaction):
+                result = evaluate_reads(transaction, await linearizable_state(backend), backend.cluster_time)
+            else:
+                result = await submit_transaction(backend, transaction)
+        except (CommandFailed, InvalidRequest) as error:
+            return _abort_reply(session.server.error_reply(error))
         if result.unmet is not None:
             return aborted
         recorder.deliver_results(result)
     session.bucket = selected_bucket
     return replies
+
+
+def _is_refusal(session: RedisSession, action: CommandKind | LocalCommand, command: Command, reply: ErrorReply) -> bool:
+    """Return whether the error *reply*, which *command* got before it submitted anything, aborts the transaction."""
+    if isinstance(action, LocalCommand):
+        # Redis either has the subcommand, or aborts too.
+        return reply.message.startswith("ERR unknown subcommand")
+    row = TABLE.get(command[0].upper())
+    if row is not None and row.cursor:
+        return is_redis_cursor(command[row.cursor])
+    # A call gets Redis' errors only from the state machine. Without calls, the handlers also parse arguments.
+    return isinstance(action, SetCommand) or session.backend.data_version >= CALLS_SINCE
+
+
+def _abort_reply(cause: ErrorReply) -> ErrorReply:
+    """Return the reply to an EXEC that has written nothing. A specific code, such as OOM, is kept."""
+    code, _, reason = cause.message.partition(" ")
+    return ErrorReply(f"EXECABORT Transaction discarded because of: {reason}") if code == "ERR" else cause
 
 
 def _missing_feature(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> str | None:

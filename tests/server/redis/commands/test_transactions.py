@@ -18,8 +18,6 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 NOT_AN_INTEGER = "-ERR value is not an integer or out of range"
 
-TOO_LONG = "-ERR expected a key of 1 to 400 bytes, got 401"
-
 EXCHANGES = [
     ("SET n 5", "+OK"),
     ("MULTI", "+OK"),
@@ -62,14 +60,13 @@ EXCHANGES = [
     ("MULTI", "+OK"),
     ("SET x 1", "+QUEUED"),
     ("MSET x 2 y 3", "+QUEUED"),
-    (f"SET {'k' * 401} 1", "+QUEUED"),
     ("SET y 4", "+QUEUED"),
     ("SELECT 5", "+QUEUED"),
     ("SET y 5", "+QUEUED"),
     ("SET x 6", "+QUEUED"),
     ("SELECT 0", "+QUEUED"),
     ("MGET x y", "+QUEUED"),
-    ("EXEC", f"*9 +OK +OK {TOO_LONG} +OK +OK +OK +OK +OK *2 $1 2 $1 4"),
+    ("EXEC", "*8 +OK +OK +OK +OK +OK +OK +OK *2 $1 2 $1 4"),
     ("MULTI", "+OK"),
     ("EXEC", "*0"),
     ("MULTI", "+OK"),
@@ -100,6 +97,29 @@ async def test_transactions_match_redis(tmp_path: Path) -> None:
             while len(reply.split()) < len(expected.split()) or not reply.endswith(b"\r\n"):
                 reply += await stream.receive_some(65536)
             assert " ".join(reply.decode().splitlines()) == expected, line
+
+
+async def test_a_refusal_aborts_the_transaction(tmp_path: Path) -> None:
+    """That holds whether the server or the state machine refuses the command, but not for Redis' own errors."""
+    refusals = [
+        (("SET", "k" * 401, 1), "expected a key"),
+        (("MSET", "b", 1, "c", "v" * (2**20 + 1)), "expected a value"),
+        (("HSET", "h", "f", "v" * (2**20 + 1)), "expected a value"),
+        (("HSCAN", "h", 17), "invalid cursor"),
+        (("CLIENT", "LIST"), "unknown subcommand"),
+    ]
+    async with open_servers(tmp_path) as servers:
+
+        def ask() -> None:
+            with servers.redis() as client:
+                for words, reason in refusals:
+                    with pytest.raises(redis.exceptions.ExecAbortError, match=reason):
+                        client.pipeline().set("a", 1).execute_command(*words).execute()
+                    assert client.dbsize() == 0
+                pipeline = client.pipeline().hscan("h", "x").wait(1, -1).set("a", 1)
+                assert pipeline.execute(raise_on_error=False)[2] is True
+
+        await in_thread(ask)
 
 
 CHANGES: dict[str, Any] = {
