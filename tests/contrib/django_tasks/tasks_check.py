@@ -466,6 +466,52 @@ def test_a_task_that_kills_its_workers_fails_after_its_tries(shop, start):
     assert (survivor.poll(), jobs()) == (None, 0)
 
 
+def test_the_neighbors_of_a_task_that_kills_its_workers_succeed(shop, start):
+    nap, kill = (it.using(backend="brief") for it in (shop.nap, shop.kill_worker))
+    results = [it.enqueue(1 if it is nap else 0.5) for it in (nap, kill, nap, nap, kill, nap)]
+    workers = []
+
+    def supervise():
+        if not workers or workers[-1].poll() is not None:
+            workers.append(start("--backend", "brief", "--concurrency", "4"))
+        return jobs() == 0
+
+    assert wait_for(supervise, 3 * TIMEOUT_S, interval=0.2)
+    for result in results:
+        result.refresh()
+    assert [(it.task.name, it.attempts) for it in results if it.status != "SUCCESSFUL"] == [("kill_worker", 2)] * 2
+
+
+def test_a_refusal_by_huton_is_not_an_error_of_the_task(shop):
+    result = shop.refused.using(backend="brief").enqueue(2)
+
+    assert wait_for(lambda: run(result).is_finished, TIMEOUT_S, interval=0.3)
+    assert (result.status, result.errors, shop.seen) == ("SUCCESSFUL", [], [1, 1, 1])
+
+
+def test_a_backlog_that_filled_the_store_drains(shop, tmp_path):
+    small = {**settings.HUTON, "LOCATION": tmp_path / "small", "OPTIONS": {"map_size_bytes": 4 << 20}}
+    with override_settings(TASKS={"default": small}):
+        first, count = shop.follow_up.enqueue(), 0
+        for _ in range(8):
+            with suppress(huton.StorageFull):
+                while True:
+                    shop.echo.enqueue(count)
+                    count += 1
+            time.sleep(0.1)
+        burst("--concurrency", "8")
+
+        assert (shop.follow_up.get_result(first.id).status, len(shop.seen)) == ("SUCCESSFUL", count + 2)
+        assert count > 1000
+        task_backends["default"].get_node().close()
+
+
+def test_a_task_can_terminate_its_child(shop, start):
+    result, worker = shop.terminate_child.enqueue(), start()
+
+    assert (until(result, "SUCCESSFUL").return_value, worker.poll()) == (-signal.SIGTERM, None)
+
+
 def test_a_paused_worker_cannot_overwrite_the_result(shop, start):
     result, paused = shop.wait_for_file.using(backend="brief").enqueue("paused"), start("--backend", "brief")
     until(result, "RUNNING")

@@ -1,6 +1,7 @@
 """Tasks that succeed, fail, wait and crash."""
 
 import asyncio
+import multiprocessing
 import os
 import signal
 import sys
@@ -11,6 +12,8 @@ from django.conf import settings
 from django.core.cache import cache
 from django.db import connection
 from django.tasks import task
+
+import huton
 
 seen = []
 """What the tasks have recorded in this process."""
@@ -90,7 +93,35 @@ async def wait_in_coroutine(name):
 
 
 @task
-def kill_worker():
+def nap(seconds):
+    time.sleep(seconds)
+
+
+@task(takes_context=True)
+def refused(context, times):
+    seen.append(context.attempt)
+    if len(seen) <= times:
+        raise huton.StorageFull("the disk is full")
+
+
+@task
+def follow_up():
+    echo.enqueue("x" * 5000)
+    asyncio.run(echo.aenqueue("x" * 5000))
+
+
+@task
+def terminate_child():
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(5,))
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode
+
+
+@task
+def kill_worker(after=0):
+    time.sleep(after)
     os.kill(os.getpid(), signal.SIGKILL)
 
 
