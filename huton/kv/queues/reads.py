@@ -23,6 +23,7 @@ from huton.kv.queues.state import (
     STATE_NAMES,
     JobRecord,
     QueueState,
+    has_jobs,
     index_time,
     mark_key,
     read_queue,
@@ -42,6 +43,7 @@ __all__ = [
     "list_queues",
     "queue_counts",
     "ready_at",
+    "scan_queue_names",
 ]
 
 PAGE_VALUE_BYTES: int = 1 << 20
@@ -54,7 +56,7 @@ _QUEUE_WORK: Final = 20
 
 
 class QueueCounts(msgspec.Struct, frozen=True, array_like=True):
-    """The number of jobs of a queue in each state, and the queue's totals since it was last purged.
+    """The number of jobs of a queue in each state, and the queue's totals since it was created.
 
     Attributes:
         ready: the jobs that wait for a worker.
@@ -153,6 +155,12 @@ def list_queues(
             found.append((queue.name, _counts(queue, now)))
             work += _QUEUE_WORK + queue.meter.spent
     return found, False
+
+
+def scan_queue_names(reader: StateReader, after: bytes, limit: int) -> list[tuple[bytes, bool]]:
+    """Return the first *limit* names of queues after *after*, each with whether the queue has jobs."""
+    records = reader.scan(QUEUE_PREFIX + after + b"\0", prefix_end(QUEUE_PREFIX))
+    return [(state_key[1:], has_jobs(record)) for state_key, record in islice(records, limit)]
 
 
 def _counts(queue: QueueState, now: int) -> QueueCounts:

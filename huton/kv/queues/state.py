@@ -54,6 +54,7 @@ __all__ = [
     "DEAD",
     "DELAYED",
     "DELAY_HEADS",
+    "IDLE_QUEUES_SINCE",
     "LAST_JOB_ID_KEY",
     "LEASED",
     "LEASE_EXPIRED",
@@ -68,6 +69,7 @@ __all__ = [
     "QueueState",
     "decode_job",
     "get_queue",
+    "has_jobs",
     "head_key",
     "index_id",
     "index_key",
@@ -111,6 +113,12 @@ LOST_WORKER_REASONS: Final = (LEASE_EXPIRED, WORKER_BLOCKED)
 
 ALONE_FROM_ATTEMPT: Final = 3
 """A suspect runs alone from this attempt on, and in its last one."""
+
+IDLE_NS: int = 600_000_000_000
+"""A queue is swept this long after it became empty, and may then be deleted; see ``huton.kv.queues.retention``."""
+
+IDLE_QUEUES_SINCE: Final = 10
+"""The first data version that deletes idle queues."""
 
 _TIME_BIAS: Final = 1 << 62
 """Added to the times in index keys. A restored job became ready before the new cluster's clock started at 0."""
@@ -249,6 +257,7 @@ class QueueState:
         self._removed_heads: dict[bytes, None] = {}
         self._has_new_ready = False
         self._scheduled_at = record.swept_at
+        self._is_swept = False
 
     @classmethod
     def create(cls, state: StateWriter, name: bytes, number: int) -> QueueState:
@@ -402,6 +411,8 @@ class QueueState:
                 record.roots[job_state] = _encode(tree.root.fields()) if tree.root.keys else b""
         self._pages.flush()
         record.last_page_id = self._pages.last_id
+        if not any(record.roots) and not self._is_swept and context and context.version >= IDLE_QUEUES_SINCE:
+            record.swept_at = context.cluster_time + IDLE_NS
         self._state.put(QUEUE_PREFIX + self.name, _encode(record))
         if record.swept_at != self._scheduled_at:
             reschedule(self._state, self.name, self._scheduled_at, record.swept_at)
@@ -419,6 +430,7 @@ class QueueState:
     def mark_unscheduled(self) -> None:
         """Note that the queue's entry in the due index was removed. ``save`` adds a new one if it is needed."""
         self._scheduled_at = 0
+        self._is_swept = True
         self._changed[LEASED] = True  # The record must be written even if no job moves.
 
     def _index_to_change(self, job_state: int, key: bytes) -> Tree:
@@ -450,9 +462,14 @@ class QueueState:
 
 
 def get_queue(state: StateWriter, name: bytes) -> QueueState | None:
-    """Return the queue *name*, or None if it has had no job since it was last purged."""
+    """Return the queue *name*, or None if it was never used or has been deleted."""
     record = state.get(QUEUE_PREFIX + name)
     return None if record is None else QueueState(state, name, _decode_queue(record))
+
+
+def has_jobs(record: bytes) -> bool:
+    """Return whether the queue with the encoded *record* has a job in any state."""
+    return any(_decode_queue(record).roots)
 
 
 def read_queue(reader: StateReader, name: bytes) -> QueueState | None:
