@@ -307,6 +307,7 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
 })
 define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip uv {groups('quick')}", {
     "differential": Check("python -m tests.conformance.differential", gate="--seeds 10", release=""),
+    "tiny-limits": Check("python -m tests.conformance.tiny_limits", gate="--seeds 8", release=""),
     "lua": Check("python -m tests.lua.oracle", gate="--seeds 20", release=""),
     "library-scripts": Check(
         "python -m tests.conformance.library_scripts",
