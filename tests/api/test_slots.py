@@ -41,6 +41,40 @@ def test_daylight_saving_time_follows_debian_cron(cron, night, expected):
     assert list(map(format_slot, found)) == [f"{night}T{time}:00+00:00" for time in expected]
 
 
+@pytest.mark.parametrize(
+    ("zone", "change"),
+    [
+        ("America/Nuuk", "2027-03-28T01:00Z"),
+        ("America/Nuuk", "2027-10-31T01:00Z"),
+        ("America/Havana", "2027-11-07T05:00Z"),
+        ("America/Santiago", "2027-09-05T04:00Z"),
+        ("Australia/Lord_Howe", "2027-04-03T15:00Z"),
+        ("Australia/Lord_Howe", "2027-10-02T15:30Z"),
+        ("Pacific/Chatham", "2027-09-25T14:00Z"),
+        ("Antarctica/Troll", "2027-10-31T01:00Z"),
+        ("Pacific/Apia", "2011-12-30T10:00Z"),
+    ],
+)
+@pytest.mark.parametrize(
+    ("cron", "matches"),
+    [
+        ("0 * * * 5,6", lambda time: time.minute == 0 and time.isoweekday() in (5, 6)),
+        ("*/30 0,2,23 * * *", lambda time: time.minute % 30 == 0 and time.hour in (0, 2, 23)),
+    ],
+)
+def test_search_agrees_with_watching_the_clock_through_unusual_changes(zone, change, cron, matches):
+    slots, times = parse_slots(None, cron, zone), range(at(change) - 30 * HOUR, at(change) + 6 * HOUR, HOUR // 4)
+    expected = [time for time in times[1:] if matches(datetime.fromtimestamp(time // SECOND, ZoneInfo(zone)))]
+    assert between(slots, times[0], times[-1]) == expected
+    for now in times[-40:]:
+        assert slots.latest(times[0], now, 2) == [slot for slot in expected if slot <= now][-2:]
+
+
+def test_search_ends_if_the_clock_skips_every_match():
+    slots, now = parse_slots(None, "* 2 * 3 0L", "Europe/Berlin"), at("2027-01-01T00:00Z")
+    assert (slots.next_after(now), slots.latest(now - HOUR, now, 1)) == (None, [])
+
+
 @settings(max_examples=150)
 @given(
     arguments=st.sampled_from(

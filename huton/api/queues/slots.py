@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator
-from datetime import UTC, datetime, tzinfo  # noqa: TID251  # converts times, and reads no clock
-from itertools import islice, takewhile
+from datetime import UTC, datetime, timedelta, tzinfo  # noqa: TID251  # converts times, and reads no clock
+from itertools import groupby, islice, takewhile
 from typing import Final, Protocol
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -22,6 +23,13 @@ SECOND_NS: Final = 10**9
 
 INTERVAL_NS_MIN: Final = SECOND_NS // 10
 """The shortest interval. Every process that runs a schedule makes a request for each slot."""
+
+SKIPPED_TIMES_MAX: Final = 3_000
+SKIPPED_YEARS_MAX: Final = 50
+"""A search ends after this many matches in a row, or years of matches, that clock changes skip."""
+
+CLOCK_CHANGE_MINUTES_MAX: Final = 24 * 60
+"""The largest clock change, which occurs when a country moves across the date line."""
 
 CRON_ALIASES: Final = {
     "@hourly": "0 * * * *",
@@ -102,7 +110,11 @@ class _IntervalSlots:
 
 
 class _CronSlots:
-    """The times that match a cron expression in a time zone."""
+    """The times that match a cron expression in a time zone.
+
+    The parser searches only naive local times, because its own handling of clock changes can loop forever. As in Debian
+    cron, a *fixed* time (with no leading ``*`` in minute or hour) runs once even if the clock skips or repeats it.
+    """
 
     def __init__(self, expression: object, zone: tzinfo) -> None:
         try:
@@ -118,6 +130,7 @@ class _CronSlots:
             raise InvalidRequest(
                 f"cron is {describe_value(expression)}: expected five fields (minute, hour, day, month, weekday)"
             )
+        self._is_fixed = not any(field.startswith("*") for field in self._expression.split()[:2])
         try:
             first = self.next_after(0)
         except (CronSimError, ValueError) as error:
@@ -129,16 +142,50 @@ class _CronSlots:
         return next(self._after(time_ns), None)
 
     def latest(self, after_ns: int, until_ns: int, count: int) -> list[int]:
-        # The backward search only bounds the work after a long outage. Where a local time occurs twice, it can differ
-        # from the forward search, which defines the slots.
-        earlier = takewhile(lambda slot: slot > after_ns, self._matches(until_ns, reverse=True))
+        # The backward search only bounds the work after a long outage. The forward search defines the slots.
+        matches = self._matches(self._local_time(until_ns // SECOND_NS), reverse=True)
+        earlier = takewhile(lambda slot: slot > after_ns, (slots[0] for slots, _ in groupby(matches)))
         start_ns = next(islice(earlier, count + 1, None), after_ns)
         return list(deque(takewhile(lambda slot: slot <= until_ns, self._after(start_ns)), maxlen=count))
 
     def _after(self, time_ns: int) -> Iterator[int]:
-        # From the second occurrence of a repeated hour, the parser can return a time in the first.
-        return (slot for slot in self._matches(time_ns, reverse=False) if slot > time_ns)
+        start = self._local_time(time_ns // SECOND_NS)
+        # If the clock is about to be set back, earlier local times will occur again.
+        occurrences = self._occurrences(start) or [0]
+        start -= timedelta(seconds=(occurrences[-1] - occurrences[0]) // SECOND_NS)
+        pending: list[int] = []
+        for slots in self._matches(start, reverse=False):
+            pending = sorted(pending + slots)
+            while pending and pending[0] <= slots[0]:
+                if (slot := pending.pop(0)) > time_ns:
+                    time_ns = slot
+                    yield slot
 
-    def _matches(self, time_ns: int, *, reverse: bool) -> Iterator[int]:
-        start = datetime.fromtimestamp(time_ns // SECOND_NS, self._zone)
-        return (int(match.timestamp()) * SECOND_NS for match in self._iterator(self._expression, start, reverse))
+    def _matches(self, start: datetime, *, reverse: bool) -> Iterator[list[int]]:
+        """Yield the slots, one or two, of each matching local time after or before *start*."""
+        skipped, year = 0, start.year
+        for local in self._iterator(self._expression, start, reverse):
+            slots = self._occurrences(local)
+            if self._is_fixed:
+                slots = (slots or self._end_of_gap(local))[:1]
+            if slots:
+                skipped, year = 0, local.year
+                yield slots
+            elif (skipped := skipped + 1) > SKIPPED_TIMES_MAX or abs(local.year - year) > SKIPPED_YEARS_MAX:
+                return
+
+    def _end_of_gap(self, skipped: datetime) -> list[int]:
+        """Return the occurrences of the first minute that exists after the *skipped* local time."""
+
+        def later(minutes: int) -> list[int]:
+            return self._occurrences(skipped + timedelta(minutes=minutes))
+
+        return later(bisect_left(range(CLOCK_CHANGE_MINUTES_MAX), True, key=lambda minutes: bool(later(minutes))))
+
+    def _occurrences(self, local: datetime) -> list[int]:
+        """Return the times at which the clock shows *local*: none, one or two."""
+        candidates = {int(local.replace(tzinfo=self._zone, fold=fold).timestamp()) for fold in (0, 1)}
+        return [seconds * SECOND_NS for seconds in sorted(candidates) if self._local_time(seconds) == local]
+
+    def _local_time(self, seconds: int) -> datetime:
+        return datetime.fromtimestamp(seconds, self._zone).replace(tzinfo=None)
