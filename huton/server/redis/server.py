@@ -26,6 +26,7 @@ from huton.server.common.lingering_close import close_gracefully
 from huton.server.common.listener import AUTH_TIMEOUT_S, ClientSlot, ConnectionStats, listen
 from huton.server.common.reply_budget import ReplyBudget, get_reply_budget
 from huton.server.redis.client_io import PipelineBudget, StreamTransport
+from huton.server.redis.commands.connection import first_client_id
 from huton.server.redis.handler import handle_connection
 from huton.server.redis.server_state import ServerState
 from huton.server.redis.session import RedisSession
@@ -72,7 +73,7 @@ async def serve_resp(
         call_later=timers.call_later,
         is_broker=broker,
     )
-    client_ids = count(1)
+    client_ids = count(first_client_id(server.random_bits))
     pipeline_budget = PipelineBudget()
 
     async def handle(stream: trio.abc.Stream, slot: ClientSlot) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote_from_bytes
@@ -19,13 +19,17 @@ from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import OK, Command, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 
-__all__ = ["unknown_subcommand"]
+__all__ = ["first_client_id", "unknown_subcommand"]
 
 DEFAULT_USER: Final = b"default"
 """The user that ``AUTH password`` means. The unnamed password belongs to it."""
 
 NAME_BYTES_MAX: Final = 256
 """Maximum length of a connection's name, library name and library version."""
+
+CLIENT_NUMBER_BITS: Final = 33
+SERVER_ID_BITS: Final = 20
+"""A client id is a random id of its server followed by a counter. The 53 bits fit in a double."""
 
 _NAME: Final = re.compile(rb"[!-~]*")
 
@@ -221,11 +225,20 @@ def client(session: RedisSession, command: Command) -> Reply:  # noqa: PLR0911  
     return unknown_subcommand(command, "ID, GETNAME, SETNAME, SETINFO, INFO and UNBLOCK")
 
 
+def first_client_id(random_bits: Callable[[int], int]) -> int:
+    """Return the id for a server's first client. Behind a load balancer, an id must not name another node's client."""
+    return (random_bits(SERVER_ID_BITS) or 1) << CLIENT_NUMBER_BITS
+
+
 def _unblock(session: RedisSession, client_id: bytes, reason: bytes) -> int:
     """End the blocking command of another client of this node, and return 1 if there was such a command."""
     if reason not in (b"TIMEOUT", b"ERROR"):
         raise InvalidRequest("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    blocked = session.server.blocked.get(parse_integer(client_id))
+    number = parse_integer(client_id)
+    blocked = session.server.blocked.get(number)
+    is_foreign = number >> CLIENT_NUMBER_BITS not in (0, session.client_id >> CLIENT_NUMBER_BITS)
+    if blocked is None and is_foreign and len(session.server.status().members) > 1:
+        raise InvalidRequest(f"client {number} is not connected to this node: send CLIENT UNBLOCK to its own node")
     # A client may interrupt only clients in buckets to which it may write.
     if blocked is None or not session.permissions.allows(Role.WRITE, blocked.bucket):
         return 0
