@@ -34,6 +34,10 @@ class Receiver(Protocol):
         """Accept *message*. *is_omitted* says that the node did not keep the message's data."""
         ...
 
+    def wake(self) -> None:
+        """Wake the consumer."""
+        ...
+
 
 class ChannelIndex:
     """The subscribers of one node.
@@ -68,6 +72,12 @@ class ChannelIndex:
     def count(self, channel: bytes) -> int:
         """Return the number of subscriptions that match *channel*."""
         return sum([len(subscribers) for _, subscribers in self._matches(channel)])
+
+    def wake_all(self) -> None:
+        """Wake the consumers of all subscribers."""
+        for subscribers in [*self.by_channel.values(), *self.by_pattern.values()]:
+            for subscriber in subscribers:
+                subscriber.wake()
 
     def deliver(self, change: ChangeRecord) -> None:
         """Pass the message in *change* to its subscribers. The caller passes all messages of a command, in order."""

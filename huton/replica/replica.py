@@ -28,6 +28,7 @@ from huton.raft.types import (
     Snapshot,
 )
 from huton.replica.applier import AppliedState
+from huton.replica.census import Census
 from huton.replica.contact import ContactTracker
 from huton.replica.driver_interface import (
     CheckpointPersisted,
@@ -48,6 +49,7 @@ from huton.replica.watchers import Watchers
 from huton.statemachine import StateMachine
 from huton.storage.interface import LiveState
 from huton.wire import OutcomeStatus, WriteOutcome
+from huton.wire.census import CensusQuery, CensusReply
 
 __all__ = ["Replica"]
 
@@ -131,6 +133,8 @@ class Replica:
         )
         self.writes: Final = self._requests.writes
         self.reads: Final = self._requests.reads
+        self._census = Census(self.raft, self.contact, self.watchers.channels, self._requests.reachable, epoch)
+        self.watchers.census = self._census
         # This node's proposals that are committed but not yet applied: local attempts and forwarded requests.
         self._committed: dict[Index, RequestId] = {}
         self._effects: list[Effect] = []
@@ -205,6 +209,9 @@ class Replica:
         requests = self._requests.deadline()
         if requests is not None and requests < deadline:
             deadline = requests
+        census = self._census.deadline()
+        if census is not None and census < deadline:
+            deadline = census
         if self._requests.is_leader:
             maintenance = self._maintenance.deadline()
             if maintenance is not None and maintenance < deadline:
@@ -224,10 +231,16 @@ class Replica:
         """
         if self._halted:
             raise RuntimeError("the node has halted after a disk failure; restart it")
+        if now >= self._census.due_at:
+            self._census.advance(now, self._effects)
         # Every write causes these three events, and ``match`` is several times slower.
         if type(event) is Receive:
             if type(event.message) in FORWARDING_MESSAGES:
                 self._requests.handle_message(now, event.sender, event.message)
+            elif type(event.message) is CensusQuery:
+                self._effects.append(Send(event.sender, self._census.answer(now, event.message)))
+            elif type(event.message) is CensusReply:
+                self._census.on_reply(now, event.sender, event.message, self._effects)
             else:
                 self._handle_effects(now, self.raft.step(now, event))  # type: ignore[arg-type]  # a Raft message
                 if type(event.message) is AppendEntries:
@@ -262,6 +275,7 @@ class Replica:
             case PeerReachable():
                 self._requests.on_peer_reachable(event.peer)
             case core_events.PeerUnreachable():
+                self._census.on_peer_unreachable(now, event.peer)
                 self.contact.record()
                 self._step_raft(now, event)
                 self._requests.on_peer_unreachable(event.peer)
@@ -318,6 +332,7 @@ class Replica:
                 if effect.role is Role.LEADER:
                     self._maintenance.on_elected()
                     self.contact.record()
+                    self._census.on_elected(now)
                 self._effects.append(effect)
             case core.SnapshotRestored():
                 self._on_restored(effect.snapshot)

@@ -100,6 +100,10 @@ class Subscriber:
             self._queued_bytes += _size(message)
         self.watcher.wake()
 
+    def wake(self) -> None:
+        """Wake the consumer."""
+        self.watcher.wake()
+
     def pop(self) -> Publication:
         """Remove and return the oldest message. The queue must not be empty."""
         message = self.queue.popleft()

@@ -34,6 +34,7 @@ from huton.replica.change_history import ChangeBatch, ChangeHistory
 from huton.replica.channels import ChannelIndex
 
 if TYPE_CHECKING:
+    from huton.replica.census import Census
     from huton.replica.contact import ContactTracker
 
 __all__ = ["Watcher", "Watchers"]
@@ -243,7 +244,10 @@ class Watchers:
         batch_cache: a cache in which consumers share their decoded form of recent batches. They limit its size.
         wait_queues: the queues in which callers wait for elements; see ``huton.api.waiters``.
         channels: the subscribers to published messages; see ``huton.replica.subscribers``.
+        census: counts the subscribers on all members; set by the replica.
     """
+
+    census: Census
 
     def __init__(
         self,

@@ -11,6 +11,7 @@ from huton.raft.messages import (
     Message,
 )
 from huton.raft.types import Index, RequestId, Term
+from huton.wire.census import CensusQuery, CensusReply
 
 __all__ = [
     "ForwardReads",
@@ -122,4 +123,4 @@ class ReadAnswers:
     answers: tuple[tuple[RequestId, Index | None], ...]
 
 
-PeerMessage = Message | ForwardWrites | WriteAnswers | ForwardReads | ReadAnswers
+PeerMessage = Message | ForwardWrites | WriteAnswers | ForwardReads | ReadAnswers | CensusQuery | CensusReply

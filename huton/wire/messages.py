@@ -22,6 +22,7 @@ from huton.raft.messages import (
 )
 from huton.raft.types import CONFIGURATION, Entry
 from huton.raft.validation import COUNT_BITS, NUMBER_BITS
+from huton.wire.census import CensusQuery, CensusReply
 from huton.wire.codec import Codec
 from huton.wire.forwarding import (
     ForwardReads,
@@ -166,6 +167,13 @@ def _read_replies_in_range(message: ReadAnswers) -> bool:
     return _fit_number_bits(message.epoch) and _fit_count_bits(bits)
 
 
+def _census_reply_in_range(message: CensusReply) -> bool:
+    bits = message.id
+    for _, count in message.counts:
+        bits |= count
+    return _fit_number_bits(message.epoch) and _fit_count_bits(bits)
+
+
 _CODEC: Final = Codec[PeerMessage](
     "message",
     {
@@ -181,6 +189,8 @@ _CODEC: Final = Codec[PeerMessage](
         10: ReadAnswers,
         11: TimeoutNow,
         12: Stored,
+        13: CensusQuery,
+        14: CensusReply,
     },
     {
         PreVote: _vote_in_range,
@@ -195,5 +205,7 @@ _CODEC: Final = Codec[PeerMessage](
         ReadAnswers: _read_replies_in_range,
         TimeoutNow: lambda message: _fit_number_bits(message.term),
         Stored: lambda message: _fit_number_bits(message.term) and _fit_count_bits(message.index),
+        CensusQuery: lambda message: _fit_number_bits(message.epoch) and _fit_count_bits(message.id),
+        CensusReply: _census_reply_in_range,
     },
 )

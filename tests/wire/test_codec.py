@@ -92,6 +92,7 @@ from huton.wire import (
     encode_relay,
     encode_snapshot_message,
 )
+from huton.wire.census import CensusKind, CensusQuery, CensusReply
 
 ASSIGNABLE_ROLES = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING)
 numbers = st.integers(0, 200) | st.integers(0, (1 << NUMBER_BITS) - 1)
@@ -203,6 +204,10 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
     ),
     ForwardReads: st.builds(ForwardReads, epoch=numbers, requests=tuples_of(request_ids), term=terms),
     ReadAnswers: st.builds(ReadAnswers, epoch=numbers, answers=tuples_of(st.tuples(request_ids, st.none() | indexes))),
+    CensusQuery: st.builds(CensusQuery, epoch=numbers, id=request_ids, names=tuples_of(st.binary()), start=st.binary()),
+    CensusReply: st.builds(
+        CensusReply, epoch=numbers, id=request_ids, counts=tuples_of(st.tuples(st.binary(), indexes))
+    ),
     BootstrapNotice: st.builds(
         BootstrapNotice,
         member=members,
@@ -426,6 +431,16 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
     ),
     (TimeoutNow(term=Term(1)), 11, {"term": 1}),
     (Stored(term=Term(1), index=Index(2)), 12, {"term": 1, "index": 2}),
+    (
+        CensusQuery(epoch=1, id=2, kind=CensusKind.CHANNELS, names=(b"*",)),
+        13,
+        {"epoch": 1, "id": 2, "kind": 2, "names": [b"*"], "start": b""},
+    ),
+    (
+        CensusReply(epoch=1, id=2, start=b"", counts=((b"a", 3),), next=b"b", absent=()),
+        14,
+        {"epoch": 1, "id": 2, "start": b"", "counts": [[b"a", 3]], "next": b"b", "absent": []},
+    ),
     (
         BootstrapNotice(member=MEMBER, expect=3, known=(MEMBER,), pledged=bytes(16), proposer=MEMBER.id),
         1,

@@ -19,6 +19,7 @@ from huton.raft.messages import (
 from huton.raft.types import Configuration, Entry, EntryKind, Index, Member, MemberRole
 from huton.sim.explain.format_commands import format_entry_data, format_list, format_name
 from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
+from huton.wire.census import CensusQuery, CensusReply
 
 __all__ = ["format_entries", "format_entry", "format_members", "format_message", "format_message_label"]
 
@@ -141,6 +142,8 @@ MESSAGE_FORMATTERS: Final[Mapping[type, Callable[[str, str, Any], str]]] = {
     ),
     ForwardReads: lambda source, target, message: f"{source} asks {target} for a read index",
     ReadAnswers: _format_read_replies,
+    CensusQuery: lambda source, target, message: f"{source} asks {target} to count its subscribers",
+    CensusReply: lambda source, target, message: f"{source} sends {target} its subscriber counts",
 }
 
 
@@ -170,6 +173,8 @@ MESSAGE_LABELS: Final[Mapping[type, str]] = {
     ReadAnswers: "ReadIndex reply",
     TimeoutNow: "TimeoutNow",
     Stored: "leader synced",
+    CensusQuery: "count subscribers",
+    CensusReply: "subscriber counts",
 }
 
 

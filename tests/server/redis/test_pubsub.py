@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.replica import subscribers
+from huton.replica import census, subscribers
 from huton.server.redis import session
 from huton.server.redis.commands import pubsub
 from tests.access.harness import log_in, open_secured, resp
@@ -54,6 +54,34 @@ async def test_subscribed_mode_in_resp2(tmp_path: Path) -> None:
         )
         await expect(b, "PUBLISH x 1", b":0\r\n")
         assert await servers.node.buckets() == []
+
+
+async def test_counts_cover_the_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(census, "ESTIMATE_TIMEOUT_NS", 10**10)
+    async with (
+        open_servers(tmp_path, 3) as servers,
+        await servers.connect_resp("n1") as a,
+        await servers.connect_resp("n2") as b,
+        await servers.connect_resp("n3") as c,
+    ):
+        for client in (a, b):
+            await expect(client, "SUBSCRIBE x;PSUBSCRIBE x*", frame("subscribe", "x", 1), frame("psubscribe", "x*", 2))
+        await expect(c, "PUBSUB NUMSUB x y x", frame("x", 2, "y", 0, "x", 2))
+        await expect(c, "PUBSUB CHANNELS;PUBSUB CHANNELS y*;PUBSUB NUMPAT", frame("x"), frame(), b":1\r\n")
+        await expect(c, "PUBLISH x 1;PUBLISH xy 1;PUBLISH x 1", b":4\r\n:2\r\n:4\r\n")
+        await expect(c, "MULTI;PUBSUB NUMPAT;PUBLISH x 1;EXEC", b"+OK\r\n+QUEUED\r\n+QUEUED\r\n", frame(1, 4))
+        await expect(c, "EVAL \"return redis.call('PUBLISH', 'x', '1')\" 0", b":0\r\n")
+
+
+async def test_client_id_names_no_client_of_another_node(tmp_path: Path) -> None:
+    async with (
+        open_servers(tmp_path, 2) as servers,
+        await servers.connect_resp("n1") as a,
+        await servers.connect_resp("n2") as b,
+    ):
+        await a.send_all(b"CLIENT ID\r\n")
+        await b.send_all(b"CLIENT UNBLOCK " + (await read_until(a, b"\r\n"))[1:])
+        assert b"is not connected to this node" in await read_until(b, b"\r\n")
 
 
 async def test_resp3_client_runs_commands_while_subscribed(tmp_path: Path) -> None:

@@ -1,23 +1,27 @@
-"""The Redis commands that subscribe to channels, and PUBSUB. PUBLISH is in ``huton.kv.values.messages``."""
+"""The Redis commands of publish and subscribe. The effect of PUBLISH is in ``huton.kv.values.messages``."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
 from huton.access.policy import Role
 from huton.api.backend import linearizable_state, require_version
+from huton.api.subscriber_counts import ReceiverEstimate, count_subscribers
 from huton.errors import InvalidRequest, NoLeader, Overloaded
-from huton.kv.command_table import CALLS_SINCE
+from huton.kv.command_table import CALLS_SINCE, TABLE
 from huton.kv.patterns import compile_pattern
-from huton.kv.values.messages import CHANNEL_BYTES_MAX
-from huton.server.redis.command_spec import CommandGroup, LocalCommand, alone
+from huton.kv.values.messages import CHANNEL_BYTES_MAX, PUBLISH
+from huton.server.redis.calls import submit_call
+from huton.server.redis.command_spec import CommandGroup, CommandKind, LocalCommand, WriteCommand, alone
 from huton.server.redis.commands.connection import unknown_subcommand
 from huton.server.redis.resp import Command, EncodedReply, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 from huton.server.redis.subscriptions import Subscriptions, push_frame
+from huton.wire.census import CensusKind
 
-__all__ = ["refuse_while_subscribed"]
+__all__ = ["add_receiver_counts", "count_before_exec", "refuse_while_subscribed"]
 
 PUBSUB: Final = CommandGroup("pubsub")
 FLAGS: Final = ("pubsub", "noscript", "loading", "stale")
@@ -103,21 +107,58 @@ def unsubscribe(session: RedisSession, command: Command) -> Reply:
     return EncodedReply(b"".join(pieces))
 
 
-@PUBSUB.register(b"PUBSUB", LocalCommand, -2, "Describe the subscriptions on this node", FLAGS)
-def pubsub(session: RedisSession, command: Command) -> Reply:
+@PUBSUB.register(PUBLISH, WriteCommand, 3, TABLE[PUBLISH].summary, TABLE[PUBLISH].flags, in_transaction=False)
+async def publish(session: RedisSession, command: Command) -> Reply:
+    """Handle ``PUBLISH channel message`` outside a transaction, which submits the call itself."""
+    estimate = ReceiverEstimate(session.server.backend, command[1])
+    await submit_call(session, command)
+    return await estimate.result()
+
+
+@PUBSUB.register(b"PUBSUB", alone, -2, "Describe the subscriptions in the cluster", FLAGS)
+async def pubsub(session: RedisSession, command: Command) -> Reply:
     """Handle ``PUBSUB CHANNELS [pattern]``, ``PUBSUB NUMSUB [channel ...]`` and ``PUBSUB NUMPAT``."""
-    index, subcommand, arguments = session.server.backend.watchers.channels, command[1].upper(), command[2:]
+    backend, subcommand, arguments = session.server.backend, command[1].upper(), command[2:]
     if subcommand == b"CHANNELS" and len(arguments) <= 1:
-        glob = compile_pattern(arguments[0] if arguments else b"*")
-        return [channel for channel in _readable(session, index.by_channel) if glob.matches(channel)]
+        channels = await count_subscribers(backend, CensusKind.CHANNELS, arguments)
+        glob = compile_pattern(arguments[0] if arguments else b"*")  # A very long pattern is applied only here.
+        return [channel for channel in _readable(session, channels) if glob.matches(channel)]
     if subcommand == b"NUMSUB":
-        counts = {channel: len(index.by_channel.get(channel, ())) for channel in _readable(session, arguments)}
+        counts = await count_subscribers(backend, CensusKind.SUBSCRIBERS, _readable(session, arguments))
         return [item for channel in arguments for item in (channel, counts.get(channel, 0))]
     if subcommand == b"NUMPAT" and not arguments:
-        return len(_readable(session, index.by_pattern))
+        return len(_readable(session, await count_subscribers(backend, CensusKind.PATTERNS)))
     return unknown_subcommand(command, "CHANNELS, NUMSUB and NUMPAT")
 
 
 def _readable(session: RedisSession, names: Iterable[bytes]) -> list[bytes]:
     """Return those *names* that the client's credential allows it to read."""
     return [name for name in names if session.permissions.allows_name(Role.READ, name)]
+
+
+async def count_before_exec(
+    session: RedisSession, queued: list[tuple[CommandKind | LocalCommand, Command]]
+) -> dict[int, ReceiverEstimate]:
+    """Replace each PUBSUB in *queued* with its reply, and return an estimate for the position of each PUBLISH.
+
+    Raises:
+        RequestError: PUBSUB has failed, so the transaction must not run.
+    """
+    for at, (_, command) in enumerate(queued):
+        if command[0].upper() == b"PUBSUB":
+            queued[at] = LocalCommand(partial(_reply_with, await pubsub(session, command))), command
+    channels = {at: command[1] for at, (_, command) in enumerate(queued) if command[0].upper() == PUBLISH}
+    return {at: ReceiverEstimate(session.server.backend, channel) for at, channel in channels.items()}
+
+
+def _reply_with(reply: Reply, _session: RedisSession, _command: Command) -> Reply:
+    return reply
+
+
+async def add_receiver_counts(reply: Reply, estimates: dict[int, ReceiverEstimate]) -> Reply:
+    """Return the *reply* to EXEC, with the result of its estimate for each PUBLISH that has succeeded."""
+    if isinstance(reply, list):
+        for at, estimate in estimates.items():
+            if not isinstance(reply[at], ErrorReply):
+                reply[at] = await estimate.result()
+    return reply
