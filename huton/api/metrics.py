@@ -93,7 +93,7 @@ class Metrics:
         watches: the number of open watches on this node. Some other waiting calls, such as those for locks, count too.
         locks_held, lock_waiters: the number of held locks and permits in the cluster, and of callers that wait for
             one. Only the first 1,000 locks and 1,000 semaphores are counted.
-        queues: the counts of the first 100 work queues, or of fewer if they use thousands of priorities in total.
+        queues: the counts of up to 100 work queues. Queues with jobs take precedence over empty ones.
         queues_omitted: whether the cluster has more queues than that.
         backups: the state of scheduled backups; None if the cluster has never had any, and this node schedules none.
     """

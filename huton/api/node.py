@@ -404,7 +404,10 @@ class Node:
         return Queue(self._backend, QueueOptions.parse(name, codec, type, lease, tries, backoff))
 
     async def queues(self) -> dict[str, QueueCounts]:
-        """Return the counts of every queue that has had a job since it was last purged, by name.
+        """Return the counts of every queue, by name.
+
+        A queue exists from its first job until it is purged. While there are more than 100 queues, a queue that has
+        been empty for 10 minutes is deleted with its totals.
 
         Raises:
             NoLeader, Overloaded: the read can't be served.

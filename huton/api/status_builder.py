@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 import attrs
+import trio
 
 from huton.api.connection_stats import ConnectionStats
 from huton.api.metrics import ClientMetrics, Histogram, Metrics
@@ -17,7 +18,7 @@ from huton.errors import CorruptRecord, NoLeader
 from huton.kv.backup_schedule import read_schedule
 from huton.kv.keyspace import bucket_counts
 from huton.kv.locks import is_abandoned, scan_locks
-from huton.kv.queues.reads import list_queues
+from huton.kv.queues.reads import QueueCounts, queue_counts, scan_queue_names
 from huton.kv.semaphores import scan_semaphores
 from huton.kv.size_limit import limited_buckets
 from huton.node.core import NodeCore
@@ -44,6 +45,9 @@ BUCKETS_MAX: Final = 100
 
 QUEUES_MAX: Final = 100
 """Metrics report at most this many work queues, because each queue adds eight Prometheus time series."""
+
+QUEUE_SCAN_STEP: Final = 1_000
+"""The search for queues with jobs lets other tasks run after this many queues."""
 
 HISTOGRAM_BOUNDS_S: Final = tuple([bound / 1e9 for bound in BOUNDS_NS])
 
@@ -143,8 +147,8 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
         evicted = {name: count for name, _, _, count in islice(limited_buckets(state), BUCKETS_MAX)}
         metrics = attrs.evolve(metrics, keys=dict(bucket_counts(state, BUCKETS_MAX)), evicted_keys=evicted)
         metrics = attrs.evolve(_add_lock_metrics(state, metrics), backups=_backup_status(core, state))
-        queues, more = list_queues(state, core.driver.replica.cluster_time if core.driver else 0, b"", QUEUES_MAX)
-        metrics = attrs.evolve(metrics, queues=dict(queues), queues_omitted=more)
+        queues, more = await _count_queues(core)
+        metrics = attrs.evolve(metrics, queues=queues, queues_omitted=more)
     try:
         free_space = await core.free_space()
     except CorruptRecord:
@@ -157,6 +161,24 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
         log_room=free_space.log,
         data_room=free_space.state,
     )
+
+
+async def _count_queues(core: NodeCore) -> tuple[dict[bytes, QueueCounts], bool]:
+    """Return the counts of up to ``QUEUES_MAX`` queues, preferring those with jobs, and whether there are more."""
+    busy: list[bytes] = []
+    empty: list[bytes] = []
+    after = b""
+    while len(busy) <= QUEUES_MAX and (page := scan_queue_names(core.state(), after, QUEUE_SCAN_STEP)):
+        busy += [name for name, has_jobs in page if has_jobs]
+        if len(empty) <= QUEUES_MAX:
+            empty += [name for name, has_jobs in page if not has_jobs]
+        after = page[-1][0]
+        await trio.lowlevel.checkpoint()
+    counts = {}
+    for name in sorted((busy + empty)[:QUEUES_MAX]):
+        counts[name] = queue_counts(core.state(), name, core.driver.replica.cluster_time if core.driver else 0)
+        await trio.lowlevel.checkpoint()  # A queue with many priorities takes milliseconds.
+    return counts, len(busy) + len(empty) > QUEUES_MAX
 
 
 def _add_lock_metrics(state: StateReader, metrics: Metrics) -> Metrics:

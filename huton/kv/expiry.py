@@ -30,7 +30,8 @@ from huton.kv.keyspace import (
     scan_expiries,
 )
 from huton.kv.queues.due_index import next_due_time, pop_due_queues
-from huton.kv.queues.state import sweep_queue
+from huton.kv.queues.retention import delete_idle_queues
+from huton.kv.queues.state import IDLE_QUEUES_SINCE, sweep_queue
 from huton.kv.receipts import RECEIPT_PREFIX, return_receipt, sweep_cost
 from huton.kv.size_limit import HAS_BACKLOG_KEY, has_backlog, scan_backlog
 from huton.kv.trees.pages import release_collection, sweep_detached
@@ -67,6 +68,8 @@ def sweep(context: ApplyContext, state: StateWriter) -> int:
     names = pop_due_queues(state, context.cluster_time, max(1, SWEEP_KEYS_MAX // QUEUE_SWEEP_COST))
     for name in names:
         sweep_queue(context, state, name, max(1, SWEEP_KEYS_MAX // (JOB_SWEEP_COST * len(names))))
+    if context.version >= IDLE_QUEUES_SINCE:
+        delete_idle_queues(state, names)
     count = 0
     if state.get_cached(HAS_CLEARED_KEY) is not None:
         count = _sweep_cleared(state)

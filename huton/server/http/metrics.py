@@ -232,7 +232,7 @@ def _queue_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     yield MetricFamily(
         "huton_queue_jobs",
         "gauge",
-        "Jobs in each state, for the first 100 work queues.",
+        "Jobs in each state, for up to 100 work queues, preferring those with jobs.",
         [({"queue": name, "state": state}, getattr(counts, state)) for name, counts in queues for state in STATE_NAMES],
     )
     yield MetricFamily(
@@ -244,19 +244,19 @@ def _queue_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     yield MetricFamily(
         "huton_queue_added_jobs_total",
         "counter",
-        "Jobs put in the queue, in the whole cluster, since the queue was last purged.",
+        "Jobs put in the queue, in the whole cluster, since the queue was created.",
         [({"queue": name}, counts.added) for name, counts in queues],
     )
     yield MetricFamily(
         "huton_queue_finished_jobs_total",
         "counter",
-        "Acknowledged jobs, in the whole cluster, since the queue was last purged.",
+        "Acknowledged jobs, in the whole cluster, since the queue was created.",
         [({"queue": name}, counts.finished) for name, counts in queues],
     )
     yield MetricFamily(
         "huton_queue_failed_tries_total",
         "counter",
-        "Failed tries and expired leases, in the whole cluster, since the queue was last purged.",
+        "Failed tries and expired leases, in the whole cluster, since the queue was created.",
         [({"queue": name}, counts.failed) for name, counts in queues],
     )
     yield MetricFamily(

@@ -134,7 +134,7 @@ async def _find_queue(context: ServerContext, request: Request) -> tuple[bytes, 
     name = _check_name(request.path_parameters[0])
     state = await linearizable_state(context.backend)
     if read_queue(state, name) is None:
-        raise HttpProblem(404, "not-found", "no such queue: it has had no job since it was last purged")
+        raise HttpProblem(404, "not-found", "no such queue: it was never used, was purged, or was idle and deleted")
     return name, state
 
 

@@ -77,7 +77,7 @@ function drawQueue(queue) {
 
 function drawQueues(overview) {
   byId("queues-section").hidden = !overview.queues.length;
-  update("queues-title", overview.queues_omitted ? `The first ${overview.queues.length} work queues` : "Work queues");
+  update("queues-title", overview.queues_omitted ? `${overview.queues.length} of the work queues` : "Work queues");
   update("queues", ...overview.queues.map(drawQueue));
   byId("dead-section").hidden = !overview.dead_jobs.length;
   update("dead-jobs", ...overview.dead_jobs.map(job => createElement("tr", "", createElement("td", "", job.queue),
