@@ -65,12 +65,15 @@ class LimitOptions:
     # Publish and subscribe
     subscriber_bytes: int = _limit("QUEUED_BYTES_MAX", "replica.subscribers")
     batch_messages: int = _limit("BATCH_MESSAGES", "api.message_cursor")
+    census_page_bytes: int = _limit("PAGE_BYTES", "replica.census")
     # Work queues
     take_bytes: int = _limit("TAKE_BYTES_MAX", "kv.queues.commands")
     take_due_jobs: int = _limit("TAKE_DUE_JOBS_MAX", "kv.queues.commands")
     inline_job_bytes: int = _limit("INLINE_VALUE_BYTES_MAX", "kv.queues.state")
     dead_page_bytes: int = _limit("PAGE_VALUE_BYTES", "kv.queues.reads")
     queues_page_work: int = _limit("PAGE_WORK", "kv.queues.reads")
+    queue_idle: int = _limit("IDLE_NS", "kv.queues.state")
+    queues_kept: int = _limit("QUEUES_KEPT", "kv.queues.retention")
     # Scripts
     entry_work: int = _limit("ENTRY_WORK_MAX", "kv.scripts.operation")
     stored_scripts: int = _limit("QUEUE_SCRIPTS_MAX", "kv.scripts.store")

@@ -22,8 +22,10 @@ from huton.kv.results import CallResult
 from huton.replica.channels import Publication
 from huton.replica.watchers import Watcher
 from huton.sim.options import MS
+from huton.sim.tcp.redis_server import SimBackend
 from huton.sim.violation import Violation
 from huton.sim.workloads.process import ProcessBackend, ProcessDied, ProcessSleeper
+from huton.sim.workloads.subscriber_counts import subscribe_and_count
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -70,6 +72,7 @@ class MessageClient:
         self._commands_seen = 0
         start_coroutine(self._publish_forever(), lambda _: None)
         start_coroutine(self._subscribe_forever(), lambda _: None)
+        start_coroutine(self._count_forever(), lambda _: None)
 
     def _draw(self, bound: int) -> int:
         self._draws += 1
@@ -125,6 +128,17 @@ class MessageClient:
                 self._position = None
             with suppress(ProcessDied, RequestError):
                 await self._follow(member)
+
+    async def _count_forever(self) -> None:
+        world = self._world
+        while world.now < world.ends_at:
+            home, counter = await self._pick_member(), await self._pick_member()
+            if home.replica is not None and counter.replica is not None:
+                prefix = f"{self.name}.{self._draws}.".encode()
+                # A request to a process that crashes never returns, so this loop does not wait for it.
+                work = subscribe_and_count(SimBackend(world, home), SimBackend(world, counter), prefix)
+                start_coroutine(work, lambda _: None)
+            await self._pause(4 * POLL_NS)
 
     async def _follow(self, member: SimMember) -> None:
         """Start or resume the subscription on *member*, and read from it for a while."""
