@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from huton.errors import CommandFailed, OutcomeUnknown
+from huton.errors import CommandFailed, OutcomeUnknown, StorageFull
 from huton.eventloop.coroutines import CallbackFuture
 from huton.kv import queries
+from huton.kv.commands import frees_space
 from huton.kv.queries import Query
 from huton.replica import CommandSource
 from huton.replica.watchers import Watcher
@@ -31,6 +32,12 @@ LOST_REQUESTS_PERCENT: Final = 16
 """Until the faults end, this share of the commands, or of their replies, is lost as on a client's broken connection.
 
 Other faults make an outcome unknown only after the request timeout, by which time every lease has expired.
+"""
+
+REFUSED_WRITES_PERCENT: Final = 12
+"""Until the faults end, this share of the writes that need space is refused, as by a disk that is full for a moment.
+
+The fault ``fill_disk`` rarely affects a quorum just when a job writes.
 """
 
 QUEUE_QUERIES: Final = (
@@ -79,6 +86,8 @@ class JobProcess(ProcessBackend):
             if luck % 2:
                 await self._send(data)
             raise OutcomeUnknown("the simulator has dropped this write or its reply")
+        if luck < LOST_REQUESTS_PERCENT + REFUSED_WRITES_PERCENT and not frees_space(data):
+            raise StorageFull("the simulator has refused this write")
         self.reply = await self._send(data)
         return self.reply
 
