@@ -14,7 +14,7 @@ from huton.kv.keyspace import scan
 from huton.kv.queries import DeadJobsQuery, Query, QueuesQuery
 from huton.kv.queues.commands import QueueCommand, QueueOperation, SettleJobs
 from huton.kv.queues.reads import is_leased
-from huton.kv.queues.state import QUEUE_NAMESPACE
+from huton.kv.queues.state import IDLE_QUEUES_SINCE, QUEUE_NAMESPACE
 from huton.kv.results import FailureResult, TakeResult, TransactionResult
 from huton.sim.checks.base import Check
 from huton.sim.checks.locks import decode_outcome
@@ -62,6 +62,7 @@ class JobsCheck(Check):
         # The model after each revision that may have changed it. A node that has not joined yet is at revision 0.
         self._revisions, self._models = [0, 1], [QueuesModel(), stored_queues(initial_state)]
         self._results: dict[bytes, list[bytes]] = {}
+        self._used_at: dict[bytes, int] = {}
         self._fences: dict[int, list[int]] = {}
         self.acknowledged: dict[int, int] = {}
         self.effects = _stored_effects(initial_state)
@@ -83,6 +84,7 @@ class JobsCheck(Check):
         found, model = stored_queues(state), before.copy()
         if command == ENCODED_SWEEP:
             _follow_sweep(model, found, context.cluster_time, context.version)
+            self._follow_deletions(model, found, context)
         else:
             self._results.setdefault(command, []).append(result)
             self.check_count(command)
@@ -90,6 +92,8 @@ class JobsCheck(Check):
         self._revisions.append(context.revision)
         self._models.append(model)
         for name, queue in before.queues.items():
+            if queue.jobs and context.version >= IDLE_QUEUES_SINCE:
+                self._used_at[name] = context.cluster_time
             if (after := model.queue(name)).finished > queue.finished:
                 self.acknowledged |= {id: job.fence for id, job in queue.jobs.items() if id not in after.jobs}
         for difference in differences(found, model):
@@ -101,6 +105,16 @@ class JobsCheck(Check):
                 f"expected {self.effects.get(wrong[0], 0)}"
             )
         self._check_wakeups(before, model, context, state)
+
+    def _follow_deletions(self, model: QueuesModel, found: QueuesModel, context: ApplyContext) -> None:
+        """A sweep may delete idle queues while there are too many. Delete those that it has deleted in *found*."""
+        limits = self.world.options.limits
+        if context.version < IDLE_QUEUES_SINCE or not 0 < limits.queues_kept <= len(found.queues):
+            return
+        idle_since = context.cluster_time - limits.queue_idle
+        for name, queue in list(model.queues.items()):
+            if name not in found.queues and not queue.jobs and self._used_at.get(name, idle_since) <= idle_since:
+                del model.queues[name]
 
     def _execute(
         self, model: QueuesModel, context: ApplyContext, command: bytes, outcome: object, state: StateReader
