@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import re
-import shutil
 import signal
 import socket
-import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -22,20 +18,18 @@ import huton.sync
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.config import Config
 from huton.errors import NotUpgraded
+from huton.kv.command_table import CALLS_SINCE
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.raft import configurations
+from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
 from huton.raft.types import DATA_VERSION
 from tests.cluster.load import Writer
-from tests.support.archives import extract
+from tests.support.releases import RELEASED, installed
 
 pytestmark = pytest.mark.real_time
 
 NEXT = (sys.executable, str(Path(__file__).parent / "next_version.py"))
 TIMEOUT_S = 30.0
-
-ROOT = Path(__file__).parents[2]
-RELEASED = {"82a8ff4": 1, "877e56a": 4, "0e2c531": 5}
-"""Maps the commit of each released version to the highest data format version that it supports."""
 
 COMMANDS = (
     ("SELECT 7", "+OK", 1),
@@ -54,21 +48,11 @@ COMMANDS = (
     ("SET k 1", "+OK", 1),
     ("RENAME k other", "+OK", 5),
     ("DEL k other", ":1", 1),
+    ("RPUSH list a", ":1", 9),
+    ("LPOP list", "$1 a", 9),
+    ("EVAL return(7) 0", ":7", 9),
 )
 """Redis commands, their replies (line breaks as spaces), and the data format version that they require."""
-
-
-def installed(commit: str, directory: Path) -> tuple[str, ...]:
-    """Extract the package at *commit* into *directory*, and return the command that starts its agent."""
-    git = shutil.which("git")
-    if git is None or not (ROOT / ".git").exists():
-        pytest.skip("needs the git history to extract released versions")
-    archive = subprocess.run([git, "archive", commit, "huton"], cwd=ROOT, capture_output=True)
-    if archive.returncode:
-        pytest.skip(f"the git history does not contain the released version {commit}")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        extract(files, directory)
-    return ("/usr/bin/env", f"PYTHONPATH={directory}", "PYTHONSAFEPATH=1", sys.executable, "-m", "huton.demo")
 
 
 def data_version(child: AgentProcess) -> int:
@@ -84,10 +68,7 @@ def test_rolling_upgrade_under_load(tmp_path: Path) -> None:
     children = make_agents(["a", "b", "c"], tmp_path)
     writer = Writer(children)
     with stop_on_exit(children):
-        for child in children:
-            child.start()
-        for child in children:
-            child.wait_ready(TIMEOUT_S)
+        start(children)
         writer.start()
         for child in children:
             assert [data_version(other) for other in children] == [DATA_VERSION] * 3
@@ -115,6 +96,35 @@ def test_rolling_upgrade_under_load(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", RELEASED)
+def test_cluster_of_each_release_is_upgraded_member_by_member(commit: str, tmp_path: Path) -> None:
+    """With two members, each write needs both versions. The data version rises only after the last upgrade."""
+    first, last = children = make_agents(["a", "b"], tmp_path)
+    newer, version = first.command, RELEASED[commit]
+    first.command = last.command = installed(commit, tmp_path / "released")
+    with stop_on_exit(children):
+        start(children)
+        first.client.set("mixed", b"old", b"kept")
+        replace(first, newer)
+        for leader in children:
+            if version >= LEADER_TRANSFER_SINCE:
+                first.client.transfer_leadership(leader.name)
+            exchange(children)
+            reads_and_writes(first, version)
+            if version >= CALLS_SINCE:
+                exchange_features(first, last)
+        assert data_version(first) == version
+
+        replace(last, newer)
+        assert wait_for(lambda: data_version(first) == data_version(last) == DATA_VERSION, TIMEOUT_S)
+        exchange(children)
+        reads_and_writes(last, DATA_VERSION)
+        exchange_features(first, last)
+        assert last.client.get("mixed", b"old") == b"kept"
+    check_logs(children)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", RELEASED)
 def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
     """With an old or a new leader, all members can read each other's writes, and none drops a peer."""
     children = make_agents(["a", "b", "c"], tmp_path)
@@ -122,10 +132,7 @@ def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
     for child in children:
         child.command = older
     with stop_on_exit(children):
-        for child in children:
-            child.start()
-        for child in children:
-            child.wait_ready(TIMEOUT_S)
+        start(children)
         replace(children[0], newer)
 
         led: set[bool] = set()
@@ -154,16 +161,14 @@ def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
             replace(children[2], newer)
             assert wait_for(partial(moves_all, node), TIMEOUT_S)
             assert [entry and entry.value for entry in accounts.get_many(["ada", "grace"])] == [None, b"100"]
+        assert wait_for(lambda: {data_version(child) for child in children} == {DATA_VERSION}, TIMEOUT_S)
         exchange(children)
         for child in children:
             reads_and_writes(child, DATA_VERSION)
-    for child in children:
-        log = child.log.read_text()
-        assert "is unknown" not in log, log
-        assert "broken" not in log, log
+    check_logs(children)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_released_member_votes_for_new_member_when_leader_is_silent(tmp_path: Path) -> None:
     """The old member's own election timeout is longer than this test waits."""
     children = newer, older, leader = make_agents(["a", "b", "c"], tmp_path)
@@ -171,10 +176,7 @@ def test_released_member_votes_for_new_member_when_leader_is_silent(tmp_path: Pa
     for child in children:
         child.command = released
     with stop_on_exit(children):
-        for child in children:
-            child.start()
-        for child in children:
-            child.wait_ready(TIMEOUT_S)
+        start(children)
         replace(newer, program)
         newer.client.transfer_leadership(leader.name)
         # The released agent has no option for the election timeout.
@@ -191,6 +193,21 @@ def test_released_member_votes_for_new_member_when_leader_is_silent(tmp_path: Pa
             exchange([newer, older])
         finally:
             leader.signal(signal.SIGCONT)
+
+
+def start(children: list[AgentProcess]) -> None:
+    for child in children:
+        child.start()
+    for child in children:
+        child.wait_ready(TIMEOUT_S)
+
+
+def check_logs(children: list[AgentProcess]) -> None:
+    """Check that no member has dropped a peer because of a message that it did not understand."""
+    for child in children:
+        log = child.log.read_text()
+        assert "is unknown" not in log, log
+        assert "broken" not in log, log
 
 
 def replace(child: AgentProcess, program: tuple[str, ...]) -> None:
@@ -251,8 +268,32 @@ def exchange(children: list[AgentProcess]) -> None:
             assert other.client.get("mixed", child.name.encode()) == str(child.pid).encode()
 
 
-@pytest.mark.slow
-def test_scripts_of_the_last_release_work_until_the_upgrade_brings_lua(tmp_path: Path) -> None:
+def exchange_features(one: AgentProcess, other: AgentProcess) -> None:
+    """Use the features of data version 9 through each member, and see their effects on the other."""
+    with huton.sync.connect(str(one.peer)) as left, huton.sync.connect(str(other.peer)) as right:
+        for writer, reader in ((left, right), (right, left)):
+            writer.bucket("cache").set_size_limit(1_000)
+            for key in "abc":
+                writer.bucket("cache").set(key, bytes(300))
+            assert list(reader.bucket("cache").keys()) == [b"b", b"c"]
+            writer.bucket("features").as_deque("list").append(b"element")
+            assert reader.bucket("features").as_deque("list").popleft() == b"element"
+            writer.queue("jobs").put(b"job")
+            with reader.queue("jobs").take(timeout=TIMEOUT_S) as job:
+                assert job.data == b"job"
+    with redis.Redis(one.resp.host, one.resp.port) as left, redis.Redis(other.resp.host, other.resp.port) as right:
+        for writer, reader in ((left, right), (right, left)):
+            with reader.pubsub() as subscription:
+                subscription.subscribe("news")
+                assert subscription.get_message(timeout=TIMEOUT_S)["type"] == "subscribe"
+                draw = "redis.call('SET', 'drawn', math.random(1e9))"
+                _, drawn, _ = writer.pipeline().eval(draw, 0).get("drawn").publish("news", "hello").execute()
+                assert reader.get("drawn") == drawn
+                assert subscription.get_message(timeout=TIMEOUT_S)["data"] == b"hello"
+
+
+@pytest.mark.long
+def test_built_in_scripts_work_until_the_upgrade_brings_lua(tmp_path: Path) -> None:
     """Both versions give the same replies to the built-in scripts. Other scripts get an error that names the cause."""
     new, old = children = make_agents(["new", "old"], tmp_path)
     old.command = installed("d02a733", tmp_path / "released")
@@ -261,10 +302,7 @@ def test_scripts_of_the_last_release_work_until_the_upgrade_brings_lua(tmp_path:
     assert len(scripts) == 19
     to_new, to_old = (redis.Redis(child.resp.host, child.resp.port, db) for db, child in enumerate(children))
     with stop_on_exit(children), to_new, to_old:
-        for child in children:
-            child.start()
-        for child in children:
-            child.wait_ready(TIMEOUT_S)
+        start(children)
         assert wait_for(lambda: data_version(new) == data_version(old) == 7, TIMEOUT_S)
         for name, key_count, argument_count in scripts:
             outcomes = []

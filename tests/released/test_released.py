@@ -7,7 +7,8 @@
 
 ``applied`` is the last revision assigned. Format 7 adds ``ttls`` (seconds left, by bucket and key), ``locks`` (the held
 locks) and ``session`` (an open client session with its last command and the stored result). It also has ``backup.gz``,
-a backup of ``log-only``, and ``schedule.jsonl``, a simulator run.
+a backup of ``log-only``, and ``schedule.jsonl``, a simulator run. Format 9 adds the samples of ``test_features.py`` and
+``test_log.py``.
 
 Formats 3, 5, 6 and ``format-7-prerelease`` come from development builds. From format 5 on they have ``ttl`` instead of
 ``ttls``, only the fence of each lock, and a file ``backup`` in the archive.
@@ -60,7 +61,9 @@ SINGLE_NODE_FORMATS = [
 
 BACKUPS = [path for path, contents in EXPECTED.items() if "backup" in contents]
 
-FORMAT_7 = Path(__file__).parent / "format-7"
+since_format_7 = pytest.mark.parametrize(
+    "released", [path for path in FORMATS if "session" in EXPECTED[path]["three"]], ids=lambda path: path.name
+)
 
 NEW_BUCKET = b"written since"
 """The name of a bucket that no released directory contains."""
@@ -167,10 +170,11 @@ async def test_a_released_backup_is_restored(tmp_path: Path, released: Path) -> 
         await check_writable(node, expected["applied"] + (1 << 40))
 
 
-async def test_the_backup_of_format_7_restores_the_keys_without_the_lock(tmp_path: Path) -> None:
+@since_format_7
+async def test_a_backup_restores_the_keys_without_the_lock(tmp_path: Path, released: Path) -> None:
     """Values, revisions and TTLs are those of the directory that was backed up."""
-    expected = EXPECTED[FORMAT_7]["log-only"]
-    (tmp_path / "backup").write_bytes(gzip.decompress((FORMAT_7 / "backup.gz").read_bytes()))
+    expected = EXPECTED[released]["log-only"]
+    (tmp_path / "backup").write_bytes(gzip.decompress((released / "backup.gz").read_bytes()))
 
     async with open_node(single_node_config(tmp_path / "new", restore=tmp_path / "backup")) as node:
         await node.wait_ready()
@@ -198,10 +202,11 @@ async def check_session(node: Node, expected: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("directory", ["log-only", "checkpointed"])
-async def test_the_lock_and_the_session_of_format_7_still_work(tmp_path: Path, directory: str) -> None:
+@since_format_7
+async def test_the_lock_and_the_session_still_work(tmp_path: Path, released: Path, directory: str) -> None:
     """A client that was connected before the upgrade continues where it stopped."""
-    expected = EXPECTED[FORMAT_7][directory]
-    unpack(FORMAT_7, tmp_path)
+    expected = EXPECTED[released][directory]
+    unpack(released, tmp_path)
 
     async with open_node(single_node_config(tmp_path / directory, name=expected["name"])) as node:
         await node.wait_ready()
@@ -209,9 +214,11 @@ async def test_the_lock_and_the_session_of_format_7_still_work(tmp_path: Path, d
         await check_lock(node, expected)
 
 
-def test_the_schedule_of_format_7_replays() -> None:
+@since_format_7
+@pytest.mark.slow
+def test_a_released_schedule_replays(released: Path) -> None:
     """Simulator runs that users saved stay valid, although their traces may change."""
-    command = [sys.executable, "-m", "huton.sim", "replay", str(FORMAT_7 / "schedule.jsonl")]
+    command = [sys.executable, "-m", "huton.sim", "replay", str(released / "schedule.jsonl")]
 
     done = subprocess.run(command, capture_output=True, text=True, check=False)
 

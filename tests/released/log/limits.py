@@ -288,6 +288,7 @@ def size_limits(log: Recorder) -> None:
     log.add(Set(BUCKET, b"new", b""))
     log.add(SetSizeLimit(BUCKET, 3_900 * 133))
     log.sweep()
+    log.add(Set(BUCKET, b"newer", b""))
     for size in range(4):
         log.each_way("RPUSH", "l", FILLER * (3_000 + 40 * size))
     log.add(SetSizeLimit(BUCKET, 2_000), Clear(BUCKET))

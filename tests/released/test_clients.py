@@ -1,0 +1,63 @@
+"""Workers of the last release and of this version share a data directory, as they do during a rolling deployment."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from huton.raft.types import DATA_VERSION
+from tests.support.releases import RELEASED, released_python
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+LAST_RELEASE = list(RELEASED)[-1]
+
+FIRST_WORKER = """
+import subprocess, sys, huton.sync
+
+with huton.sync.open(sys.argv[1], timeout=60, request_timeout=60) as node:
+    node.bucket("b").set("k", b"first", ttl=600)
+    node.queue("jobs").put(b"job")
+    subprocess.run(sys.argv[2:], check=True)
+    assert node.bucket("b").get("k") == b"second"
+    assert list(node.bucket("b").as_deque("done")) == [b"job"]
+"""
+
+SECOND_WORKER = """
+import sys, huton.sync
+from huton.raft.types import DATA_VERSION
+
+with huton.sync.open(sys.argv[1], timeout=60, request_timeout=60) as node:
+    bucket = node.bucket("b")
+    assert {bucket.get("k") for _ in range(100)} == {b"first"}
+    bucket.set_size_limit(10_000)
+    with node.lock("lock"), node.semaphore("permits", 2), bucket.watch("k") as changes:
+        node.transact(lambda t: t.bucket("b").set("k", b"second"))
+        [change] = next(iter(changes))
+        assert change.entry.value == bucket.get("k") == b"second"
+    with node.subscribe("news") as messages:
+        node.publish("news", b"hello")
+        assert next(iter(messages)).data == b"hello"
+    node.queue("jobs").work(lambda job: bucket.as_deque("done").append(job.data), burst=True)
+    assert node.queues()["jobs"].ready == 0
+    assert bucket.usage().keys == 2
+    assert node.rate_limit("limit", 1, per=60).allowed
+    assert node.bucket("memo", codec="json").memoize(ttl=60, name="double")(lambda n: 2 * n)(2) == 4
+    print(node.status().data_version, DATA_VERSION)
+"""
+
+
+@pytest.mark.parametrize("node_is_old", [False, True], ids=["new node", "old node"])
+def test_worker_uses_the_shared_node_of_another_version(tmp_path: Path, node_is_old: bool) -> None:
+    """The first worker starts the node, so the node has that worker's version."""
+    old = released_python(LAST_RELEASE, tmp_path / "released"), RELEASED[LAST_RELEASE]
+    new = ("/usr/bin/env", "-u", "PYTHONPATH", sys.executable), DATA_VERSION
+    (first, node_version), (second, worker_version) = (old, new) if node_is_old else (new, old)
+    data = tmp_path / "data"
+
+    output = subprocess.check_output([*first, "-c", FIRST_WORKER, data, *second, "-c", SECOND_WORKER, data], text=True)
+
+    assert output == f"{node_version} {worker_version}\n"

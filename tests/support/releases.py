@@ -1,0 +1,31 @@
+"""Run the released versions of huton, from the git history."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+from tests.support.archives import extract
+
+ROOT = Path(__file__).parents[2]
+
+RELEASED = {"82a8ff4": 1, "877e56a": 4, "d02a733": 7, "8d4e31dd": 9}
+"""Maps the commit of each release to the highest data version that it supports."""
+
+
+def released_python(commit: str, directory: Path) -> tuple[str, ...]:
+    """Extract the package at *commit* into *directory*, and return the command of a Python that imports it."""
+    command = ["git", "archive", commit, "huton"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True)
+    assert not archive.returncode, f"release {commit} needs a clone with the full history: {archive.stderr.decode()}"
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        extract(files, directory)
+    return ("/usr/bin/env", f"PYTHONPATH={directory}", "PYTHONSAFEPATH=1", sys.executable)
+
+
+def installed(commit: str, directory: Path) -> tuple[str, ...]:
+    """Extract the package at *commit* into *directory*, and return the command that starts its agent."""
+    return (*released_python(commit, directory), "-m", "huton.demo")
