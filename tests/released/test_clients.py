@@ -36,8 +36,8 @@ with huton.sync.open(sys.argv[1], timeout=60, request_timeout=60) as node:
     bucket.set_size_limit(10_000)
     with node.lock("lock"), node.semaphore("permits", 2), bucket.watch("k") as changes:
         node.transact(lambda t: t.bucket("b").set("k", b"second"))
-        [change] = next(iter(changes))
-        assert change.entry.value == bucket.get("k") == b"second"
+        change = next(change for batch in changes if not batch.reset for change in batch.changes)
+        assert change.value == bucket.get("k") == b"second"
     with node.subscribe("news") as messages:
         node.publish("news", b"hello")
         assert next(iter(messages)).data == b"hello"
