@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from huton.raft.types import DATA_VERSION
+from huton.replica.sessions.table import SESSION_OWNERS_SINCE
 from huton.sim.events import TRIGGER_GAP_MAX
 from huton.sim.faults.kinds import (
     ALL_NODES,
@@ -98,9 +99,11 @@ def draw_schedule(
         sessions = options.sessions_max + 2 * programs  # Each remote client needs a second session when it fails over.
         options = _limit_load(attrs.evolve(options, redis=redis, programs=programs, sessions_max=sessions))
         options = attrs.evolve(options, redis_guarantees=rng.chance(0.5, "redis guarantees"))
-        if programs and options.data_version > 1:  # Remote clients need this version to write; upgrades are rare.
+        if programs and options.data_version > 1:
             workload = attrs.evolve(options.workload, traders=rng.between(1, programs, "deals"))
-            options = attrs.evolve(options, data_version=DATA_VERSION, build_version=DATA_VERSION, workload=workload)
+            options = attrs.evolve(options, workload=workload)
+            if options.data_version < SESSION_OWNERS_SINCE:  # Remote clients need it to write; upgrades are rare.
+                options = attrs.evolve(options, data_version=DATA_VERSION, build_version=DATA_VERSION)
         options = _with_failover(rng, options)
     targeted = [
         _draw_targeted_fault(rng, options, template, event, f"a{number}")
@@ -201,7 +204,11 @@ def _with_failover(rng: KeyedRandom, options: Options) -> Options:
 
     A run is eligible if it has enough time and request capacity for those clients.
     """
-    fits = options.duration_ns >= 20 * SECOND and options.data_version == DATA_VERSION and options.requests_max >= 1000
+    fits = (
+        options.duration_ns >= 20 * SECOND
+        and options.data_version >= SESSION_OWNERS_SINCE
+        and options.requests_max >= 1000
+    )
     if options.failover or (fits and rng.chance(0.5, "failover")):
         return attrs.evolve(options, failover=True, sessions_max=options.sessions_max + 2)
     return options
