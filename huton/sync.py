@@ -613,7 +613,10 @@ class Node(Closable):
             raise
 
     def queues(self, *, timeout: float | None = None) -> dict[str, QueueCounts]:
-        """Return the counts of every queue that has had a job since it was last purged, by name.
+        """Return the counts of every queue, by name.
+
+        A queue exists from its first job until it is purged. While there are more than 100 queues, a queue that has
+        been empty for 10 minutes is deleted with its totals.
 
         Raises:
             NoLeader, Overloaded: the read can't be served.
@@ -2539,6 +2542,9 @@ class Queue(Generic[V]):
         If the function raises an exception, the worker logs it to the logger ``huton.queues``, and the try counts as
         failed. The worker also continues after a lost lease, a leader change or a loss of quorum.
 
+        Of the jobs that were running when a worker died, this process runs one at a time. If another crash could make
+        such a job dead, it runs no other job meanwhile.
+
         ``KeyboardInterrupt`` acts like *stop*, and is raised when the worker has stopped. A second one releases the
         running jobs at once.
 
@@ -2672,8 +2678,9 @@ class Job(Generic[V]):
     """A job that this worker has taken from a queue. Its lease is renewed in the background until the job is finished.
 
     Process it in a ``with`` block. A normal end acknowledges the job. An exception counts as a failed try, and is
-    raised. ``KeyboardInterrupt`` and ``SystemExit`` release the job. The end of the block does nothing if the job is
-    already finished, by one of its methods or by a transaction.
+    raised. ``KeyboardInterrupt`` and an exit from a signal handler release the job. After a refusal by huton, such as
+    ``StorageFull``, the job runs again later without using a try, unless ``tries`` is 1. The end of the block does
+    nothing if the job is already finished, by one of its methods or by a transaction.
 
     A thread cannot be cancelled, so after a loss, ``check`` and the end of the block raise ``LeaseLost``. To be safe
     against pauses of the process too, pass ``holding=job.token`` to writes, or ``finishing=job`` to a transaction.
