@@ -24,7 +24,7 @@ MESSAGES_NAMESPACE: Final = b"messages".ljust(BUCKET_NAME_BYTES_MAX + 1)
 
 @command("pubsub", PUBLISH, 3, "Send a message to a channel", ("pubsub", "fast"), NO_KEYS)
 def publish(call: CallContext, words: Words) -> Reply:
-    """``PUBLISH channel message``: reply with 0. The Redis server replaces that with its node's subscriber count."""
+    """``PUBLISH channel message``: reply with 0. The Redis server replaces that with a count of the receivers."""
     _, channel, message = words
     if len(channel) > CHANNEL_BYTES_MAX:
         raise Unsupported(f"expected a channel of at most {CHANNEL_BYTES_MAX} bytes, got {len(channel)}")

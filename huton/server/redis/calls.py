@@ -11,7 +11,6 @@ from huton.kv.calls import Call, evaluate_call
 from huton.kv.command_table import TABLE
 from huton.kv.replies import decode_reply
 from huton.kv.results import CallResult
-from huton.kv.values.messages import PUBLISH
 from huton.kv.work import BYTES_PER_UNIT, WorkMeter
 from huton.server.common.reply_budget import REPLY_BYTES_MAX, SMALL_MESSAGE_BYTES
 from huton.server.redis.command_spec import COMMANDS, CommandSpec, ReadCall, WriteCommand
@@ -115,9 +114,7 @@ def find_cursor(session: RedisSession, text: bytes) -> bytes:
 
 
 def _client_reply(session: RedisSession, call: Call, command: Command, reply: Any) -> Reply:
-    """Return *reply* as the client gets it: a cursor as a number, and for PUBLISH this node's subscriber count."""
-    if command[0].upper() == PUBLISH:
-        return session.server.backend.watchers.channels.count(command[1])
+    """Return *reply* as the client gets it, with a cursor as a number."""
     at = TABLE[command[0].upper()].cursor
     if at and reply[0] != b"0":
         return [b"%d" % session.server.cursors.create(call.bucket, reply[0], previous=int(command[at])), reply[1]]

@@ -58,6 +58,7 @@ from huton.server.redis.command_spec import (
 )
 from huton.server.redis.commands.legacy_cas import is_callable
 from huton.server.redis.commands.strings import get_reply
+from huton.server.redis.commands.pubsub import add_receiver_counts, count_before_exec
 from huton.server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply
 from huton.server.redis.script_calls import SCRIPTS_SINCE, submit_script
 from huton.server.redis.session import RedisSession
@@ -163,7 +164,8 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
         conditions = await session.server.watches.conditions(session.watched.values())
     finally:
         session.discard_transaction()
-    return await _commit(session, queued, conditions)
+    estimates = await count_before_exec(session, queued)
+    return await add_receiver_counts(await _commit(session, queued, conditions), estimates)
 
 
 async def _commit(
