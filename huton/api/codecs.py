@@ -16,6 +16,7 @@ import msgspec
 
 from huton.api.arguments import Items, Key, item_bytes, key_bytes
 from huton.api.changes import Batch, Change, K
+from huton.api.pydantic_models import dump_model, is_model, load_model
 from huton.errors import InvalidRequest
 from huton.kv.entry import CollectionEntry
 from huton.kv.limits import describe_value, to_builtin
@@ -275,7 +276,7 @@ def _encode_json(value: object) -> bytes:
 
 
 def _encode_msgpack(value: object) -> bytes:
-    data = msgspec.msgpack.encode(value)
+    data = msgspec.msgpack.encode(value, enc_hook=dump_model)
     msgspec.msgpack.decode(data)  # For example, a dict with a frozen dataclass as a key could not be read back.
     return data
 
@@ -295,7 +296,7 @@ def _canonical_json(value: object) -> bytes:
 
 def _canonical_msgpack(value: object) -> bytes:
     # The first pass orders sets. The second orders the fields of classes, which are read back as dicts.
-    decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(value, order="deterministic"))
+    decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(value, enc_hook=dump_model, order="deterministic"))
     return msgspec.msgpack.encode(decoded, order="deterministic")
 
 
@@ -341,14 +342,21 @@ class _TypedCodec:
 
     def __init__(self, name: str, value_type: Any) -> None:  # Any: a class or a type expression
         # msgspec accepts any class here, and fails only when it decodes a value.
-        if isinstance(msgspec.inspect.type_info(value_type), msgspec.inspect.CustomType):
-            raise TypeError("expected a dataclass, an attrs class, a msgspec.Struct or a type such as list[int]")
+        info = msgspec.inspect.type_info(value_type)
+        if isinstance(info, msgspec.inspect.CustomType) and not is_model(info.cls):
+            raise TypeError(
+                "expected a dataclass, an attrs class, a msgspec.Struct, a pydantic model or a type such as list[int]"
+            )
         self._class = value_type if _is_checked_class(value_type) else None
+        if is_model(value_type):  # Page[int] is a subclass of Page, but must accept a Page.
+            self._class = value_type.__pydantic_generic_metadata__["origin"] or value_type
         module = msgspec.json if name == "json" else msgspec.msgpack
         self._arguments = name, value_type
-        self._encode: Callable[[object], bytes] = module.Encoder().encode
-        self._encode_sorted: Callable[[object], bytes] = module.Encoder(order="deterministic").encode
-        self._decode: Callable[[bytes], object] = module.Decoder(value_type).decode
+        self._encode: Callable[[object], bytes] = module.Encoder(enc_hook=dump_model).encode
+        self._encode_sorted: Callable[[object], bytes] = module.Encoder(
+            enc_hook=dump_model, order="deterministic"
+        ).encode
+        self._decode: Callable[[bytes], object] = module.Decoder(value_type, dec_hook=load_model).decode
 
     def __reduce__(self) -> tuple[object, ...]:
         return _TypedCodec, self._arguments
@@ -377,7 +385,10 @@ def _is_checked_class(value_type: object) -> bool:
     It can for a dataclass, for example. It cannot for a TypedDict, or for ``float``, which also accepts an int.
     """
     return isinstance(value_type, type) and (
-        issubclass(value_type, (str, bytes, msgspec.Struct)) or is_dataclass(value_type) or attrs.has(value_type)
+        issubclass(value_type, (str, bytes, msgspec.Struct))
+        or is_dataclass(value_type)
+        or attrs.has(value_type)
+        or is_model(value_type)
     )
 
 

@@ -1,0 +1,59 @@
+"""Converts models of pydantic 2.11 or later to and from the values that msgspec encodes, without importing pydantic."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import deque
+from typing import Any, Final
+
+__all__ = ["dump_model", "is_model", "load_model"]
+
+SECRET_MASK: Final = "*" * 10
+
+# Any, throughout this module: models and their contents.
+
+
+def is_model(kind: object) -> bool:
+    """Return whether *kind* is a subclass of ``pydantic.BaseModel``."""
+    base = getattr(sys.modules.get("pydantic.main"), "BaseModel", ())
+    return isinstance(kind, type) and base in kind.__mro__ and hasattr(kind, "model_dump")
+
+
+def dump_model(value: Any) -> object:
+    """Return the model *value* as JSON types. This is msgspec's ``enc_hook``.
+
+    Raises:
+        TypeError: *value* is not a model, or it has a secret that would be lost.
+    """
+    if not is_model(type(value)):
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")  # msgspec's wording
+    # Aliases can differ between input and output, so only the names of the fields can always be read back.
+    return _normalize(value, value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False))
+
+
+def load_model(kind: Any, data: object) -> object:
+    """Reverse ``dump_model``. This is msgspec's ``dec_hook``, and msgspec rejects a result that is not a *kind*."""
+    if not is_model(kind):
+        return data
+    version = sys.modules["pydantic"].VERSION
+    if tuple(map(int, version.split(".")[:2])) < (2, 11):
+        raise TypeError(f"expected pydantic 2.11 or later, got {version}")
+    # A strict model accepts a date as a string, or a tuple as a list, only if the input is JSON text.
+    return kind.model_validate_json(json.dumps(data), by_alias=False, by_name=True)
+
+
+def _normalize(value: Any, dumped: Any) -> object:
+    """Return *dumped*, the dump of *value*, with sets in a fixed order. Raise ``TypeError`` for a masked secret."""
+    if is_model(type(value)) and value.__pydantic_root_model__:
+        return _normalize(value.root, dumped)
+    if isinstance(dumped, dict):
+        is_dict = isinstance(value, dict) and len(value) == len(dumped)
+        parts = value.values() if is_dict else [getattr(value, name, None) for name in dumped]
+        return dict(zip(dumped, map(_normalize, parts, dumped.values()), strict=True))
+    if isinstance(dumped, list) and isinstance(value, (list, tuple, deque, set, frozenset)):
+        items = list(map(_normalize, value, dumped)) if len(value) == len(dumped) else dumped
+        return sorted(items, key=json.dumps) if isinstance(value, (set, frozenset)) else items
+    if hasattr(value, "get_secret_value") and dumped == SECRET_MASK:
+        raise TypeError(f"pydantic masks a {type(value).__name__}, which would lose it: give its field a serializer")
+    return dumped
