@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
+import logging
+import sys
+import warnings
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
 from functools import partial, update_wrapper
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
@@ -12,7 +16,8 @@ import trio
 
 from huton.api.arguments import Key
 from huton.api.codecs import Coder
-from huton.api.memoize_keys import CallKeys
+from huton.api.memoize_keys import CallKeys, Uncacheable
+from huton.api.memoize_methods import MemoizedMethod
 from huton.api.memoize_store import Computation, ResultStore
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
@@ -23,6 +28,14 @@ P = ParamSpec("P")
 Q = ParamSpec("Q")
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
+
+log: Final = logging.getLogger("huton.memoize")
+
+LOGGED_MAX: Final = 100
+LOG_INTERVAL: Final = 1000
+"""A process logs a function's first ``LOGGED_MAX`` skipped writes, and then one in ``LOG_INTERVAL``."""
+
+_MISS: Final = object()
 
 
 class Memoized(Protocol[P, R_co]):
@@ -39,7 +52,7 @@ class Memoized(Protocol[P, R_co]):
     def __get__(self, instance: None, owner: type, /) -> Self: ...
 
     @overload
-    def __get__(self: Memoized[Concatenate[Any, Q], T], instance: object, owner: type, /) -> Callable[Q, T]: ...
+    def __get__(self: Memoized[Concatenate[Any, Q], T], instance: object, owner: type, /) -> Memoized[Q, T]: ...
 
     def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Delete the result for these arguments. A call that is computing it right now does not store its result."""
@@ -49,9 +62,13 @@ class Memoized(Protocol[P, R_co]):
         """Invalidate the results for all arguments. Large caches take several writes, so this is not atomic."""
         ...
 
+    def skipped_writes(self) -> int:
+        """Return how many results this process did not store, because they were too large or the store was full."""
+        ...
+
 
 class AsyncMemoized(Protocol[P, R_co]):
-    """An async function that was decorated with ``Bucket.memoize``. Like ``Memoized``, but its methods are async."""
+    """An async function that was decorated with ``Bucket.memoize``. Like ``Memoized``, but invalidation is async."""
 
     __name__: str
 
@@ -66,7 +83,7 @@ class AsyncMemoized(Protocol[P, R_co]):
     @overload
     def __get__(
         self: AsyncMemoized[Concatenate[Any, Q], T], instance: object, owner: type, /
-    ) -> Callable[Q, Coroutine[Any, Any, T]]: ...
+    ) -> AsyncMemoized[Q, T]: ...
 
     async def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """See ``Memoized.invalidate``."""
@@ -74,6 +91,10 @@ class AsyncMemoized(Protocol[P, R_co]):
 
     async def invalidate_all(self) -> None:
         """See ``Memoized.invalidate_all``."""
+        ...
+
+    def skipped_writes(self) -> int:
+        """See ``Memoized.skipped_writes``."""
         ...
 
 
@@ -150,14 +171,20 @@ class Memoizer:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise InvalidRequest("cannot memoize a generator function: return a list instead")
         keys = CallKeys(function, self._name, self._key)
+        results = _Results(self._store, keys, self._coder)
         if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
-            return self._wrap_async(function, keys, self._runners[1] if self._runners else _TrioRunner(self._store))
-        if self._runners is None:
+            wrapper = _wrap_async(function, results, self._runners[1] if self._runners else _TrioRunner(self._store))
+        elif self._runners is not None:
+            wrapper = _wrap_plain(function, results, self._runners[0])
+        else:
             raise InvalidRequest(
                 f"cannot memoize {keys.name} with a trio bucket, because a plain function cannot wait for the cluster: "
                 "make it async, or use a bucket of huton.sync"
             )
-        return self._wrap_plain(function, keys, self._runners[0])
+        vars(wrapper).update(skipped_writes=lambda: results.skipped_writes, __memoize_keys__=keys)
+        caller = sys._getframe(1)
+        is_in_class = not caller.f_code.co_flags & inspect.CO_OPTIMIZED and "__qualname__" in caller.f_locals
+        return MemoizedMethod(wrapper) if is_in_class or keys.takes_receiver else wrapper
 
     def _with_coder(self, coder: Coder[Any, Any]) -> Memoizer:
         return attrs.evolve(self, coder=coder)
@@ -165,79 +192,152 @@ class Memoizer:
     def _with_runners(self, runners: tuple[BlockingRunner, AsyncRunner]) -> Memoizer:
         return attrs.evolve(self, runners=runners)
 
-    def _wrap_plain(self, function: Callable[..., object], keys: CallKeys, runner: BlockingRunner) -> object:
-        store = self._store
 
-        def memoized(*args: object, **kwargs: object) -> object:
-            key = keys.key(args, kwargs)
-            data: object = store.backend.try_get(store.bucket, key, None)
-            if not isinstance(data, bytes):
-                computation = Computation(store, key, runner.caller())
-                try:
-                    data = runner.run(computation.begin)
-                    if not isinstance(data, bytes):
-                        data = self._encode(keys, function(*args, **kwargs))
+def _wrap_plain(function: Callable[..., object], results: _Results, runner: BlockingRunner) -> object:
+    store, keys = results.store, results.keys
+
+    def memoized(*args: object, **kwargs: object) -> object:
+        key, identity = results.key(args, kwargs)
+        if key is None:
+            return results.round_trip(keys.prefix, function(*args, **kwargs))[1]
+        data: object = store.backend.try_get(store.bucket, key, None)
+        while (result := results.decode(key, data)) is _MISS:
+            computation = Computation(store, key, runner.caller(), data if isinstance(data, bytes) else None)
+            try:
+                data = runner.run(computation.begin)
+                if data is None:
+                    data, result = results.round_trip(key, function(*args, **kwargs))
+                    if results.is_unchanged(identity):
                         runner.run(partial(computation.save, data))
-                finally:
-                    runner.call_soon(computation.end)
-            return self._decode(key, data)
+                    results.report(computation.refusal)
+                    break
+            except Exception:
+                computation.has_failed = True
+                raise
+            finally:
+                runner.call_soon(computation.end)
+        return result
 
-        def invalidate(*args: object, **kwargs: object) -> None:
-            runner.run(partial(store.invalidate, keys.key(args, kwargs)))
+    def invalidate(*args: object, **kwargs: object) -> None:
+        for prefix in keys.prefixes(args, kwargs):
+            runner.run(partial(store.invalidate, prefix, keys.key_length))
 
-        def invalidate_all() -> None:
-            runner.run(partial(store.invalidate_all, keys.prefix))
+    def invalidate_all() -> None:
+        runner.run(partial(store.invalidate, keys.prefix, keys.key_length))
 
-        return _finish(memoized, function, invalidate=invalidate, invalidate_all=invalidate_all)
+    return _finish(memoized, function, invalidate=invalidate, invalidate_all=invalidate_all)
 
-    def _wrap_async(self, function: Callable[..., Awaitable[object]], keys: CallKeys, runner: AsyncRunner) -> object:
-        store = self._store
 
-        async def memoized(*args: object, **kwargs: object) -> object:
-            key = keys.key(args, kwargs)
-            data: object = store.backend.try_get(store.bucket, key, None)
-            if isinstance(data, bytes):
-                await runner.checkpoint()
-            else:
-                computation = Computation(store, key, runner.caller())
-                try:
-                    data = await runner.run(computation.begin)
-                    if not isinstance(data, bytes):
-                        data = self._encode(keys, await function(*args, **kwargs))
+def _wrap_async(function: Callable[..., Awaitable[object]], results: _Results, runner: AsyncRunner) -> object:
+    store, keys = results.store, results.keys
+
+    async def memoized(*args: object, **kwargs: object) -> object:
+        key, identity = results.key(args, kwargs)
+        if key is None:
+            return results.round_trip(keys.prefix, await function(*args, **kwargs))[1]
+        data: object = store.backend.try_get(store.bucket, key, None)
+        if isinstance(data, bytes):
+            await runner.checkpoint()
+        while (result := results.decode(key, data)) is _MISS:
+            computation = Computation(store, key, runner.caller(), data if isinstance(data, bytes) else None)
+            try:
+                data = await runner.run(computation.begin)
+                if data is None:
+                    data, result = results.round_trip(key, await function(*args, **kwargs))
+                    if results.is_unchanged(identity):
                         await runner.run(partial(computation.save, data))
-                finally:
-                    runner.call_soon(computation.end)
-            return self._decode(key, data)
+                    results.report(computation.refusal)
+                    break
+            except Exception:
+                computation.has_failed = True
+                raise
+            finally:
+                runner.call_soon(computation.end)
+        return result
 
-        async def invalidate(*args: object, **kwargs: object) -> None:
-            await runner.run(partial(store.invalidate, keys.key(args, kwargs)))
+    async def invalidate(*args: object, **kwargs: object) -> None:
+        for prefix in keys.prefixes(args, kwargs):
+            await runner.run(partial(store.invalidate, prefix, keys.key_length))
 
-        async def invalidate_all() -> None:
-            await runner.run(partial(store.invalidate_all, keys.prefix))
+    async def invalidate_all() -> None:
+        await runner.run(partial(store.invalidate, keys.prefix, keys.key_length))
 
-        return _finish(memoized, function, invalidate=invalidate, invalidate_all=invalidate_all)
+    return _finish(memoized, function, invalidate=invalidate, invalidate_all=invalidate_all)
 
-    def _encode(self, keys: CallKeys, result: object) -> bytes:
+
+@attrs.define
+class _Results:
+    """The steps of a memoized function's calls that do not wait, and so are the same for plain and async functions."""
+
+    store: ResultStore
+    keys: CallKeys
+    _coder: Coder[Any, Any] | None
+    skipped_writes: int = 0
+    _has_warned: bool = False
+
+    def key(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> tuple[bytes | None, bytes]:
+        """Return the key of a call, which is None if the call must run uncached, and the function's identity."""
+        try:
+            identity = self.keys.identity()
+            return self.keys.key(args, kwargs, identity), identity
+        except Uncacheable as error:
+            self._warn(str(error))
+            return None, b""
+
+    def is_unchanged(self, identity: bytes) -> bool:
+        """Return whether the function still has *identity*. If not, its result may belong to another key."""
+        with suppress(Uncacheable):
+            if self.keys.identity() == identity:
+                return True
+        self._warn("a variable that it captures has changed. Give memoize a name= that is unique to this function")
+        return False
+
+    def decode(self, key: bytes, data: object) -> object:
+        """Return the result that *data* holds, or ``_MISS``."""
+        if not isinstance(data, bytes):
+            return _MISS
+        try:
+            return data if self._coder is None else self._coder.decode(key, data)
+        except InvalidRequest as error:
+            log.info("computing a result of %s again: %s", self.keys.name, error)
+            return _MISS
+
+    def round_trip(self, key: bytes, result: object) -> tuple[bytes, object]:
+        """Return the encoded *result*, and the copy that a hit would return."""
+        data = self._encode(result)
+        return data, data if self._coder is None else self._coder.decode(key, data)
+
+    def report(self, refusal: Exception | None) -> None:
+        """Count and log a skipped write, if there is a *refusal*."""
+        if refusal is not None:
+            count = self.skipped_writes = self.skipped_writes + 1
+            if count <= LOGGED_MAX or count % LOG_INTERVAL == 0:
+                log.warning("cannot store a result of %s (%d so far): %s", self.keys.name, count, refusal)
+
+    def _warn(self, reason: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            warnings.warn(f"this call to {self.keys.name} is not cached: {reason}", RuntimeWarning, stacklevel=4)
+
+    def _encode(self, result: object) -> bytes:
+        name = self.keys.name
         if inspect.iscoroutine(result):
             result.close()
-            raise InvalidRequest(f"{keys.name} returned a coroutine: define it with `async def`, and await the result")
+            raise InvalidRequest(f"{name} returned a coroutine: define it with `async def`, and await the result")
         if self._coder is not None:
             return self._coder.encode(result)
         if not isinstance(result, bytes):
             raise InvalidRequest(
-                f"{keys.name} returned {describe_value(result)}, but its bucket stores only bytes: "
+                f"{name} returned {describe_value(result)}, but its bucket stores only bytes: "
                 'give the bucket a codec, as in node.bucket(name, codec="json")'
             )
         return result
-
-    def _decode(self, key: bytes, data: bytes) -> object:
-        return data if self._coder is None else self._coder.decode(key, data)
 
 
 def _finish(wrapper: Callable[..., object], function: Callable[..., object], **methods: object) -> object:
     """Give *wrapper* the name, docstring and signature of *function*, and add *methods*.
 
-    The wrapper stays a real function, so that frameworks can inspect it, and so that it works as a method.
+    The wrapper stays a real function, so that frameworks can inspect it.
     """
     update_wrapper(wrapper, function)
     vars(wrapper).update(methods)

@@ -1,45 +1,51 @@
-"""The keys of memoized calls, which are the same in every process and on every Python version.
+"""The keys of memoized calls.
 
-``repr`` and ``pickle`` cannot serve as keys. The first can contain memory addresses, and the second depends on object
-identity and on the order of sets. Stored results are found by these keys, so never change the encoding.
+A call's *basic key* covers the function's name and the values of the arguments. Calls with the same basic key can still
+differ, for example in a captured variable or in an argument's subclass. Such a *variant* replaces the second half of
+the digest. Invalidation deletes all variants of a basic key, so it does not depend on those details.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 from collections.abc import Callable, Mapping
-from datetime import date, datetime, time, timedelta  # noqa: TID251  # used only as types
-from decimal import Decimal
-from enum import Enum
+from contextlib import suppress
+from functools import partial
 from hashlib import sha256
-from pathlib import PurePath
-from typing import Any, Final
-from uuid import UUID  # noqa: TID251  # used only as a type
-
-import attrs
-import msgspec
+from types import FunctionType
+from typing import Final
 
 from huton.api.arguments import Key, key_bytes
+from huton.api.memoize_methods import Receiver
+from huton.api.memoize_names import captured_variables, has_unique_code, owns_name, qualified_name, script_of
+from huton.api.memoize_values import PLAIN_TYPES, ExactEncoder, NoStableKey, encode
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
 
-__all__ = ["DIGEST_CHARS", "CallKeys"]
+__all__ = ["CallKeys", "Uncacheable"]
 
 NAME_BYTES_MAX: Final = 200
 
 DIGEST_CHARS: Final = 64
 """The length of the hexadecimal digest that ends each key."""
 
+VARIANT_CHARS: Final = 32
+"""How many characters at the end of the digest differ between variants."""
 
-class _NoStableKey(Exception):
-    """The value in ``args[0]`` has no encoding."""
+
+class Uncacheable(Exception):
+    """No key can tell this call apart from others. The message says why, and what to do."""
 
 
 class CallKeys:
     """Computes the key under which the result of a call to *function* is stored: ``prefix``, then a digest.
 
     *name* and *key* are the arguments of ``Bucket.memoize``.
+
+    Attributes:
+        is_named: whether the name identifies the function, whatever the function captures.
+        takes_receiver: whether the first parameter is called ``self`` or ``cls``.
+        key_length: the length of every key.
 
     Raises:
         InvalidRequest: *function* has no signature or no usable name, or *name* is invalid.
@@ -55,26 +61,114 @@ class CallKeys:
             raise InvalidRequest(f"cannot memoize this function: {error}") from None
         self.name: Final = encoded.decode(errors="replace")
         self.prefix: Final = encoded + b":"
+        self.key_length: Final = len(self.prefix) + DIGEST_CHARS
+        self.function: Final = function
+        self.is_named: Final = name is not None or owns_name(function)
+        self.takes_receiver: Final = next(iter(self._signature.parameters), None) in ("self", "cls")
+        scope = getattr(function, "__qualname__", "").rpartition(".")[0]
+        self._class_name: Final = "" if scope.endswith("<locals>") else scope
         self._key_function: Final = key
+        self._is_wrapper: Final = _is_wrapper(function)
+        # All scripts have the same module name.
+        script, code = script_of(function), getattr(inspect.unwrap(function), "__code__", None)
+        self._script: Final = ExactEncoder().encode((script, code)) if name is None and script is not None else b""
 
-    def key(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
-        """Return the key of a call.
+    def identity(self) -> bytes:
+        """Return what now sets the function apart from others of the same name. Raises ``Uncacheable``."""
+        function = self.function
+        if self.is_named:
+            return self._script
+        if (
+            isinstance(function, FunctionType)
+            and not (vars(function) or any(captured_variables(function)))
+            and all(_has_plain_default(parameter) for parameter in self._signature.parameters.values())
+            and has_unique_code(function)
+        ):
+            return b""
+        encoder = ExactEncoder(has_key_function=self._key_function is not None)
+        return _encode_exactly(encoder, function, "it captures", "a name= that is unique to this function")
+
+    def key(self, args: tuple[object, ...], kwargs: Mapping[str, object], identity: bytes = b"") -> bytes:
+        """Return the key of a call to the function whose ``identity()`` is *identity*.
 
         Raises:
             TypeError: the arguments do not match the function's signature.
             InvalidRequest: an argument has no stable key.
+            Uncacheable: an argument holds something outside its fields that has no stable key.
         """
-        bound = self._signature.bind(*args, **kwargs)
-        if self._key_function is None:
-            bound.apply_defaults()
-            parts = [self._encode_argument(name, value) for name, value in bound.arguments.items()]
+        parts = self._encode_call(args, kwargs)
+        key, details = self._basic_key(parts), []
+        for index, (value, basic) in enumerate(parts):
+            if basic and type(value) not in PLAIN_TYPES:
+                exact = _encode_exactly(ExactEncoder(), value, "an argument holds", "a key= that returns plain values")
+                if not basic.endswith(exact):
+                    details.append(b"%d %b" % (index, exact))
+        # A wrapper can add or move arguments, so that f(1) and f(x=1) need not mean the same.
+        if self._is_wrapper and self._key_function is None and not self._is_shortest_call(args, kwargs):
+            details.append(b"spelling " + encode((len(args), *kwargs)))
+        if not (identity or details):
+            return key
+        variant = b"".join([key, identity, *details])
+        return key[:-VARIANT_CHARS] + sha256(variant).hexdigest()[:VARIANT_CHARS].encode()
+
+    def prefixes(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> list[bytes]:
+        """Return the prefixes of the keys that ``invalidate(*args, **kwargs)`` deletes."""
+        if args and isinstance(args[0], Receiver):
+            instance, args = args[0].instance, args[1:]
+            calls = [(instance, *args)]
+            if args and (isinstance(args[0], type(instance)) or self._is_receiver(args[0])):
+                calls.append(args)  # The caller may have passed the instance itself.
+        elif self.takes_receiver and self._class_name and not (args and self._is_receiver(args[0])):
+            # Another decorator, above memoize, has bound the method but not ``invalidate``.
+            return [self.prefix]
         else:
-            parts = [self._encode_checked("the result of key=", self._key_function(*args, **kwargs))]
-        return self.prefix + sha256(b"".join(parts)).hexdigest().encode()
+            calls = [args]
+        prefixes, errors = [], []
+        for call in calls:
+            try:
+                prefixes.append(self._basic_key(self._encode_call(call, kwargs))[:-VARIANT_CHARS])
+            except Exception as error:
+                errors.append(error)
+        if not prefixes:
+            raise errors[0]
+        return prefixes
+
+    def _is_receiver(self, value: object) -> bool:
+        """Return whether *value* is an instance or a subclass of the class that defines the function."""
+        kind = value if isinstance(value, type) else type(value)
+        return any(base.__qualname__ == self._class_name for base in kind.__mro__)
+
+    def _is_shortest_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bool:
+        """Return whether all arguments are positional, and the last one does not repeat its default."""
+        parameters = list(self._signature.parameters.values())
+        if kwargs or not 0 < len(args) <= len(parameters):
+            return not kwargs
+        with suppress(NoStableKey, RecursionError):
+            return encode(parameters[len(args) - 1].default) != encode(args[-1])
+        return parameters[len(args) - 1].default is not args[-1]
+
+    def _basic_key(self, parts: list[tuple[object, bytes]]) -> bytes:
+        return self.prefix + sha256(b"".join([basic for _, basic in parts])).hexdigest().encode()
+
+    def _encode_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> list[tuple[object, bytes]]:
+        """Return the values that identify a call, each with its part of the basic key."""
+        try:
+            bound = self._signature.bind(*args, **kwargs)
+        except TypeError:
+            if not self._is_wrapper:
+                raise
+            bound = None
+        if self._key_function is not None:
+            value = self._key_function(*args, **kwargs)
+            return [(value, self._encode_checked("the result of key=", value))]
+        if bound is None:
+            return [(value, self._encode_checked("an argument", value)) for value in (args, dict(kwargs))]
+        bound.apply_defaults()
+        return [(value, self._encode_argument(name, value)) for name, value in bound.arguments.items()]
 
     def _encode_argument(self, name: str, value: object) -> bytes:
         try:
-            return _encode(name) + self._encode_checked(f"the argument {name!r}", value)
+            return encode(name) + self._encode_checked(f"the argument {name!r}", value)
         except InvalidRequest:
             # A default such as a sentinel object stands for "not passed".
             if value is self._signature.parameters[name].default:
@@ -83,8 +177,8 @@ class CallKeys:
 
     def _encode_checked(self, description: str, value: object) -> bytes:
         try:
-            return _encode(value)
-        except _NoStableKey as error:
+            return encode(value)
+        except NoStableKey as error:
             [part] = error.args
             problem = f"{'is' if part is value else 'contains'} {describe_value(part)}, which has no stable key"
         except RecursionError:
@@ -99,70 +193,27 @@ def _default_name(function: Callable[..., object]) -> str:
     # Lambdas, bound methods and partial objects have no name that tells them apart.
     if inspect.ismethod(function) or getattr(function, "__name__", "<lambda>") == "<lambda>":
         raise InvalidRequest("cannot derive a name for a lambda, a bound method or a callable object: pass name=")
-    return _qualified_name(function)
+    return qualified_name(function)
 
 
-def _qualified_name(named: Any) -> str:  # Any: a class or a function
-    # In processes that multiprocessing spawns, the main module has another name.
-    module = "__main__" if named.__module__ == "__mp_main__" else named.__module__
-    return f"{module}.{named.__qualname__}"
+def _is_wrapper(function: Callable[..., object]) -> bool:
+    """Return whether the signature of *function* may be that of another function, which it calls."""
+    if isinstance(function, partial):
+        return _is_wrapper(function.func)
+    return hasattr(function, "__signature__") or any(
+        hasattr(called, "__wrapped__") for called in (function, type(function).__call__)
+    )
 
 
-def _tagged(tag: str, *parts: bytes) -> bytes:
-    """Join *parts*. The length in the header keeps neighboring values apart."""
-    body = b"".join(parts)
-    return b"%b %d %b" % (tag.encode(), len(body), body)
+def _has_plain_default(parameter: inspect.Parameter) -> bool:
+    return parameter.default is parameter.empty or type(parameter.default) in PLAIN_TYPES
 
 
-def _encode(value: Any) -> bytes:  # Any: the attributes depend on the type
-    """Encode *value* and its type, so that ``1``, ``1.0`` and ``True`` are different keys."""
-    kind = type(value)
-    if kind is list or kind is tuple:
-        return _tagged(kind.__name__, *map(_encode, value))
-    if kind is set or kind is frozenset:
-        return _tagged("set", *sorted(map(_encode, value)))
-    if kind is dict:
-        return _tagged("dict", *sorted(map(_encode, value.items())))
-    if isinstance(value, Enum):
-        return _tagged("enum", _encode((_qualified_name(kind), value.name or value.value)))
-    if (scalar := _encode_scalar(value)) is not None:
-        return scalar
-    if (names := _field_names(value)) is not None:
-        return _tagged("record", _encode((_qualified_name(kind), {name: getattr(value, name) for name in names})))
-    raise _NoStableKey(value)
-
-
-def _encode_scalar(value: object) -> bytes | None:  # noqa: PLR0911  # one for each type
-    if value is None or isinstance(value, bool):
-        return _tagged(str(value))
-    if isinstance(value, str):
-        return _tagged("str", str.encode(value, errors="surrogatepass"))
-    if isinstance(value, (bytes, bytearray)):
-        return _tagged("bytes", bytes(value))
-    if isinstance(value, int):
-        return _tagged("int", b"%x" % value)
-    if isinstance(value, float):
-        return _tagged("float", float.hex(value).encode())
-    if isinstance(value, (datetime, time)):
-        # Two zones can have the same offset now and different offsets later.
-        return _tagged("time", _encode((value.isoformat(), value.fold, getattr(value.tzinfo, "key", None))))
-    if isinstance(value, timedelta):
-        return _tagged("timedelta", _encode((value.days, value.seconds, value.microseconds)))
-    for kind in (date, Decimal, UUID, PurePath):
-        if isinstance(value, kind):
-            return _tagged(kind.__name__, _encode(str(value)))
-    return None
-
-
-def _field_names(value: object) -> list[str] | None:
-    """Return the fields of a dataclass, an attrs class, a ``msgspec.Struct`` or a named tuple, and otherwise None."""
-    kind = type(value)
-    if dataclasses.is_dataclass(kind):
-        return [field.name for field in dataclasses.fields(kind)]
-    if attrs.has(kind):
-        return [field.name for field in attrs.fields(kind)]
-    if isinstance(value, msgspec.Struct):
-        return list(value.__struct_fields__)
-    if isinstance(value, tuple) and hasattr(value, "_fields"):
-        return list(value._fields)
-    return None
+def _encode_exactly(encoder: ExactEncoder, value: object, subject: str, remedy: str) -> bytes:
+    try:
+        return encoder.encode(value)
+    except NoStableKey as error:
+        problem = f"{describe_value(error.args[0])}, which has no stable key"
+    except Exception as error:  # For example, a list contains itself, or another thread is changing a dict.
+        problem = f"a value that cannot be inspected ({error})"
+    raise Uncacheable(f"{subject} {problem}. Give memoize {remedy}")

@@ -4,6 +4,9 @@ The caller that computes a result holds a lock, and first writes a *marker* key 
 result in a transaction that requires both the lock and the unchanged marker. Invalidation deletes the marker together
 with the result, so a computation that began before an invalidation cannot store its result afterwards.
 
+If the function fails or its result does not fit, the callers that waited for it stop waiting for each other. Otherwise
+the last of them would wait for as many failures as there are callers.
+
 Everything in this module runs in the node's event loop.
 """
 
@@ -23,9 +26,18 @@ from huton.api.fencing import fencing_condition
 from huton.api.interface import NodeBackend
 from huton.api.iteration import AsyncPageIterator, key_of, page_query, read_page
 from huton.api.locks import Lock
-from huton.api.memoize_keys import DIGEST_CHARS
 from huton.base.text import quote_bytes
-from huton.errors import InvalidRequest, LockLost, LockTaken, NoLeader, OutcomeUnknown, Overloaded, RequestError
+from huton.errors import (
+    InvalidRequest,
+    LockLost,
+    LockTaken,
+    NoLeader,
+    OutcomeUnknown,
+    Overloaded,
+    RequestError,
+    StorageFull,
+    ValueTooLarge,
+)
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.commands import (
     ChangeResult,
@@ -43,11 +55,14 @@ __all__ = ["Computation", "ResultStore"]
 
 MARKER_SUFFIX: Final = b":computing"
 
+UNLOCKED: Final = b"0"
+"""The value of the marker of a caller that computes without the lock. Other markers are empty."""
+
 MARKER_TTL_NS: Final = 24 * 3600 * 10**9
 """When the marker of a crashed caller expires. A computation that takes longer does not store its result."""
 
 DELETE_BATCH: Final = 2000
-"""How many keys ``ResultStore.invalidate_all`` deletes in one write."""
+"""How many keys ``ResultStore.invalidate`` deletes in one write."""
 
 _running: Final[WeakValueDictionary[tuple[ThreadGuard, bytes], Computation]] = WeakValueDictionary()
 """The computations that hold or wait for a lock, by their node's guard and the lock's name.
@@ -66,18 +81,14 @@ class ResultStore:
     lease_ns: int
     timeout: float | None
 
-    async def invalidate(self, key: bytes) -> None:
-        """Delete the result at *key*, and keep a running computation from storing its result."""
-        await self._delete([key, key + MARKER_SUFFIX])
-
-    async def invalidate_all(self, prefix: bytes) -> None:
-        """Invalidate all results of the function whose keys start with *prefix*."""
+    async def invalidate(self, prefix: bytes, key_length: int) -> None:
+        """Delete the results whose keys have *prefix* and *key_length*, and keep running computations from storing."""
         batch: list[bytes] = []
         query = page_query(self.bucket, prefix, start=None, stop=None, reverse=False, keys_only=True)
         async for found in AsyncPageIterator(partial(read_page, self.backend), query, key_of):
             key = found.removesuffix(MARKER_SUFFIX)
             # A marker may be replaced by its result before the batch is written, so always delete both.
-            if len(key) == len(prefix) + DIGEST_CHARS:
+            if len(key) == key_length:
                 batch += (key, key + MARKER_SUFFIX)
             if len(batch) >= DELETE_BATCH:
                 await self._delete(batch)
@@ -93,9 +104,21 @@ class Computation:
     """One attempt by *caller*, a thread or task, to get the result at *key*.
 
     The caller runs ``begin``, then ``save`` if it had to compute the result, and in every case ``end``.
+
+    Args:
+        unreadable: a stored result that the caller cannot decode, and that therefore counts as missing.
+
+    Attributes:
+        has_failed: set by the caller if the attempt raised an exception, as opposed to being cancelled.
+        refusal: why the result is not stored, if it is too large or the store is full.
     """
 
-    def __init__(self, store: ResultStore, key: bytes, caller: object) -> None:
+    def __init__(self, store: ResultStore, key: bytes, caller: object, unreadable: bytes | None) -> None:
+        self.has_failed = False
+        self.refusal: RequestError | None = None
+        self._unreadable: Final = unreadable
+        self._is_unlocked = False
+        self._has_timed_out = False
         self._store: Final = store
         self._bucket: Final = store.bucket
         self._backend: Final = store.backend
@@ -119,54 +142,92 @@ class Computation:
         """
         started = self._backend.clock.now()
         data = await self._read()
+        failed: Computation | None = None
         while data is None and (other := _running.get((self._backend.guard, self._lock_name))) is not None:
             if other._caller is self._caller:
                 raise InvalidRequest(
                     f"the memoized call {quote_bytes(self._key)} calls itself with the same arguments, "
                     "and would wait for its own result"
                 )
+            if failed is not None:
+                self.refusal = failed.refusal
+                return None
             with trio.move_on_after(self._remaining_s(started)):
                 await other._ended.wait()
             if not other._ended.is_set():
                 raise self._timeout_error()
+            if (other.has_failed and not other._has_timed_out) or other.refusal is not None:
+                failed = other
             if other._has_result:
                 data = await self._read()
         if data is not None or self._ended.is_set():
             return data
-        return await self._begin_with_lock(self._remaining_s(started))
+        try:
+            return await self._claim(started, follows_failure=failed is not None)
+        except (StorageFull, ValueTooLarge) as error:
+            await self._skip(error)
+        except (LockLost, Overloaded):
+            pass  # The caller computes a result only for itself.
+        return None
 
-    async def _begin_with_lock(self, timeout_s: float) -> bytes | None:
+    async def _claim(self, started: int, *, follows_failure: bool) -> bytes | None:
+        """Become this process's computing caller and write the marker. Return the result instead if it now exists."""
         self._guard = self._backend.guard
         _running[self._guard, self._lock_name] = self
         self._lock = Lock(self._backend, self._lock_name, ttl_ns=self._store.lease_ns, label="memoize", timeout=None)
-        try:
-            await self._lock.acquire(timeout=None if timeout_s == inf else timeout_s)
-        except LockTaken:
-            raise self._timeout_error() from None
+        has_waited = not follows_failure and await self._acquire(self._lock, started)
         data = await self._read()
         self._has_result = data is not None
-        if data is None:
-            with suppress(LockLost):  # The caller then computes a result only for itself.
-                self._marker_revision = await put(
-                    self._backend, self._bucket, {self._marker: b""}, MARKER_TTL_NS, holding=self._lock
-                )
-        return data
+        if data is not None:
+            return data
+        # A holder that crashed leaves its empty marker. Any other that left no result may have failed.
+        self._is_unlocked = follows_failure or (
+            has_waited and await self._backend.query(ValueQuery(self._bucket, self._marker)) != b""
+        )
+        value, lock = (UNLOCKED, None) if self._is_unlocked else (b"", self._lock)
+        self._marker_revision = await put(
+            self._backend, self._bucket, {self._marker: value}, MARKER_TTL_NS, holding=lock
+        )
+        if self._is_unlocked:
+            await self._lock.release()
+        return None
+
+    async def _acquire(self, lock: Lock, started: int) -> bool:
+        """Acquire *lock*, and return whether another caller was holding it."""
+        with suppress(LockTaken):
+            await lock.acquire(timeout=0)
+            return False
+        timeout_s = self._remaining_s(started)
+        try:
+            await lock.acquire(timeout=None if timeout_s == inf else timeout_s)
+        except LockTaken:
+            self._has_timed_out = True
+            raise self._timeout_error() from None
+        return True
 
     async def save(self, data: bytes) -> None:
-        """Store the result *data*, unless the lock was lost, the key was invalidated, or the cluster does not reply.
+        """Store the result *data*, unless the lock was lost, the key was invalidated, or the cluster cannot take it."""
+        try:
+            name, items = self._bucket, ((self._key, check_value(data, self._backend.value_bytes_max)),)
+            if self._lock is None or not self._marker_revision:
+                return
+            unchanged = AtRevision(name, self._marker, (self._marker_revision,))
+            transaction = TransactionCommand(
+                (unchanged,) if self._is_unlocked else (fencing_condition(self._lock), unchanged),
+                (Delete(name, (self._marker,)), SetWithOptions(name, items, self._store.ttl_ns)),
+            )
+            with suppress(NoLeader, Overloaded, OutcomeUnknown):
+                self._has_result = (await submit_transaction(self._backend, transaction)).unmet is None
+        except (InvalidRequest, StorageFull, ValueTooLarge) as error:
+            await self._skip(error)
 
-        Raises:
-            InvalidRequest: *data* is too large.
-        """
-        name, items = self._bucket, ((self._key, check_value(data, self._backend.value_bytes_max)),)
-        if self._lock is None or not self._marker_revision:
-            return
-        transaction = TransactionCommand(
-            (fencing_condition(self._lock), AtRevision(name, self._marker, (self._marker_revision,))),
-            (Delete(name, (self._marker,)), SetWithOptions(name, items, self._store.ttl_ns)),
-        )
-        with suppress(NoLeader, Overloaded, OutcomeUnknown):
-            self._has_result = (await submit_transaction(self._backend, transaction)).unmet is None
+    async def _skip(self, error: RequestError) -> None:
+        self.refusal = error
+        if self._lock is not None and not self._marker_revision:
+            await self._lock.release()  # Other processes would wait for a result that will not be stored.
+        if self._unreadable is not None:
+            with suppress(RequestError):
+                await self._store._delete([self._key])
 
     def end(self) -> None:
         """Let the next caller proceed. The lock is released in the background."""
@@ -186,7 +247,8 @@ class Computation:
             await lock.release()
 
     async def _read(self) -> bytes | None:
-        return await self._backend.query(ValueQuery(self._bucket, self._key))
+        data = await self._backend.query(ValueQuery(self._bucket, self._key))
+        return None if data == self._unreadable else data
 
     def _remaining_s(self, started: int) -> float:
         timeout = self._store.timeout

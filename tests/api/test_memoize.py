@@ -6,10 +6,13 @@ import asyncio
 import inspect
 import threading
 import time
+import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import timedelta
-from functools import partial
+from functools import partial, wraps
 
 import pytest
 import trio
@@ -20,6 +23,7 @@ import huton.sync
 from huton.testing import SyncCluster, simulate
 from tests.node.cluster import DEADLINE_S, single_node_config
 from tests.support.forking import forked_child
+from tests.support.full_store import SMALL_QUOTA, fill
 
 
 @pytest.fixture(scope="module")
@@ -79,7 +83,7 @@ def test_a_result_is_computed_once_until_it_is_invalidated(any_cache) -> None:
 def test_none_is_cached_and_exceptions_are_not(cache) -> None:
     outcomes = [KeyError("first"), None]
 
-    @cache.memoize(ttl=None)
+    @cache.memoize(ttl=None, name="lookup")
     def lookup():
         if isinstance(outcome := outcomes.pop(0), Exception):
             raise outcome
@@ -94,7 +98,7 @@ def test_none_is_cached_and_exceptions_are_not(cache) -> None:
 def test_a_result_that_is_invalidated_during_its_computation_is_not_stored(any_cache, how: str) -> None:
     prices = [1, 2]
 
-    @any_cache.memoize(ttl=60)
+    @any_cache.memoize(ttl=60, name="price")
     def price():
         if len(prices) == 2:
             getattr(any_cache if how == "clear" else price, how)()
@@ -116,7 +120,7 @@ def test_invalidate_all_handles_many_results_and_spares_other_functions(cache) -
 def test_threads_share_one_computation(any_cache) -> None:
     calls, started = [], threading.Barrier(8)
 
-    @any_cache.memoize(ttl=60)
+    @any_cache.memoize(ttl=60, name="report")
     def report():
         calls.append(1)
         return len(calls)
@@ -134,7 +138,7 @@ def test_an_async_function_can_use_a_blocking_bucket_and_survives_cancellation(a
     async def main():
         started = asyncio.Event()
 
-        @any_cache.memoize(ttl=60)
+        @any_cache.memoize(ttl=60, name="report")
         async def report():
             if not started.is_set():
                 started.set()
@@ -155,7 +159,7 @@ def test_an_async_function_can_use_a_blocking_bucket_and_survives_cancellation(a
 
 @pytest.mark.real_time
 def test_a_waiter_times_out_and_a_call_does_not_wait_for_itself(cache) -> None:
-    @cache.memoize(ttl=60, timeout=0.01)
+    @cache.memoize(ttl=60, timeout=0.01, name="report")
     def report():
         with ThreadPoolExecutor(1) as pool, pytest.raises(huton.LockTaken, match="still computing"):
             pool.submit(report).result()
@@ -191,7 +195,7 @@ def test_a_forked_child_does_not_wait_for_its_copy_of_the_parents_computation(sh
             report(1)
         assert report(2) == 2
 
-    @shared.bucket("forks", codec="json").memoize(ttl=60, timeout=0.05)
+    @shared.bucket("forks", codec="json").memoize(ttl=60, timeout=0.05, name="report")
     def report(number):
         if number == 1:
             with forked_child(child):
@@ -222,11 +226,162 @@ def test_misuse_is_refused(cache, embedded) -> None:
         (lambda: memoize()(classmethod(abs)), "above the memoize decorator"),
         (lambda: memoize(name="f")(lambda: coroutine())(), "async def"),
         (lambda: memoize(name="f")(lambda: {1})(), "cannot encode"),
-        (lambda: memoize(name="f")(lambda: "x" * (1 << 23))(), "bytes"),
         (lambda: embedded.bucket("cache").memoize(ttl=1)(abs)(1), 'codec="json"'),
     ]:
         with pytest.raises(huton.InvalidRequest, match=message):
             attempt()
+
+
+@pytest.mark.real_time
+def test_closures_share_results_only_if_they_capture_the_same(cache) -> None:
+    calls = 0
+
+    def loader(tenant):
+        @cache.memoize(ttl=60)
+        def load():
+            nonlocal calls
+            calls += 1
+            return tenant["name"]
+
+        return load
+
+    tenant = {"name": "a"}
+    load = loader(tenant)
+    assert (load(), loader({"name": "b"})(), loader({"name": "a"})(), calls) == ("a", "b", "a", 2)
+    tenant["name"] = "c"
+    assert load() == "c"
+    load.invalidate()
+    assert cache.count() == 0
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("kind", [iter, list])
+def test_a_call_without_a_safe_key_runs_uncached_with_one_warning(cache, kind) -> None:
+    rows = kind([1, 2])
+
+    @cache.memoize(ttl=60)
+    def read():
+        return (rows.pop(0) if isinstance(rows, list) else next(rows),)
+
+    with pytest.warns(RuntimeWarning, match="read is not cached.*captures.*name=") as caught:
+        assert [read(), read()] == [[1], [2]]
+    assert [warning.filename for warning in caught] == [__file__]
+    assert [key for key in cache if not key.endswith(b":computing")] == []
+
+
+@pytest.mark.real_time
+def test_invalidate_works_through_an_instance(cache) -> None:
+    @dataclass
+    class Account:
+        number: int
+
+        @cache.memoize(ttl=60)
+        def balance(self, year=2027):
+            return year
+
+        @cache.memoize(ttl=60)
+        async def limit(this):  # noqa: N805  # the name must not matter
+            return 1
+
+    account = Account(7)
+    Account(8).balance(2026)
+    for arguments in [(2026,), (account, 2026)]:
+        account.balance(2026)
+        account.balance.invalidate(*arguments)
+        assert cache.count() == 1
+    asyncio.run(account.limit())
+    asyncio.run(account.limit.invalidate())
+    assert cache.count() == 1
+
+    assert inspect.ismethod(account.balance)
+    assert inspect.iscoroutinefunction(account.limit)
+    assert list(inspect.signature(account.balance).parameters) == ["year"]
+    assert weakref.WeakMethod(account.balance)() == account.balance != Account(7).balance
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    "above", [classmethod, lambda method: wraps(method)(lambda self, year: method(self, year=year))]
+)
+def test_invalidate_works_on_a_method_below_another_decorator(cache, above) -> None:
+    class Bank:
+        @above
+        @cache.memoize(ttl=60, key=lambda _, year=2027: year)
+        def rate(self, year=2027):
+            return year
+
+    assert (Bank().rate(2026), cache.count()) == (2026, 1)
+    Bank().rate.invalidate(2026)
+    assert cache.count() == 0
+
+
+@pytest.mark.real_time
+def test_a_result_that_does_not_decode_is_replaced(any_cache) -> None:
+    memoizer = any_cache.memoize(ttl=60, name="f")
+    memoizer._with_coder(None)(lambda: b"not JSON")()
+    assert [memoizer(lambda: 1)(), memoizer(lambda: 2)()] == [1, 1]
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("size", "size_limit"), [(1 << 21, None), (20_000, 10_000)])
+def test_a_result_that_is_too_large_is_returned(any_cache, caplog, size: int, size_limit: int | None) -> None:
+    memoizer = any_cache.memoize(ttl=60, name="f")
+    memoizer._with_coder(None)(lambda: b"an older result")()
+    [key], large = any_cache, memoizer(lambda: "x" * size)
+    any_cache.set_size_limit(size_limit)
+    try:
+        assert [len(large()), len(large())] == [size, size]
+    finally:
+        any_cache.set_size_limit(None)
+    assert key not in any_cache
+    assert large.skipped_writes() == caplog.text.count("cannot store a result of f") == 2
+
+
+@pytest.mark.real_time
+def test_a_full_store_does_not_break_calls(tmp_path) -> None:
+    with huton.sync.open(tmp_path, shared=False, **SMALL_QUOTA) as node:
+
+        @node.bucket("cache", codec="json").memoize(ttl=600, name="square")
+        def square(number):
+            if number == 2:
+                fill(node)
+            return number**2
+
+        assert [square(1), square(2), square(3), square(1)] == [1, 4, 9, 1]
+        assert square.skipped_writes() == 2
+        square.invalidate(1)
+
+
+@pytest.mark.parametrize(("processes", "tasks"), [(1, 8), (8, 1), (3, 3)])
+@pytest.mark.parametrize("outcome", ["raises", "too large", "recovers"])
+def test_waiters_do_not_fail_one_after_another(huton_cluster: SyncCluster, processes, tasks, outcome) -> None:
+    calls, durations = [], []
+
+    async def program(node):
+        @node.bucket("cache").memoize(ttl=600, name="rates")
+        async def rates():
+            calls.append(1)
+            await trio.sleep(1)
+            if outcome == "raises" or len(calls) == 1:
+                raise TimeoutError
+            return bytes(1 << 21 if outcome == "too large" else 1)
+
+        async def call():
+            started = trio.current_time()
+            with suppress(TimeoutError):
+                await rates()
+            durations.append(trio.current_time() - started)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(tasks):
+                nursery.start_soon(call)
+
+    for number in range(processes):
+        huton_cluster.start(program, on=huton_cluster.names[number % 3], loop="trio")
+    huton_cluster.finished()
+    assert len(durations) == processes * tasks
+    assert max(durations) < 4
+    assert (b"\0" in [entry.value for entry in huton_cluster.bucket("cache").scan()]) == (outcome == "recovers")
 
 
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
@@ -234,7 +389,7 @@ def test_one_caller_in_the_cluster_computes(huton_cluster: SyncCluster, loop: st
     calls, results = [], []
 
     async def program(node):
-        @node.bucket("cache", codec="text").memoize(ttl=60, lease=1)
+        @node.bucket("cache", codec="text").memoize(ttl=60, lease=1, name="report")
         async def report():
             calls.append(node.name)
             await (trio if loop == "trio" else asyncio).sleep(3)  # Longer than the lease, which is renewed.
@@ -259,7 +414,7 @@ def test_a_trio_bucket_refuses_a_plain_function(huton_cluster: SyncCluster) -> N
 
 
 def slow_report(node, results: dict[str, str]) -> None:
-    @node.bucket("cache", codec="text").memoize(ttl=600, lease=2)
+    @node.bucket("cache", codec="text").memoize(ttl=600, lease=2, name="report")
     def report():
         time.sleep(5)
         return node.name
@@ -310,7 +465,7 @@ async def test_no_call_returns_a_result_from_before_a_finished_invalidation(clus
     source, invalidated = [0], [0]
 
     async def program(node):
-        @node.bucket("cache", codec="json").memoize(ttl=600, lease=1)
+        @node.bucket("cache", codec="json").memoize(ttl=600, lease=1, name="read")
         async def read():
             version = source[0]
             await trio.sleep(0.3)

@@ -6,20 +6,24 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import IntEnum
+from functools import cache, partial, wraps
 from hashlib import sha256
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
+from types import ModuleType
 from typing import NamedTuple
 from uuid import UUID
 
 import attrs
 import msgspec
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from huton import InvalidRequest
-from huton.api.memoize_keys import CallKeys
+from huton.api.memoize_keys import CallKeys, Uncacheable
 
 
 @dataclass
@@ -76,9 +80,8 @@ def test_different_arguments_have_different_keys() -> None:
     assert len(set(keys)) == len(keys)
 
 
-def test_order_and_identity_do_not_matter() -> None:
+def test_identity_does_not_matter() -> None:
     shared = [1]
-    assert key({"a": 1, "b": 2}, x=1, y=2) == key(value={"b": 2, "a": 1}, y=2, x=1)
     assert key([shared, shared]) == key([[1], [1]])
 
 
@@ -104,3 +107,189 @@ def test_an_argument_without_a_stable_key_is_named() -> None:
     ]:
         with pytest.raises(InvalidRequest, match=message):
             key(value)
+
+
+def test_variants_have_their_own_keys_and_are_invalidated_together() -> None:
+    noon = datetime(2027, 1, 1, 12, tzinfo=UTC)
+    for first, second in [
+        ({"a": 1, "b": 2}, {"b": 2, "a": 1}),
+        ({1}, frozenset([1])),
+        (b"1", bytearray(b"1")),
+        ("1", Text("1")),
+        (Path("1"), PurePosixPath("1")),
+        (noon, noon.replace(tzinfo=timezone(timedelta(0), "GMT"))),
+    ]:
+        [prefix] = CallKeys(function, "f", None).prefixes((second,), {})
+        assert key(first) != key(second)
+        assert key(first)[: len(prefix)] == key(second)[: len(prefix)] == prefix
+
+
+class Text(str):
+    """A subclass of a scalar, with a slot."""
+
+    __slots__ = ("extra",)
+
+
+@dataclass
+class Rows(list):
+    """A record that is also a list."""
+
+
+def with_extra(value, extra):
+    value.extra = extra
+    return value
+
+
+def rows(item):
+    value = Rows()
+    value.append(item)
+    return value
+
+
+def local_record(captured):
+    @dataclass
+    class Local:
+        def get(self):
+            return captured
+
+    return Local()
+
+
+def closure(captured):
+    def load():
+        return captured
+
+    return load
+
+
+def with_default(captured):
+    def load(value=captured):
+        return value
+
+    return load
+
+
+def wrapping(captured):
+    return wraps(function)(lambda: captured)
+
+
+ARGUMENT_SHAPES = [
+    *(Data, Attrs, Struct, Named, rows, local_record),
+    lambda part: [part],
+    lambda part: (part,),
+    lambda part: {"a": part, "b": 0},
+    lambda part: {"b": 0, "a": part},
+    lambda part: with_extra(Data(0), part),
+    lambda part: with_extra(Text(""), part),
+]
+FUNCTION_SHAPES = [
+    *(closure, with_default, wrapping),
+    lambda part: cache(closure(part)),
+    lambda part: closure(partial(function, part)),
+    lambda part: with_extra(closure(0), part),
+    lambda part: closure(lambda: part + 1),
+    lambda part: closure(lambda: part - 1),
+]
+LEAVES = [None, 1, True, 1.0, "1", Text("1"), b"1", bytearray(b"1"), Level.ONE, {1}, frozenset([1])]
+
+
+def key_of(function, *args, **kwargs) -> bytes:
+    keys = CallKeys(function, None, None)
+    return keys.key(args, kwargs, keys.identity())
+
+
+@pytest.mark.slow
+@given(st.lists(st.sampled_from(ARGUMENT_SHAPES), max_size=2), st.lists(st.sampled_from(FUNCTION_SHAPES), max_size=2))
+def test_keys_are_equal_exactly_if_calls_are_built_alike(argument_shapes, function_shapes) -> None:
+    """A difference changes the key, however deep it lies in an argument or a function."""
+
+    def build(value) -> bytes:
+        for shape in argument_shapes + function_shapes:
+            value = shape(value)
+        return key_of(value) if function_shapes else key(value)
+
+    shapes = ARGUMENT_SHAPES + (FUNCTION_SHAPES if function_shapes else [])
+    keys, again = ([build(value) for value in LEAVES + [shape(2) for shape in shapes]] for _ in range(2))
+    assert keys == again
+    assert len(set(keys)) == len(keys)
+
+
+def test_state_without_a_key_makes_a_call_uncacheable_unless_name_or_key_decides() -> None:
+    @dataclass
+    class Failure(Exception):
+        pass
+
+    opaque = iter([])
+    for call in [(closure(opaque),), (with_default(opaque),), (abs, with_extra(Data(1), opaque)), (abs, Failure())]:
+        with pytest.raises(Uncacheable):
+            key_of(*call)
+    assert CallKeys(closure(opaque), "f", None).identity() == b""
+    assert len({CallKeys(closure(part), None, tuple).identity() for part in (opaque, "a", "b", rows, closure)}) == 5
+
+
+def test_a_wrapper_may_add_arguments() -> None:
+    def search(session, text, page=1, size=20):
+        pass
+
+    wrapper = wraps(search)(lambda *args: search("session", *args))
+    assert len({key_of(wrapper, *args) for args in [("q",), ("q", 2), ("q", 2, 1), ("q", 2, 1, 20)]}) == 4
+
+
+def test_only_the_first_definition_in_a_module_is_identified_by_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    module, identities = ModuleType("reports"), []
+    monkeypatch.setitem(sys.modules, "reports", module)
+    module.memoize = lambda function: identities.append(CallKeys(function, None, None).identity())
+    module.retry = lambda function: wraps(function)(closure(function))
+    for number in (1, 2, 3):
+        exec(f"@memoize\n@retry\ndef report(): return {number}", vars(module))  # as a notebook does
+    assert identities[0] == b""
+    assert len(set(identities)) == 3
+
+
+def test_functions_of_different_scripts_have_different_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    keys = []
+    for name, file in [("__main__", "a.py"), ("__mp_main__", "a.py"), ("__main__", "b.py")]:
+        monkeypatch.setitem(sys.modules, name, module := ModuleType(name))
+        exec(f"__file__ = {file!r}\ndef load(): return __file__", vars(module))  # stands for a script
+        keys.append(key_of(module.load))
+    assert keys[0] == keys[1] != keys[2]
+
+
+def test_unambiguous_calls_keep_the_keys_of_version_0_3() -> None:
+    def nested(value, limit=10):
+        pass
+
+    value = [Data(1), Attrs({"a": 1, "b": {2}}), Struct(Path("p")), Named(Level.ONE), datetime(2027, 1, 1, tzinfo=UTC)]
+    assert [key_of(called, value)[-16:] for called in (function, nested)] == [b"b943320e5dd7308d", b"9d8ff8b2d57a401f"]
+
+
+@pytest.mark.slow
+def test_numpy_and_pandas_objects_are_keyed_by_all_that_they_hold() -> None:
+    import numpy as np
+    import pandas as pd
+
+    class Table(pd.DataFrame):
+        pass
+
+    def values():
+        long, frame, days = (
+            np.arange(5000),
+            pd.DataFrame({"a": [1, 2], "b": ["x", None]}),
+            pd.date_range("2027", "2028"),
+        )
+        yield from (1, 1.0, True, "1", np.int64(1), np.int32(1), np.float32(1), np.float64(1), np.True_, np.str_("1"))
+        yield from (np.datetime64(1, "D"), np.datetime64(1, "s"), np.timedelta64(1, "s"), np.complex64(1))
+        yield from (np.array(1), long, np.where(long == 2500, 0, long), long.reshape(2, -1), long.view("u8"), long[::2])
+        yield from (np.array([10**30]), np.array([10**31]), np.zeros(1, "i1,i8"), np.ones(2, np.longdouble))
+        yield from (np.ma.array([1, 2], mask=mask) for mask in ([0, 1], [1, 0]))
+        yield from (frame, frame[["b", "a"]], frame.set_axis([5, 6]), frame.rename_axis("n"), frame.fillna("None"))
+        yield from (frame.set_index(["a", "b"]), frame.a, frame.a.rename("c"), frame.b.unique(), frame.iloc[:0])
+        yield from (frame.a.astype(kind) for kind in ("Int64", "category", object, str, pd.CategoricalDtype([1, 2, 3])))
+        yield from (with_extra(Table(frame), 1), with_extra(Table(frame), 2), pd.cut(frame.a, 2), pd.NA, pd.NaT)
+        yield from (days, days.tz_localize("UTC"), pd.DatetimeIndex(list(days)), days.to_period(), days - days[0])
+        yield from (days[0], datetime(2027, 1, 1), pd.Timedelta(1), pd.Timedelta(2), pd.Period("2027"))
+
+    keys = list(map(key, values()))
+    assert keys == list(map(key, values()))
+    assert len(set(keys)) == len(keys)
+    assert key(np.int64(1)).startswith(*CallKeys(function, "f", None).prefixes((1,), {}))

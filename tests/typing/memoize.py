@@ -35,6 +35,7 @@ async def main() -> None:
     assert_type(Shop().stock("tea"), int)
     price.invalidate("tea")
     Shop.stock.invalidate(Shop(), "tea")
+    Shop().stock.invalidate("tea")
     await title.invalidate_all()
     price(1)  # type: ignore[arg-type]
     await title.invalidate()  # type: ignore[call-arg]

@@ -116,7 +116,7 @@ class HutonCache(BaseCache):
         return self._buckets().sync[_is_session(key)].get(self._key(key, version)) is not None
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
-        return await sync_to_async(self.has_key)(key, version)
+        return bool(await sync_to_async(self.has_key)(key, version))
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
@@ -131,7 +131,7 @@ class HutonCache(BaseCache):
         return {key: value for key, value in found.items() if value is not _MISSING}
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        return await sync_to_async(self.get_many)(keys, version)
+        return dict(await sync_to_async(self.get_many)(keys, version))
 
     # ------------------------------------------------------------------ writes
 
@@ -193,7 +193,7 @@ class HutonCache(BaseCache):
     async def aset_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        return await sync_to_async(self.set_many)(data, timeout, version)
+        return list(await sync_to_async(self.set_many)(data, timeout, version))
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Atomically add *delta* to the value of *key*, and return the sum. The key keeps its timeout.
