@@ -53,12 +53,14 @@ async def test_redis_clients_get_the_limit_that_the_command_line_sets(tmp_path: 
                 assert client.keys() == [b"k2", b"k3", b"k4"]
                 assert client.info("stats")["evicted_keys"] == 2
                 assert client.config_get("maxmemory*") == {"maxmemory": "512", "maxmemory-policy": "allkeys-lru"}
-                for is_multi in (False, True):
-                    # A value that is too large must not fail the other writes of its pipeline.
-                    pipeline = client.pipeline(transaction=is_multi).set("a", "1").set("b", "x" * 512).set("c", "3")
-                    first, refused, last = pipeline.execute(raise_on_error=False)
-                    assert (first, type(refused), last) == (True, redis.OutOfMemoryError, True)
-                    assert client.mget("a", "b", "c") == [b"1", None, b"3"]
+                # A value that is too large aborts a transaction, but must not fail the other writes of a pipeline.
+                with pytest.raises(redis.OutOfMemoryError):
+                    client.pipeline().set("a", "1").set("b", "x" * 512).execute()
+                assert client.keys() == [b"k2", b"k3", b"k4"]
+                pipeline = client.pipeline(transaction=False).set("a", "1").set("b", "x" * 512).set("c", "3")
+                first, refused, last = pipeline.execute(raise_on_error=False)
+                assert (first, type(refused), last) == (True, redis.OutOfMemoryError, True)
+                assert client.mget("a", "b", "c") == [b"1", None, b"3"]
             assert size_limit("none") == (0, "3 keys, no size limit\n")
 
         await in_thread(use)

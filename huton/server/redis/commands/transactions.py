@@ -57,8 +57,8 @@ from huton.server.redis.command_spec import (
     read_key,
 )
 from huton.server.redis.commands.legacy_cas import is_callable
-from huton.server.redis.commands.strings import get_reply
 from huton.server.redis.commands.pubsub import add_receiver_counts, count_before_exec
+from huton.server.redis.commands.strings import get_reply
 from huton.server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply
 from huton.server.redis.script_calls import SCRIPTS_SINCE, submit_script
 from huton.server.redis.session import RedisSession
