@@ -1295,11 +1295,13 @@ class Bucket:
 
         One caller in the cluster computes a missing result, and the others wait for it. Exceptions are not cached.
         The decorated function raises the errors of a linearizable read or a write, and ``InvalidRequest`` if an
-        argument has no stable key or the result cannot be stored.
+        argument has no stable key or the codec refuses the result. If the result is too large or the store is full,
+        the function returns the result without storing it.
 
         Args:
             ttl: how long a result is kept, in seconds or as a ``timedelta``; None keeps it indefinitely.
-            name: the start of the results' keys. By default it is the function's module and qualified name.
+            name: identifies the function, and starts the results' keys. By default it is the function's module and
+                qualified name, and the keys also cover the variables that a nested function captures.
             key: a function that takes the same arguments, and returns the values that identify the result.
             lease: how long the others wait for a caller that crashed while it was computing.
             timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
