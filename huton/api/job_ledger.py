@@ -21,17 +21,16 @@ from typing import Final, Protocol
 import attrs
 
 from huton.api.fencing import JobToken
-from huton.api.job_isolation import Isolation
 from huton.api.lock_lease import CLOCK_DRIFT_DIVISOR, RENEWALS_PER_TTL, TRANSIENT_ERRORS
 from huton.base.text import quote_bytes
 from huton.errors import LeaseLost, OutcomeUnknown
 from huton.kv.limits import INTEGER_MAX
 from huton.kv.queues.commands import SettleJobs, Settlement, TakeJobs, TakeJobsApart
-from huton.kv.queues.fields import BATCH_JOBS_MAX, FAIR_TRIES_SINCE, TOGETHER
+from huton.kv.queues.fields import ALONE, APART, BATCH_JOBS_MAX, FAIR_TRIES_SINCE, TOGETHER
 from huton.kv.queues.state import WORKER_BLOCKED
 from huton.kv.results import Delivery, SettleResult, TakeApartResult, TakeResult
 
-__all__ = ["NEVER", "Batch", "Lease", "Ledger", "Receiver"]
+__all__ = ["NEVER", "Batch", "Isolation", "Lease", "Ledger", "Receiver"]
 
 NEVER: Final = INTEGER_MAX
 
@@ -41,6 +40,9 @@ REFUSED_REASON: Final = "it has expired, or the job was deleted"
 POSTPONE_MIN_NS: Final = 1_000_000_000
 POSTPONE_MAX_NS: Final = 60_000_000_000
 """The bounds of a job's delay after a refusal. The delay is a quarter of the time for which refusals have lasted."""
+
+ISOLATION_NS: Final = 300_000_000_000
+"""A job that has run for this long no longer delays others. It may hang, or wait for one of them."""
 
 SUSPECT_POLL_NS: Final = 500_000_000
 """How often workers repeat a take while the queue has only suspects for them that they cannot run yet."""
@@ -495,6 +497,74 @@ class Ledger:
         lease.lose(EXPIRED_REASON)
         if lease.ending is not None:
             lease.finish(OutcomeUnknown(f"the cluster has not confirmed the end of {lease} before its lease expired"))
+
+
+class Isolation:
+    """Decides which suspects the workers of one process may take, across all its queues.
+
+    A *suspect* is a job that was running when its worker died or was blocked (see ``huton.kv.queues.state``). A process
+    runs one suspect at a time. If another crash could make the suspect dead, it runs no other job meanwhile.
+
+    Attributes:
+        ledgers: the process's ledgers. Each adds itself, and its driver removes it.
+    """
+
+    def __init__(self) -> None:
+        self.ledgers: Final[dict[Ledger, None]] = {}
+        # The start of each job that is running, or whose end is unconfirmed. The newest comes last.
+        self._started_at: dict[Lease, int] = {}
+        self._suspect: Lease | None = None
+        self._level = TOGETHER
+
+    def offer(self, ledger: Ledger) -> int | None:
+        """Return the highest isolation level that a take of *ledger* can offer, or None if it must take nothing."""
+        suspect = self._suspect
+        used = self._level if suspect is not None and self._is_active(suspect, ledger) else TOGETHER
+        first, is_taking = None, False
+        for each in self.ledgers:
+            if each is not ledger and each.offered is not None:
+                used, is_taking = max(used, each.offered), True
+            if each.waiting and each.has_slots and (first is None or each.waiting > first.waiting):
+                first = each
+        if first is not None and first is not ledger:
+            used = max(used, first.waiting)  # Otherwise a busy queue would keep that suspect waiting forever.
+        if used:
+            return None if used == ALONE else TOGETHER
+        return ALONE if ledger.waiting == ALONE and not is_taking and self._is_idle(ledger) else APART
+
+    def _is_idle(self, ledger: Ledger) -> bool:
+        return not any(self._is_active(lease, ledger) for lease in reversed(self._started_at))
+
+    def _is_active(self, lease: Lease, ledger: Ledger) -> bool:
+        """Return whether the job of *lease* could share a crash with one that the next command of *ledger* takes."""
+        if lease.ledger is ledger and not lease.is_running:
+            return False  # That command carries its ending.
+        return ledger.now() - self._started_at[lease] < ISOLATION_NS
+
+    def start(self, lease: Lease, level: int, now: int) -> None:
+        """Record that a worker starts the job of *lease*, which has the isolation *level*."""
+        lease.is_running, self._started_at[lease] = True, now
+        lease.on_done.append(self._forget_if_ended)
+        if level:
+            self._suspect, self._level = lease, level
+
+    def stop(self, lease: Lease) -> None:
+        """Record that the job's function has returned. A thread can outlive its lease."""
+        lease.is_running = False
+        self._forget_if_ended(lease)
+
+    def _forget_if_ended(self, lease: Lease) -> None:
+        if lease.is_done and not lease.is_running:
+            self._started_at.pop(lease, None)
+            if lease is self._suspect:
+                self._suspect = None
+            self.notify()
+
+    def notify(self) -> None:
+        """Tell the ledgers whose workers were held back that ``offer`` may have changed."""
+        for ledger in self.ledgers:
+            if ledger.is_held_back:
+                ledger.on_change()
 
 
 def _refusal(lease: Lease) -> Exception:

@@ -60,7 +60,7 @@ SIMULATED: Final = sorted(
         *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),
         *("api/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
         *("api/job_ledger.py", "api/queues/queue.py", "api/queues/status.py", "api/queues/waiter.py"),
-        *("api/queues/transaction_queue.py", "api/job_isolation.py"),
+        "api/queues/transaction_queue.py",
         *(
             "statemachine/context.py",
             "statemachine/protocols.py",

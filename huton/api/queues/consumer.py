@@ -18,8 +18,7 @@ import trio
 from huton.api.backend import require_version
 from huton.api.blocking import GRACE_S
 from huton.api.interface import NodeBackend
-from huton.api.job_isolation import Isolation
-from huton.api.job_ledger import Batch, Lease, Ledger
+from huton.api.job_ledger import Batch, Isolation, Lease, Ledger
 from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.api.lock_tasks import NODE_CLOSED_REASON
 from huton.base.text import quote_bytes

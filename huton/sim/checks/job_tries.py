@@ -29,7 +29,7 @@ class JobTriesCheck(Check):
     """
 
     name = "job-tries"
-    source = "huton/api/job_isolation.py"
+    source = "huton/api/job_ledger.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:

@@ -9,8 +9,7 @@ from typing import Any, Final, cast
 
 from huton.api.bucket import Bucket
 from huton.api.interface import NodeBackend
-from huton.api.job_isolation import Isolation
-from huton.api.job_ledger import Lease
+from huton.api.job_ledger import Isolation, Lease
 from huton.api.queues.arguments import QueueOptions
 from huton.api.queues.job import ending_after
 from huton.api.queues.queue import Queue, list_queues

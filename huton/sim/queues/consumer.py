@@ -8,8 +8,7 @@ from typing import Any, Final, cast
 
 from huton.api.backend import require_version
 from huton.api.codecs import Coder
-from huton.api.job_isolation import Isolation
-from huton.api.job_ledger import NEVER, Lease, Ledger
+from huton.api.job_ledger import NEVER, Isolation, Lease, Ledger
 from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.api.queues.job import Job
 from huton.api.queues.waiter import JobWaiter

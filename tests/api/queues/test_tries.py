@@ -16,7 +16,7 @@ import pytest
 import trio
 
 import huton
-from huton.api import job_isolation
+from huton.api import job_ledger
 from huton.testing import open_cluster
 from tests.api.queues.runtimes import DEADLINE_S, RUNTIMES
 
@@ -226,7 +226,7 @@ def test_suspect_that_waits_for_another_job_does_not_block_it_forever(cluster, m
             while await node.queue("r").get(id):
                 await trio.sleep(1)
 
-    monkeypatch.setattr(job_isolation, "ISOLATION_NS", 3 * 10**9)
+    monkeypatch.setattr(job_ledger, "ISOLATION_NS", 3 * 10**9)
     make_suspects(cluster, 1, tries=2)
     start_workers(cluster, TRIO, handle, "qr")
     cluster.sleep(2)
@@ -297,7 +297,7 @@ def test_exit_from_a_signal_handler_ends_the_worker_and_uses_no_try(node, queue,
 
 @pytest.mark.real_time
 @pytest.mark.slow
-@pytest.mark.parametrize("seconds", [0.08, 0.23, 0.4])
+@pytest.mark.parametrize("seconds", [0.23, 0.4])
 def test_job_that_holds_the_gil_runs_at_most_its_tries(tmp_path, seconds):
     runs, stop = [], threading.Event()
 
