@@ -204,9 +204,22 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
     ),
     ForwardReads: st.builds(ForwardReads, epoch=numbers, requests=tuples_of(request_ids), term=terms),
     ReadAnswers: st.builds(ReadAnswers, epoch=numbers, answers=tuples_of(st.tuples(request_ids, st.none() | indexes))),
-    CensusQuery: st.builds(CensusQuery, epoch=numbers, id=request_ids, names=tuples_of(st.binary()), start=st.binary()),
+    CensusQuery: st.builds(
+        CensusQuery,
+        epoch=numbers,
+        id=request_ids,
+        kind=st.sampled_from(CensusKind),
+        names=tuples_of(st.binary()),
+        start=st.binary(),
+    ),
     CensusReply: st.builds(
-        CensusReply, epoch=numbers, id=request_ids, counts=tuples_of(st.tuples(st.binary(), indexes))
+        CensusReply,
+        epoch=numbers,
+        id=request_ids,
+        counts=tuples_of(st.tuples(st.binary(), indexes)),
+        start=st.binary(),
+        next=st.none() | st.binary(),
+        absent=st.sampled_from([(), ("n1",)]),
     ),
     BootstrapNotice: st.builds(
         BootstrapNotice,
