@@ -14,10 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from huton.bootstrap.salvage import repair_collections
 from huton.kv.backup import BackupRecord, iter_backup_records, restored_records
 from huton.kv.machine import KeyValueMachine
-from huton.kv.scratch import ScratchState
 from huton.raft.types import (
     DATA_VERSION,
     Configuration,
@@ -96,12 +94,7 @@ def has_replaced(cluster_id: bytes, other: bytes) -> bool:
 
 
 def apply_all_entries(
-    config: ReplicaConfig,
-    checkpoint: Snapshot,
-    base: LiveState,
-    entries: Iterable[Entry],
-    *,
-    is_salvaged: bool = False,
+    config: ReplicaConfig, checkpoint: Snapshot, base: LiveState, entries: Iterable[Entry]
 ) -> AppliedState:
     """Apply all *entries*, including uncommitted ones, and return the resulting state.
 
@@ -110,7 +103,6 @@ def apply_all_entries(
         checkpoint: the metadata of its last checkpoint.
         base: the state at that checkpoint.
         entries: all log entries after the checkpoint.
-        is_salvaged: whether *base* may have lost records, so that its collections must be repaired first.
     """
     recovered = RecoveredState(
         hard_state=HardState(),
@@ -123,11 +115,6 @@ def apply_all_entries(
     )
     applied = AppliedState(config, recovered, base, KeyValueMachine())
     applied.revisions.restore(base, checkpoint.index, checkpoint.configuration.version)
-    if is_salvaged:
-        repairs, transaction = ScratchState(base), applied.overlay.begin()
-        repair_collections(repairs)
-        repairs.write_to(transaction)
-        transaction.commit()
     for index, entry in enumerate(entries, start=checkpoint.index + 1):
         applied.apply(Index(index), entry)
         configuration = entry_configuration(entry)

@@ -4,7 +4,7 @@ The format is independent of the on-disk state layout, so that all later version
 "Backups", specifies it; tests/repository/test_formats_page.py checks the code against it.
 
 Version 1 of the format holds only strings. Version 2 adds *records*, each with a tag that says what kind of record it
-is. To back up something new, declare a ``TaggedRecord``, yield it from ``_iter_tagged_records``, and convert it in
+is. To back up something new, declare a ``TaggedRecord``, yield it from its ``RecordFamily``, and convert it in
 ``restored_records``. A new ``CollectionType`` needs none of this. A state that has no such records, and has never held
 a collection or a job, is written as version 1, so that older releases can read its backup.
 """
@@ -13,16 +13,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from itertools import groupby, islice
+from itertools import groupby
 from struct import Struct
-from typing import Annotated, BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final, TypeVar
 from zlib import crc32
 
 import msgspec
 
 import huton.kv.values  # noqa: F401  # registers the types of collections
 from huton.errors import CorruptRecord, FormatTooNew
-from huton.kv.field_types import BucketName, Key, Revision, SizeLimit
+from huton.kv.backup_records import (
+    BackupKey,
+    BackupRecord,
+    BucketChunk,
+    CollectionRecord,
+    ElementsRecord,
+    ReceiptRecord,
+    SizeLimitRecord,
+    TaggedRecord,
+)
 from huton.kv.keyspace import (
     BUCKET_COUNT,
     LAST_BUCKET_NUMBER_KEY,
@@ -30,29 +39,20 @@ from huton.kv.keyspace import (
     STRING_KIND,
     TYPE_NAMES,
     bucket_key,
-    bucket_prefix,
     expiry_key,
-    is_expired,
     numbered_prefix,
     pack_header,
-    prefix_end,
-    record_expiry,
-    record_kind,
-    record_revisions,
-    record_value,
-    remaining_ns,
 )
-from huton.kv.queues.backup import QueueBackupRecord, QueueRecordCheck, QueueRestore, iter_queue_records
+from huton.kv.queues.backup import QueueBackupRecord, QueueRecordCheck, QueueRestore
 from huton.kv.queues.due_index import NEXT_DUE_KEY
 from huton.kv.queues.state import LAST_JOB_ID_KEY
-from huton.kv.receipts import RECEIPT_ID_BYTES, RECEIPT_PREFIX, encode_receipt, scan_receipts
+from huton.kv.receipts import RECEIPT_ID_BYTES, RECEIPT_PREFIX, encode_receipt
+from huton.kv.record_families import RECORD_FAMILIES, NotNeeded
 from huton.kv.scratch import ScratchState
 from huton.kv.size_limit import HAS_BACKLOG_KEY, limited_buckets, restored_account
-from huton.kv.trees.bulk import CollectionBuilder, Element, iter_elements, open_collection
+from huton.kv.trees.bulk import CollectionBuilder, Element
 from huton.kv.trees.collection import COLLECTION_TYPES
 from huton.kv.trees.pages import LAST_NUMBER_KEY
-from huton.kv.ttl import pack_time
-from huton.kv.values.pops import Popped
 from huton.statemachine import StateReader
 
 __all__ = [
@@ -91,69 +91,8 @@ BLOCK_BYTES: int = 1 << 16
 Reading that much pauses the event loop for about 1 ms.
 """
 
-BLOCK_RECORDS: Final = 256
-"""The maximum number of tagged records in one backup block."""
-
 BLOCK_BYTES_MAX: Final = 1 << 26
 """The maximum size of a backup block: more than ``BLOCK_BYTES`` plus the largest value."""
-
-RECORD_OVERHEAD_BYTES: Final = 32
-"""The bytes added to each record's key and value size when a block's size is compared with ``BLOCK_BYTES``."""
-
-BackupKey = tuple[bytes, bytes, int, int, int, int]
-"""One string in a backup: the key, its value, create_revision, mod_revision, version and remaining TTL.
-
-The TTL is packed as in ``huton.kv.ttl``; 0 means no expiry.
-"""
-
-BucketChunk = tuple[bytes, list[BackupKey]]
-"""A bucket name and a batch of that bucket's keys."""
-
-
-class SizeLimitRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
-    """The size limit of a bucket, which need not have any keys."""
-
-    bucket: BucketName
-    limit: SizeLimit
-
-
-class CollectionRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=2):
-    """A key that holds a collection. The ``ElementsRecord`` objects that follow contain all its elements.
-
-    Attributes:
-        type_name: a name in ``huton.kv.keyspace.TYPE_NAMES``.
-        ttl: as in a ``BackupKey``.
-        lengths: the number of elements in each of the collection's trees.
-    """
-
-    bucket: BucketName
-    key: Key
-    type_name: str
-    create_revision: Revision
-    mod_revision: Revision
-    version: Revision
-    ttl: Annotated[int, msgspec.Meta(ge=0)]
-    metadata: bytes
-    lengths: list[Revision]
-
-
-class ElementsRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=3):
-    """The next elements of the collection that the last ``CollectionRecord`` describes."""
-
-    elements: list[Element]
-
-
-class ReceiptRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
-    """Popped elements whose delivery was not confirmed. A restored cluster puts them back as soon as it starts."""
-
-    bucket: BucketName
-    popped: Popped
-
-
-TaggedRecord = SizeLimitRecord | CollectionRecord | ElementsRecord | ReceiptRecord | QueueBackupRecord
-"""The kinds of records that a backup holds besides strings. Never reuse a tag, or change a released record's fields."""
-
-BackupRecord = BucketChunk | TaggedRecord
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _HEADER_DECODER: Final = msgspec.msgpack.Decoder(tuple[int, bytes, int])
@@ -174,20 +113,15 @@ def backup_blocks(
         cluster_id: the id of the cluster.
         written_ns: the wall-clock time of the backup, in nanoseconds since 1970.
     """
-    tagged = _iter_tagged_records(state)
-    records = list(islice(tagged, BLOCK_RECORDS))
-    needs_records = records or any(state.get(key) is not None for key in (LAST_NUMBER_KEY, LAST_JOB_ID_KEY))
+    has_limits = next(limited_buckets(state), None) is not None
+    needs_records = has_limits or any(state.get(key) is not None for key in (LAST_NUMBER_KEY, LAST_JOB_ID_KEY))
     first_line = FIRST_LINE % (FORMAT_VERSION if needs_records else 1)
     checksum, count = crc32(first_line), 0
     block, checksum = _encode_block(checksum, HEADER_BLOCK, (revision, cluster_id, written_ns))
     yield first_line + block
-    while records:
-        block, checksum = _encode_block(checksum, RECORDS_BLOCK, records)
-        yield block
-        records = list(islice(tagged, BLOCK_RECORDS))
     pending: list[BackupRecord] = []
     size = 0
-    for record, bytes_read in _iter_live_keys(state, cluster_time):
+    for record, bytes_read in _iter_records(state, cluster_time):
         if not isinstance(record, tuple) or record[1]:
             pending.append(record)
             count += count_keys_in(record)
@@ -210,75 +144,14 @@ def count_keys_in(record: BackupRecord) -> int:
 
 def iter_backup_records(state: StateReader) -> Iterator[BackupRecord]:
     """Yield what ``BackupReader.records`` would read from a backup of *state*."""
-    yield from _iter_tagged_records(state)
-    for record, _ in _iter_live_keys(state, state.cluster_time):
+    for record, _ in _iter_records(state, state.cluster_time):
         yield record
 
 
-def _iter_tagged_records(state: StateReader) -> Iterator[TaggedRecord]:
-    for bucket, limit, _, _ in limited_buckets(state):
-        yield SizeLimitRecord(bucket, limit)
-
-
-def _iter_live_keys(state: StateReader, cluster_time: int) -> Iterator[tuple[BackupRecord, int]]:
-    """Yield the unexpired keys of *state* in order: strings in batches from one bucket, and collections as records.
-
-    The receipts and the work queues follow the keys. Each item comes with the number of bytes read to produce it.
-
-    Args:
-        state: the state to read. It must not change during the iteration.
-        cluster_time: the current time on the cluster's replicated clock, used to compute the remaining TTLs.
-    """
-    for record_key, bucket_record in state.scan(b"b", b"c"):
-        bucket = record_key[1:]
-        prefix = bucket_prefix(bucket_record, bucket)
-        skip = len(prefix)
-        keys: list[BackupKey] = []
-        size = 0
-        for key, record in state.scan(prefix, prefix_end(prefix)):
-            if not is_expired(record, state.cluster_time):
-                if record_kind(record):
-                    if keys:
-                        yield (bucket, keys), size
-                        keys, size = [], 0
-                    yield from _iter_collection(state, bucket, key[skip:], record, cluster_time)
-                    continue
-                ttl = pack_time(remaining_ns(record_expiry(record), cluster_time))
-                keys.append((key[skip:], record_value(record), *record_revisions(record), ttl))
-            size += len(key) + len(record) + RECORD_OVERHEAD_BYTES
-            if size >= BLOCK_BYTES:
-                yield (bucket, keys), size
-                keys, size = [], 0
-        if size:
-            yield (bucket, keys), size
-    for bucket, popped in scan_receipts(state):
-        yield ReceiptRecord(bucket, popped), sum([len(element) + RECORD_OVERHEAD_BYTES for element in popped.elements])
-    yield from iter_queue_records(state, cluster_time, BLOCK_BYTES)
-
-
-def _iter_collection(
-    state: StateReader, bucket: bytes, key: bytes, record: bytes, cluster_time: int
-) -> Iterator[tuple[BackupRecord, int]]:
-    """Yield the backup records of the collection in *record*, each with the number of bytes read to produce it."""
-    collection = open_collection(state, record)
-    name, lengths = collection.type.name, [len(tree) for tree in collection.trees]
-    metadata = collection.type.backup_metadata(collection.metadata, cluster_time)
-    ttl = pack_time(remaining_ns(record_expiry(record), cluster_time))
-    head = CollectionRecord(bucket, key, name, *record_revisions(record), ttl, metadata, lengths)
-    yield head, len(key) + len(record) + RECORD_OVERHEAD_BYTES
-    start = 0
-    while start < sum(lengths):
-        if start:
-            collection = open_collection(state, record)  # This frees the pages of the previous batch.
-        elements: list[Element] = []
-        size = 0
-        for element in iter_elements(collection, start):
-            elements.append(element)
-            size += len(element[0]) + len(element[1]) + RECORD_OVERHEAD_BYTES
-            if size >= BLOCK_BYTES:
-                break
-        start += len(elements)
-        yield ElementsRecord(elements), size
+def _iter_records(state: StateReader, cluster_time: int) -> Iterator[tuple[BackupRecord, int]]:
+    for family in RECORD_FAMILIES:
+        if not isinstance(family.backup, NotNeeded):
+            yield from family.backup(state, cluster_time, BLOCK_BYTES)
 
 
 def _encode_blocks(checksum: int, records: list[BackupRecord]) -> tuple[bytes, int]:

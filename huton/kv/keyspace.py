@@ -59,6 +59,7 @@ __all__ = [
     "get_value",
     "get_with_expired",
     "is_expired",
+    "key_prefix_length",
     "list_buckets",
     "mod_revision_bytes",
     "next_header",
@@ -319,6 +320,11 @@ def bucket_prefix(record: bytes | None, bucket: bytes) -> bytes:
 def numbered_prefix(number: int) -> bytes:
     """Return the prefix under which a bucket's keys are stored, given the bucket's internal *number*."""
     return b"k\0" + number.to_bytes(8, "big")
+
+
+def key_prefix_length(state_key: bytes) -> int:
+    """Return the length of the bucket's prefix in the *state_key* of a key, in any data version."""
+    return 2 + (state_key[1] or 8)
 
 
 def pack_header(

@@ -53,6 +53,7 @@ __all__ = [
     "is_held",
     "is_waiting",
     "lazy_sweep_time",
+    "lock_sweep_times",
     "queue_position",
     "round_up",
     "scan_locks",
@@ -431,6 +432,12 @@ def _sweep_at(lock: LockRecord) -> int:
     The time is on the cluster's replicated clock.
     """
     return lock.swept_at or round_up(_abandoned_at(lock), LEGACY_SWEEP_INTERVAL_NS)
+
+
+def lock_sweep_times(reader: StateReader) -> Iterator[tuple[bytes, int]]:
+    """Yield the state key of each lock, and the time of its entry in the expiry index."""
+    for name, lock in scan_locks(reader):
+        yield _lock_key(name), _sweep_at(lock)
 
 
 def lazy_sweep_time(unused_at: int, ttl: int) -> int:

@@ -25,13 +25,18 @@ from typing import Final
 
 import msgspec
 
+from huton.base.text import quote_bytes
 from huton.errors import ValueTooLarge
 from huton.kv.keyspace import (
+    bucket_key,
+    bucket_prefix,
     discard_prefix,
     expiry_bytes,
     is_expired,
+    key_prefix_length,
     mod_revision_bytes,
     prefix_end,
+    scan_cleared_prefixes,
     value_size,
 )
 from huton.kv.limits import KEYS_MAX
@@ -47,11 +52,13 @@ __all__ = [
     "account_key",
     "account_limit",
     "all_fit",
+    "audit_size_limits",
     "entry_size",
     "has_backlog",
     "limited_buckets",
     "new_account",
     "read_account",
+    "repair_size_limits",
     "restored_account",
     "scan_backlog",
 ]
@@ -80,6 +87,9 @@ HAS_BACKLOG_KEY: Final = b"n"
 
 _NO_ENTRY: Final = b"\xff"
 """The lower bound of an empty index. It sorts after every entry."""
+
+_REPAIRED_GENERATION: Final = 1 << 62
+"""The generation of the indexes that replace those of a salvaged state. No revision is that high."""
 
 _Fields = tuple[int, int, int, int, int, bytes, bytes, bytes | None]
 
@@ -321,6 +331,62 @@ def scan_backlog(reader: StateReader) -> Iterator[bytes]:
     """Yield the names of the buckets that need background work."""
     for state_key, _ in reader.scan(b"o", b"p"):
         yield state_key[1:]
+
+
+def repair_size_limits(state: StateWriter) -> list[str]:
+    """Discard all indexes of a salvaged *state*, and have ``Sweep`` commands measure the buckets again."""
+    indexes: dict[bytes, None] = {}
+    start = b"p"
+    while (item := next(state.scan(start, b"q"), None)) is not None:
+        index = _index_prefix(item[0])
+        indexes[index], start = None, prefix_end(index)
+    for prefix, _ in scan_cleared_prefixes(state):
+        indexes.pop(prefix, None)
+    for index in indexes:
+        discard_prefix(state, index)
+    for bucket in scan_backlog(state):
+        state.delete(b"o" + bucket)
+    for bucket, limit, _, _ in limited_buckets(state):
+        state.put(account_key(bucket), new_account(limit, _REPAIRED_GENERATION))
+        state.put(b"o" + bucket, b"")
+        state.put(HAS_BACKLOG_KEY, b"")
+    indexed = {index[1:-8]: None for index in indexes}
+    return [
+        f"the size limit of the bucket {quote_bytes(state_key[1:])} may be lost"
+        for state_key, record in state.scan(b"b", b"c")
+        if bucket_prefix(record, state_key[1:]) in indexed and state.get(account_key(state_key[1:])) is None
+    ]
+
+
+def audit_size_limits(reader: StateReader) -> Iterator[str]:
+    """Check that each account matches its index, and that the index matches the bucket's keys."""
+    unclaimed = dict(reader.scan(b"p", b"q"))
+    for state_key, stored in reader.scan(b"m", b"n"):
+        fields: _Fields = _decode(stored)
+        bucket, size, is_measured = state_key[1:], 0, fields[7] is None
+        bucket_record = reader.get(bucket_key(bucket))
+        prefix = bucket_prefix(bucket_record, bucket)
+        index = b"p" + prefix + fields[4].to_bytes(8, "big")
+        for full_key, record in reader.scan(prefix, prefix if bucket_record is None else prefix_end(prefix)):
+            key, expiry = full_key[len(prefix) :], expiry_bytes(record)
+            by_write = unclaimed.pop(index + b"w" + mod_revision_bytes(record) + key, None)
+            by_expiry = unclaimed.pop(index + b"e" + expiry + key, None) if expiry else by_write
+            if by_write != by_expiry or (by_write is None and is_measured):
+                yield f"the index of the size limit of {bucket!r} lacks {key!r}"
+            size += 0 if by_write is None else entry_size(key, record)
+        if size != fields[1]:
+            yield f"the bucket {bucket!r} has the size {size}, but its account says {fields[1]}"
+        if not is_measured and (reader.get(b"o" + bucket) is None or reader.get(HAS_BACKLOG_KEY) is None):
+            yield f"no sweep is scheduled to measure the bucket {bucket!r}"
+    discarded = dict(scan_cleared_prefixes(reader))
+    for state_key in unclaimed:
+        if _index_prefix(state_key) not in discarded:
+            yield f"the record {state_key!r} is leaked"
+
+
+def _index_prefix(state_key: bytes) -> bytes:
+    """Return the start of the key of a "p" record, up to and including the generation."""
+    return state_key[: 1 + key_prefix_length(state_key[1:]) + 8]
 
 
 def _summarize(bucket: bytes, record: bytes) -> LimitedBucket:

@@ -320,7 +320,14 @@ class ReplicaDriver:
         if self._stopped:
             return
         self._direct_reads.grant = None
-        effects = self.replica.step(now, event, more=more)
+        try:
+            effects = self.replica.step(now, event, more=more)
+        except (OSError, StorageError) as error:
+            # The step may have applied part of an entry. No event that arrives while the node stops may continue it.
+            log.error("the stored state is unreadable, stopping this node: %s", error)
+            self._stopped = True
+            self._direct_reads.close()
+            raise
         # The effects reveal the new state to callers and members, so direct reads must reflect that state first.
         self._direct_reads.update(self.replica)
         for effect in effects:

@@ -195,11 +195,11 @@ class LmdbStorage:
     def check_state(self, should_stop: Callable[[], bool]) -> None:
         self._require_bootstrapped()
         self._is_state_checked = True
-        scrub_until(self._state.environment, self._metadata.salt, should_stop)
+        scrub_until(self._state.environment, self._metadata.salt, should_stop, self._state.reader.key_filter)
 
     def scrub_pages(self, start: bytes, pages: int) -> bytes | None:
         self._require_bootstrapped()
-        return scrub_from(self._state.environment, self._metadata.salt, start, pages)
+        return scrub_from(self._state.environment, self._metadata.salt, start, pages, self._state.reader.key_filter)
 
     def persist(self, batch: Sequence[Persist]) -> None:
         self._require_bootstrapped()

@@ -26,7 +26,7 @@ import lmdb
 from huton.base.fork_safety import check_fork, detect_fork, release_in_children
 from huton.errors import CorruptRecord, FormatTooNew, NoRoom, StorageError, WrongProcess
 from huton.storage.fsync import sync_file
-from huton.storage.lmdb_pages import META_PAGES_BYTES_MAX, has_all_pages, read_format_version
+from huton.storage.lmdb_pages import META_PAGES_BYTES_MAX, PageFile, has_all_pages, read_format_version
 from huton.storage.permissions import inherit_access, inherit_access_recursively
 
 __all__ = ["DATA_FILE", "READERS_MAX", "LmdbEnvironment", "create_environment"]
@@ -55,6 +55,7 @@ class LmdbEnvironment:
 
     Attributes:
         page_bytes: the environment's page size, which is that of the system that created it.
+        is_open: false after ``close``, and in a forked child.
     """
 
     def __init__(self, path: Path, map_size_bytes: int, *, readahead: bool, headroom_bytes: int = 0) -> None:
@@ -74,10 +75,17 @@ class LmdbEnvironment:
         if file.stat().st_size < size and not has_all_pages(file, self.page_bytes):
             self.lmdb.close()
             raise CorruptRecord(f"{file} is truncated: expected up to {size} bytes")
+        try:
+            self._fd = os.open(file, os.O_RDONLY)
+        except OSError:
+            self.lmdb.close()
+            raise
+        self.is_open = True
         release_in_children(self)
 
     def close(self) -> None:
         self._closed = True
+        self._close_file()
         if not self._is_inherited:
             self.lmdb.close()
 
@@ -87,7 +95,28 @@ class LmdbEnvironment:
         Those calls would otherwise use the parent process's slots in LMDB's table of readers.
         """
         self._is_inherited = True
+        self._close_file()
         self.lmdb = cast("lmdb.Environment", _InheritedEnvironment(self.path))
+
+    def _close_file(self) -> None:
+        if self.is_open:
+            self.is_open = False
+            os.close(self._fd)
+
+    def pages(self, transaction: lmdb.Transaction[bytes]) -> PageFile | None:
+        """Return the raw pages of the read *transaction*, or None if two later commits have replaced its meta page."""
+        try:
+            return PageFile(self.path / DATA_FILE, self._read_file, transaction.id())
+        except LookupError:
+            with self.read() as latest:
+                if latest.id() == transaction.id():
+                    raise CorruptRecord(f"{self.path / DATA_FILE}: the LMDB meta pages are damaged") from None
+            return None
+
+    def _read_file(self, size: int, offset: int) -> bytes:
+        if not self.is_open:
+            self.check_open()
+        return os.pread(self._fd, size, offset)
 
     def end_read(self, transaction: lmdb.Transaction[Any]) -> None:
         """End a read transaction, unless it was inherited from the parent process."""

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
-from struct import Struct
-from typing import Final
+from typing import Final, NoReturn
 from zlib import crc32
 
 import lmdb
@@ -17,8 +16,11 @@ from huton.storage import layout
 from huton.storage.interface import PinnedState
 from huton.storage.layout import STATE_PREFIX
 from huton.storage.lmdb_env import LmdbEnvironment
+from huton.storage.lmdb_filter import KeyFilter
+from huton.storage.lmdb_reads import VALUE_HEAD, CheckedTree
 from huton.storage.log_summary import read_summary, write_summary
 from huton.storage.records import PAYLOAD_OFFSET, VERSION
+from huton.storage.scrub import mark_damage
 
 __all__ = ["LmdbState", "LmdbStateReader", "open_state"]
 
@@ -37,7 +39,7 @@ Without that headroom, a checkpoint might find no contiguous free pages. That ch
 deletion that would free pages can only be written after it.
 """
 
-_unpack_head: Final = Struct(">BI").unpack_from  # a record's version and checksum
+_unpack_head: Final = VALUE_HEAD.unpack_from  # a record's version and checksum
 
 
 class LmdbState:
@@ -92,15 +94,26 @@ class LmdbState:
 
     def _write(self, changes: Iterable[tuple[bytes, bytes | None]], snapshot: Snapshot) -> None:
         seed = self.reader.checksum_seed
-        prefix = layout.STATE_PREFIX
-        with self.environment.write() as transaction:
-            put, delete = transaction.put, transaction.delete
-            for key, value in changes:
-                if value is None:
-                    delete(prefix + key)
-                else:
-                    put(prefix + key, layout.encode_value(seed, key, value))
-            put(layout.CHECKPOINT_KEY, layout.encode_checkpoint(self._salt, snapshot))
+        prefix, key = layout.STATE_PREFIX, b""
+        key_filter, added = self.reader.key_filter, []
+        scrub_count = key_filter.scrub_count
+        try:
+            with self.environment.write() as transaction:
+                put, delete = transaction.put, transaction.delete
+                for key, value in changes:
+                    if value is None:
+                        delete(prefix + key)
+                    else:
+                        key_filter.add(key)
+                        added.append(key)
+                        put(prefix + key, layout.encode_value(seed, key, value))
+                put(layout.CHECKPOINT_KEY, layout.encode_checkpoint(self._salt, snapshot))
+        except CorruptRecord:
+            mark_damage(self.environment, prefix + key)
+            raise
+        if key_filter.scrub_count != scrub_count:
+            for key in added:
+                key_filter.add(key)
         self.checkpoint = snapshot
         self.reader.cluster_time = snapshot.stamp
 
@@ -132,19 +145,20 @@ class LmdbState:
         return layout.decode_checkpoint(self._salt, first[1]), chain((first,), records)
 
     def _records(self) -> Iterator[tuple[bytes, bytes]]:
-        seed, prefix, last, count = self.reader.checksum_seed, layout.STATE_PREFIX, b"", 1
-        with self.environment.read() as transaction, transaction.cursor() as cursor:
-            if not cursor.first() or cursor.key() != layout.CHECKPOINT_KEY:
+        transaction, tree = self.reader.begin()
+        try:
+            checkpoint, count = transaction.get(layout.CHECKPOINT_KEY), 1
+            if checkpoint is None:
                 raise CorruptRecord("state: checkpoint is missing")
-            yield cursor.item()
-            for key, record in cursor.iternext() if cursor.next() else ():
-                if key <= last or key[:1] != prefix:
-                    raise CorruptRecord(f"state: the tree is damaged: key {key!r} is out of order after {last!r}")
-                layout.decode_value(seed, key[1:], record)
-                last = key
+            yield layout.CHECKPOINT_KEY, checkpoint
+            for key, value in _scan(self.environment, tree, b"", None, reverse=False):
                 count += 1
-                yield key, record
+                yield STATE_PREFIX + key, layout.encode_value(self.reader.checksum_seed, key, value)
             expected = transaction.stat()["entries"]
+        except lmdb.Error as error:
+            raise self.environment.translate_error(error) from error
+        finally:
+            self.environment.end_read(transaction)
         if count != expected:
             raise CorruptRecord(f"state: the tree is damaged: expected {expected} records, found {count}")
 
@@ -174,11 +188,14 @@ def open_state(
 class LmdbStateReader:
     """A ``LiveState`` that uses a separate read transaction for each call.
 
+    A read that meets damage raises ``CorruptRecord``, and leaves a marker for the next start.
+
     An unfinished scan keeps its transaction open, which prevents page reuse until the scan is dropped.
 
     Attributes:
         generation: the number N of the state's directory, ``state.N``.
         pins: the number of open pinned views.
+        key_filter: the keys that the latest checkpoint may contain.
         cluster_time: see ``StateReader``.
     """
 
@@ -186,23 +203,34 @@ class LmdbStateReader:
         self.environment = environment
         self.generation = generation
         self.pins = 0
+        self.key_filter = KeyFilter()
         self.cluster_time = 0
         # A placeholder for the checksum seed. Bootstrap sets the real seed, and there is nothing to read before then.
         self.checksum_seed = layout.DEFAULT_SALT
+        self._tree: CheckedTree | None = None
 
     def get(self, key: bytes) -> bytes | None:
         # This method takes most of the time of a local read, so it avoids a ``with`` block and, for a valid record, the
         # call of ``decode_value``. The transaction ends when its only reference is dropped.
+        transaction: lmdb.Transaction[bytes] | None
         try:
-            record = self.environment.lmdb.begin().get(STATE_PREFIX + key)
-        except lmdb.Error as error:
-            raise self.environment.translate_error(error) from error
-        if record is None:
-            return None
-        value = record[PAYLOAD_OFFSET:]
-        if value and _unpack_head(record) == (VERSION, crc32(value, crc32(key, self.checksum_seed))):
-            return value
-        return layout.decode_value(self.checksum_seed, key, record)
+            transaction = self.environment.lmdb.begin()
+            record = transaction.get(STATE_PREFIX + key)
+            if record is None:
+                if not self.key_filter.may_contain(key):
+                    return None
+                tree = self._tree
+                if (tree is None or tree.transaction != transaction.id()) and not (tree := self._open(transaction)):
+                    return self.get(key)
+                tree.check_absent(STATE_PREFIX + key)
+                return None
+            value = record[PAYLOAD_OFFSET:]
+            if value and _unpack_head(record) == (VERSION, crc32(value, crc32(key, self.checksum_seed))):
+                return value
+            return layout.decode_value(self.checksum_seed, key, record)
+        except BaseException as error:
+            transaction = None  # The traceback would keep it open.
+            _raise_read_error(self.environment, STATE_PREFIX + key, error)
 
     get_cached = get
 
@@ -211,8 +239,27 @@ class LmdbStateReader:
         return self._scan(start, stop, reverse)
 
     def _scan(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        with self.environment.read() as transaction:
-            yield from _scan(transaction, self.checksum_seed, start, stop, reverse)
+        transaction, tree = self.begin()
+        try:
+            yield from _scan(self.environment, tree, start, stop, reverse)
+        finally:
+            self.environment.end_read(transaction)
+
+    def begin(self) -> tuple[lmdb.Transaction[bytes], CheckedTree]:
+        """Begin a read transaction. Its tree is valid until the transaction ends."""
+        try:
+            while True:
+                transaction, tree = self.environment.lmdb.begin(), self._tree
+                if (tree is not None and tree.transaction == transaction.id()) or (tree := self._open(transaction)):
+                    return transaction, tree
+        except lmdb.Error as error:
+            raise self.environment.translate_error(error) from error
+
+    def _open(self, transaction: lmdb.Transaction[bytes]) -> CheckedTree | None:
+        """Cache and return the tree of *transaction*. Return None if the caller must begin a newer transaction."""
+        pages = self.environment.pages(transaction)
+        tree = self._tree = None if pages is None else CheckedTree(pages, self.checksum_seed)
+        return tree
 
     def pin(self) -> PinnedState:
         self.environment.check_open()
@@ -225,32 +272,36 @@ class _PinnedState:
     def __init__(self, state: LmdbStateReader) -> None:
         self.cluster_time = state.cluster_time
         self._state = state
-        try:
-            self._transaction: lmdb.Transaction[bytes] | None = state.environment.lmdb.begin()
-        except lmdb.Error as error:
-            raise state.environment.translate_error(error) from error
+        self._transaction: lmdb.Transaction[bytes] | None
+        self._transaction, self._tree = state.begin()
         state.pins += 1
 
     def get(self, key: bytes) -> bytes | None:
         transaction = self._require_transaction()
         try:
-            record = transaction.get(layout.STATE_PREFIX + key)
-        except lmdb.Error as error:
-            raise self._translate_error(error) from error
-        return None if record is None else layout.decode_value(self._state.checksum_seed, key, record)
+            record = transaction.get(STATE_PREFIX + key)
+            if record is None:
+                self._tree.check_absent(STATE_PREFIX + key)
+                return None
+            return layout.decode_value(self._state.checksum_seed, key, record)
+        except lmdb.BadTxnError as error:
+            raise CorruptRecord("state: an earlier read of this point-in-time view met a damaged page") from error
+        except (lmdb.Error, CorruptRecord) as error:
+            self._require_transaction()
+            _raise_read_error(self._state.environment, STATE_PREFIX + key, error)
 
     get_cached = get
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        return self._scan(self._require_transaction(), start, stop, reverse)
+        self._require_transaction()
+        return self._scan(start, stop, reverse)
 
-    def _scan(
-        self, transaction: lmdb.Transaction[bytes], start: bytes, stop: bytes | None, reverse: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        try:
-            yield from _scan(transaction, self._state.checksum_seed, start, stop, reverse)
-        except lmdb.Error as error:
-            raise self._translate_error(error) from error
+    def _scan(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        self._require_transaction()
+        for item in _scan(self._state.environment, self._tree, start, stop, reverse):
+            yield item
+            if self._transaction is None:
+                self._require_transaction()  # LMDB may have reused the pages.
 
     def close(self) -> None:
         if self._transaction is not None:
@@ -264,27 +315,26 @@ class _PinnedState:
             raise ValueError("this point-in-time view of the stored data is closed")
         return self._transaction
 
-    def _translate_error(self, error: lmdb.Error) -> Exception:
-        if self._transaction is None:
-            return ValueError("this point-in-time view of the stored data is closed")
-        return self._state.environment.translate_error(error)
-
 
 def _scan(
-    transaction: lmdb.Transaction[bytes], seed: int, start: bytes, stop: bytes | None, reverse: bool
+    environment: LmdbEnvironment, tree: CheckedTree, start: bytes, stop: bytes | None, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the state's keys and values in the range ``start <= key < stop``."""
-    first = layout.STATE_PREFIX + start
-    end = layout.STATE_STOP if stop is None else layout.STATE_PREFIX + stop
-    with transaction.cursor() as cursor:
-        if reverse:
-            found = cursor.prev() if cursor.set_range(end) else cursor.last()
-        else:
-            found = cursor.set_range(first)
-        if not found:
-            return
-        for key, record in cursor.iterprev() if reverse else cursor.iternext():
-            if key < first if reverse else key >= end:
-                return
-            key = key[1:]
-            yield key, layout.decode_value(seed, key, record)
+    first, end = STATE_PREFIX + start, layout.STATE_STOP if stop is None else STATE_PREFIX + stop
+    item = None
+    try:
+        for item in tree.scan(first, end, reverse):
+            yield item
+            if not environment.is_open:
+                environment.check_open()
+    except CorruptRecord:
+        mark_damage(environment, STATE_PREFIX + item[0] if item else end if reverse else first)
+        raise
+
+
+def _raise_read_error(environment: LmdbEnvironment, key: bytes, error: BaseException) -> NoReturn:
+    """Raise huton's form of the *error* from a lookup of LMDB's *key*, and mark any damage."""
+    translated = environment.translate_error(error) if isinstance(error, lmdb.Error) else error
+    if isinstance(translated, CorruptRecord):
+        mark_damage(environment, key)
+    raise translated

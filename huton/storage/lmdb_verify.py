@@ -1,7 +1,6 @@
 """Verify an LMDB tree by reading its file directly.
 
-LMDB trusts its pages. A flipped bit can silently hide keys, or point outside the map and crash the process. This module
-reads the pages as bytes and checks three things for each page:
+This module checks three things for each page:
 
 - the page contains its own page number;
 - its keys are ascending and within the bounds that the parent page sets;
@@ -14,40 +13,24 @@ read from the file safely.
 from __future__ import annotations
 
 import os
-import struct
-import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
 
 import attrs
 
 from huton.errors import CorruptRecord
-from huton.storage.lmdb_env import DATA_FILE, LmdbEnvironment
-from huton.storage.lmdb_pages import BIG_DATA, BRANCH, NO_PAGE, NODE, PAGE_NUMBER, read_format_version
+from huton.storage.lmdb_env import LmdbEnvironment
+from huton.storage.lmdb_pages import BRANCH, LEAF, NO_PAGE, Page, PageFile
 
 __all__ = ["RecordCheck", "TreeVerifier", "open_environment_tree", "open_file_tree"]
 
-PAGE_HEADERS: Final = {1: (struct.Struct("=Q2xHHH"), 0), 3: (struct.Struct("=Q10xHHH"), 24)}
-"""The page layout for each LMDB format version.
-
-A page holds a header, an array of offsets, and the items that those offsets point to. Each value here is a pair. Its
-first element is a struct that reads the header: page number, flags, end of the offset array and start of the items. Its
-second is the position in the page that the offsets are relative to.
-"""
-META: Final = struct.Struct("=24x 8x4Q Q 6xH4Q Q Q Q")
-"""The fields that are read from an LMDB meta page: those of ``lmdb_pages.META_TREES``, and the main tree's depth."""
-
-PAGE_SIZE_OFFSET: Final = 24
-"""The offset of the page size field in the first meta page, counted from the end of the page header."""
-
-LEAF: Final = 2
-OVERFLOW: Final = 4
-
 RecordCheck = Callable[[bytes, bytes], object]
 """A function that takes a key and its record and raises ``CorruptRecord`` if the record is corrupt."""
+
+ErrorHandler = Callable[[CorruptRecord], object]
 
 
 @attrs.frozen
@@ -63,43 +46,15 @@ class _PageRef:
 class TreeVerifier:
     """Verifies the tree of one LMDB transaction. The checks raise ``CorruptRecord`` when they find corruption.
 
-    Args:
-        file: the LMDB data file.
-        page_bytes: the file's page size.
-        transaction: the id of the transaction. None selects the latest one, and requires that nothing is writing to the
-            file.
-
     Attributes:
+        file: the transaction's pages.
         pages_read: the number of pages read so far.
-
-    Raises:
-        LookupError: the transaction is too old. LMDB keeps meta pages only for its two latest transactions.
     """
 
-    def __init__(self, file: Path, page_bytes: int, transaction: int | None = None) -> None:
-        self._file = file
-        self._page_bytes = page_bytes
+    def __init__(self, file: PageFile) -> None:
+        self.file = file
         self.pages_read = 0
-        self._head, self._base = PAGE_HEADERS[read_format_version(file) or 1]
-        # The size of a reference to overflow pages: the page number, plus two more fields in format 3.
-        self._overflow_ref_bytes = 24 if self._base else PAGE_NUMBER.size
-        self._fd = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            first, again = b"", os.pread(self._fd, 2 * page_bytes, 0)
-            while first != again:  # Retry if a meta page was being written.
-                first, again = again, os.pread(self._fd, 2 * page_bytes, 0)
-            metas = [META.unpack_from(first, number * page_bytes + self._head.size) for number in (0, 1)]
-        except BaseException:
-            self.close()
-            raise
-        found = [meta for meta in metas if transaction in (None, meta[-1])]
-        if not found:
-            self.close()
-            raise LookupError(f"transaction {transaction} of {file} is no longer available")
-        *_, self._depth, _, _, _, _, self._root, self._last_page, _ = max(found, key=lambda meta: meta[-1])
-
-    def close(self) -> None:
-        os.close(self._fd)
+        self._root, self._depth = file.tree.root, file.tree.depth
 
     def check_leftmost_path(self) -> None:
         """Check the pages from the root to the first key, without checking records."""
@@ -107,25 +62,17 @@ class TreeVerifier:
         while pending and pending[0].depth < self._depth:
             pending = self._children(pending[0])
         if pending:
-            self._read_page(pending[0], LEAF)
+            self._read_leaf(pending[0])
 
     def check_pages(self, start: bytes) -> None:
         """Check the tree's pages that hold keys from *start* onward, but not the records in them.
 
         The last page is always checked, even if all its keys are below *start*.
         """
-        pending = self._root_refs()
-        while pending:
-            ref = pending.pop()
-            if ref.high is not None and ref.high <= start:
-                continue
-            if ref.depth < self._depth:
-                pending.extend(self._children(ref))
-            else:
-                _, nodes = self._read_page(ref, LEAF)
-                for _, _, size, flags in nodes:
-                    if flags and size > self._last_page * self._page_bytes:
-                        raise self._corrupt_error(ref.page, "a value is longer than the file")
+        for ref in self._leaf_refs(start):
+            page = self._read_leaf(ref)
+            if any(page.overflow_pages(offset).stop > self.file.last_page + 1 for offset in page.offsets):
+                raise page.error("a value is longer than the file")
 
     def check_branches(self, should_stop: Callable[[], bool]) -> bool:
         """Check the branch pages from the root down.
@@ -145,141 +92,112 @@ class TreeVerifier:
         This generator pauses after each leaf page and after each value that is stored in overflow pages. It yields the
         key at which a later check can resume, or None at the end of the tree.
         """
-        pending = self._root_refs()
-        while pending:
-            ref = pending.pop()
-            if ref.high is not None and ref.high <= start:
-                continue
-            if ref.depth < self._depth:
-                pending.extend(reversed(self._children(ref)))
-            else:
-                yield from self._check_leaf(ref, start, check)
-                yield ref.high
+        for ref in self._leaf_refs(start):
+            page = self._read_leaf(ref)
+            for offset in page.offsets:
+                if page.key(offset) >= start:
+                    key, record = page.item(offset)
+                    check(key, record)
+                    if overflow_pages := page.overflow_pages(offset):
+                        self.pages_read += len(overflow_pages)
+                        yield key + b"\0"
+            yield ref.high
 
-    def readable_records(
-        self, start: bytes, on_error: Callable[[CorruptRecord], object]
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the readable keys and records from *start* onward. Call *on_error* for each corrupt page."""
-        pending = self._root_refs()
-        while pending:
-            ref = pending.pop()
-            if ref.high is not None and ref.high <= start:
-                continue
-            data = b""
-            nodes: list[tuple[bytes, int, int, int]] = []
-            try:
-                if ref.depth < self._depth:
-                    pending.extend(reversed(self._children(ref)))
+    def readable_records(self, on_error: ErrorHandler) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the readable keys and records, and call *on_error* for each corrupt page.
+
+        This includes what is left of a corrupt page, so the caller must verify each record. The intact records are in
+        key order.
+        """
+        for number in self._find_leaves(on_error):
+            page = Page(self.file, number, LEAF)
+            for offset in filter(page.has_offset, page.offsets):
+                try:
+                    item = page.item(offset)
+                except CorruptRecord as error:
+                    on_error(error)
                 else:
-                    data, nodes = self._read_page(ref, LEAF)
-            except CorruptRecord as error:
-                on_error(error)
-            for key, position, size, flags in nodes:
-                if key >= start:
-                    record: bytes | None = None
-                    try:
-                        record = self._read_value(data, position, size, flags)
-                    except CorruptRecord as error:
-                        on_error(error)
-                    if record is not None:
-                        yield key, record
+                    yield item
+
+    # ------------------------------------------------------------------ pages
 
     def _root_refs(self) -> list[_PageRef]:
         return [] if self._root == NO_PAGE else [_PageRef(self._root, 1, b"", None)]
 
-    # ------------------------------------------------------------------ pages
-
-    def _read_page(self, ref: _PageRef, kind: int) -> tuple[bytes, list[tuple[bytes, int, int, int]]]:
-        """Read and verify the LMDB page that *ref* points to.
-
-        Returns:
-            The page's bytes, and a list with one tuple for each item in the page. The fields of a tuple are the item's
-            key, the offset of its value, the size of its value, and its flags.
-        """
-        data = self._read_pages(ref.page, kind)
-        _, _, lower, upper = self._head.unpack_from(data)
-        base, end = self._base, len(data)
-        count = (lower + base - self._head.size) // 2
-        if count < 1 or not self._head.size + 2 * count <= upper + base <= end:
-            raise self._corrupt_error(ref.page, "invalid node count")
-        nodes: list[tuple[bytes, int, int, int]] = []
-        used_bytes, last = 0, ref.low
-        for offset in struct.unpack_from(f"={count}H", data, self._head.size):
-            position = base + offset
-            if not upper <= offset <= end - base - NODE.size:
-                raise self._corrupt_error(ref.page, "a node offset is out of bounds")
-            low, high, flags, key_bytes = NODE.unpack_from(data, position)
-            key_at = position + NODE.size
-            value_at = key_at + key_bytes + (key_bytes % 2 if base else 0)
-            key = data[key_at : key_at + key_bytes]
-            value, size = low | high << 16, 0
-            if kind == BRANCH:
-                value |= flags << 32
-            elif flags & ~BIG_DATA:
-                raise self._corrupt_error(ref.page, "a node has unexpected flags")
-            else:
-                size = self._overflow_ref_bytes if flags else value
-            if value_at + size > end:
-                raise self._corrupt_error(ref.page, "a node extends past the end of the page")
-            if (nodes or kind != BRANCH) and not (last < key or (last == key and not nodes)):
-                raise self._corrupt_error(ref.page, f"key {key!r} is out of order after {last!r}")
-            used_bytes += (value_at + size - position + 1) // 2 * 2
-            nodes.append((key, value_at, value, flags))
-            last = max(last, key)
-        if ref.high is not None and last >= ref.high:
-            raise self._corrupt_error(ref.page, f"key {last!r} is not below the upper bound {ref.high!r}")
-        if used_bytes != end - base - upper:
-            raise self._corrupt_error(ref.page, "some nodes are missing")
-        return data, nodes
+    def _leaf_refs(self, start: bytes, on_error: ErrorHandler | None = None) -> Iterator[_PageRef]:
+        """Yield the leaves with keys from *start* onward. With *on_error*, skip the corrupt branch pages."""
+        pending = self._root_refs()
+        while pending:
+            ref = pending.pop()
+            if ref.high is not None and ref.high <= start:
+                continue
+            if ref.depth >= self._depth:
+                yield ref
+                continue
+            try:
+                pending.extend(reversed(self._children(ref)))
+            except CorruptRecord as error:
+                if on_error is None:
+                    raise
+                on_error(error)
 
     def _children(self, ref: _PageRef) -> list[_PageRef]:
-        """Return references to the child pages of the branch page at *ref*."""
-        _, nodes = self._read_page(ref, BRANCH)
-        lows = [ref.low, *(key for key, _, _, _ in nodes[1:])]
-        highs = [*lows[1:], ref.high]
+        """Verify the branch page at *ref*, and return references to its children."""
+        self.pages_read += 1
+        page = Page(self.file, ref.page, BRANCH)
+        keys = page.check(ref.low, ref.high)
         return [
-            _PageRef(page, ref.depth + 1, low, high)
-            for (_, _, page, _), low, high in zip(nodes, lows, highs, strict=True)
+            _PageRef(page.child(offset), ref.depth + 1, low, high)
+            for offset, low, high in zip(page.offsets, [ref.low, *keys], [*keys, ref.high], strict=True)
         ]
 
-    def _check_leaf(self, ref: _PageRef, start: bytes, check: RecordCheck) -> Iterator[bytes]:
-        data, nodes = self._read_page(ref, LEAF)
-        for key, position, size, flags in nodes:
-            if key < start:
-                continue
-            check(key, self._read_value(data, position, size, flags))
-            if flags & BIG_DATA:
-                yield key + b"\0"
+    def _read_leaf(self, ref: _PageRef) -> Page:
+        self.pages_read += 1
+        page = Page(self.file, ref.page, LEAF)
+        page.check(ref.low, ref.high)
+        return page
 
-    def _read_value(self, data: bytes, position: int, size: int, flags: int) -> bytes:
-        """Return the value of one item in the LMDB page *data*, reading it from overflow pages if necessary.
-
-        The arguments come from ``_read_page``.
-        """
-        if not flags & BIG_DATA:
-            return data[position : position + size]
-        (first,) = PAGE_NUMBER.unpack_from(data, position)
-        value = self._read_pages(first, OVERFLOW, 1 + (self._head.size + size - 1) // self._page_bytes)
-        return value[self._head.size : self._head.size + size]
-
-    def _read_pages(self, first: int, kind: int, count: int = 1) -> bytes:
-        """Read *count* pages starting at page number *first*, and check that the first page has the type *kind*."""
-        if not 2 <= first <= self._last_page + 1 - count:
-            raise self._corrupt_error(first, "the page number is out of range")
-        self.pages_read += count
+    def _find_leaves(self, on_error: ErrorHandler) -> list[int]:
+        """Return the numbers of the leaves in key order, including those that a corrupt branch page has cut off."""
+        errors: list[CorruptRecord] = []
+        intact = []
+        for ref in self._leaf_refs(b"", errors.append):
+            try:
+                intact.append(self._read_leaf(ref).number)
+            except CorruptRecord as error:
+                errors.append(error)
+        if not errors:
+            return intact
+        for found in errors:
+            on_error(found)
         try:
-            data = os.pread(self._fd, count * self._page_bytes, first * self._page_bytes)
-        except OSError as error:
-            raise self._corrupt_error(first, f"read failed: {error.strerror}") from error
-        if len(data) < count * self._page_bytes:
-            raise self._corrupt_error(first, "the page is past the end of the file")
-        number, flags, *_ = self._head.unpack_from(data)
-        if number != first or flags != kind:
-            raise self._corrupt_error(first, "the page header has the wrong number or type")
-        return data
+            unused = set(self._unused_pages(self.file.free_tree.root, self.file.free_tree.depth))
+        except CorruptRecord as error:
+            on_error(error)
+            return intact  # Any other leaf might be an outdated copy.
+        leaves = []
+        for number in range(self.file.last_page + 1):
+            if number not in unused:
+                with suppress(CorruptRecord):
+                    page = Page(self.file, number, LEAF)
+                    # Unlike the first key, the median is in the page's range even if a key is damaged.
+                    if keys := sorted(map(page.key, filter(page.has_offset, page.offsets))):
+                        leaves.append((keys[len(keys) // 2], number))
+        return [number for _, number in sorted(leaves)]
 
-    def _corrupt_error(self, page: int, reason: str) -> CorruptRecord:
-        return CorruptRecord(f"{self._file}: page {page} is damaged: {reason}")
+    def _unused_pages(self, number: int, height: int) -> Iterator[int]:
+        """Yield the pages of LMDB's free list from the page *number* down, and the pages that they list."""
+        if number == NO_PAGE:
+            return
+        yield number
+        page = Page(self.file, number, BRANCH if height > 1 else LEAF)
+        page.check_offsets()
+        page.check_sizes()
+        for offset in page.offsets:
+            if height > 1:
+                yield from self._unused_pages(page.child(offset), height - 1)
+            else:
+                yield from page.listed_pages(offset)
 
 
 @contextmanager
@@ -289,17 +207,10 @@ def open_file_tree(file: Path) -> Iterator[TreeVerifier]:
     Raises:
         CorruptRecord: the file is missing or its meta pages are corrupt.
     """
-    number = read_format_version(file) if file.exists() else None
-    if number not in PAGE_HEADERS:
-        raise CorruptRecord(f"{file}: {'the LMDB meta pages are damaged' if file.exists() else 'the file is missing'}")
+    if not file.exists():
+        raise CorruptRecord(f"{file}: the file is missing")
     with file.open("rb") as stream:
-        stream.seek(PAGE_HEADERS[number][0].size + PAGE_SIZE_OFFSET)
-        page_bytes = int.from_bytes(stream.read(4), sys.byteorder)
-    tree = TreeVerifier(file, page_bytes)
-    try:
-        yield tree
-    finally:
-        tree.close()
+        yield TreeVerifier(PageFile(file, partial(os.pread, stream.fileno())))
 
 
 @contextmanager
@@ -307,12 +218,6 @@ def open_environment_tree(environment: LmdbEnvironment) -> Iterator[TreeVerifier
     """Open a verifier for the current transaction of *environment*. Concurrent writes do not affect it."""
     while True:
         with environment.read() as transaction:
-            try:
-                tree = TreeVerifier(environment.path / DATA_FILE, environment.page_bytes, transaction.id())
-            except LookupError:
-                continue  # Two commits have overwritten this transaction's meta page.
-            try:
-                yield tree
-            finally:
-                tree.close()
-            return
+            if (pages := environment.pages(transaction)) is not None:
+                yield TreeVerifier(pages)
+                return

@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from huton.errors import CorruptRecord, DirectoryLocked, StorageError
 from huton.raft.types import Entry, Index, Snapshot
+from huton.statemachine import FIRST_KEY
 from huton.storage import layout
 from huton.storage.bulk_load import build_state
 from huton.storage.directory import (
@@ -28,6 +29,8 @@ from huton.storage.interface import LiveState
 from huton.storage.invariants import entry_configuration
 from huton.storage.journal import Journal
 from huton.storage.lmdb_env import DATA_FILE
+from huton.storage.lmdb_filter import KeyFilter
+from huton.storage.lmdb_reads import CheckedTree
 from huton.storage.lmdb_state import LmdbState, open_state
 from huton.storage.lmdb_verify import open_file_tree
 from huton.storage.permissions import inherit_access
@@ -44,7 +47,6 @@ class SalvagedDirectory:
     Args:
         path: the data directory.
         map_size_bytes: the address space to reserve for the state.
-        repair_records: turns the surviving records of a state, in key order, into a consistent state.
 
     Attributes:
         directory: the locked ``DataDirectory``.
@@ -53,6 +55,8 @@ class SalvagedDirectory:
         checkpoint: the metadata of the state's checkpoint.
         last: the metadata at the end of the log, or just before the first unreadable entry.
         losses: human-readable descriptions of the unreadable data.
+        needs_repair: whether the state is a copy of the readable records of a corrupt one. See ``write_repairs``.
+        may_lack_sessions: whether the damage may have hit the replica's own records, which include the sessions.
 
     Raises:
         DirectoryLocked: a process has the directory open.
@@ -61,14 +65,12 @@ class SalvagedDirectory:
         OSError: a disk or permission error.
     """
 
-    def __init__(
-        self, path: Path, map_size_bytes: int, repair_records: Callable[[Iterable[Record]], Iterable[Record]]
-    ) -> None:
+    def __init__(self, path: Path, map_size_bytes: int) -> None:
         if not is_data_directory(path):
             raise StorageError(f"{path} is not a huton data directory")
         self.losses: list[str] = []
         self._map_size_bytes = map_size_bytes
-        self._repair_records = repair_records
+        self.needs_repair = self.may_lack_sessions = False
         self._state: LmdbState | None = None
         # Where a corrupt state is rebuilt from its readable records.
         self._salvaged_path = path / SNAPSHOTS_DIRECTORY / "salvaged"
@@ -88,6 +90,12 @@ class SalvagedDirectory:
         """Return the state as of ``checkpoint``."""
         assert self._state is not None
         return self._state.reader
+
+    def write_repairs(self, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Change records in the copy of a corrupt state. The value None deletes a record."""
+        assert self._state is not None
+        assert self.needs_repair, "only a copy may be changed"
+        self._state.write(changes, self.checkpoint)
 
     def entries(self) -> Iterator[Entry]:
         """Yield the log entries after ``checkpoint``, up to ``last``."""
@@ -114,12 +122,8 @@ class SalvagedDirectory:
 
     def _read(self, path: Path) -> None:
         self._log_file = path / LOG_DIRECTORY / DATA_FILE
-        found: dict[bytes, bytes] = {}
         with open_file_tree(self._log_file) as tree:
-            for key, record in tree.readable_records(b"", self._record_loss):
-                if key >= layout.entry_key(Index(0)):
-                    break
-                found[key] = record
+            found = {key: record for key, record in tree.readable_records(self._record_loss) if len(key) == 1}
         if layout.IDENTITY_KEY not in found or (layout.CLUSTER_INFO_KEY not in found and self.losses):
             raise CorruptRecord(f"{path}: the node's identity or cluster info is unreadable. {' '.join(self.losses)}")
         self.identity = layout.decode_identity(found[layout.IDENTITY_KEY])
@@ -131,6 +135,8 @@ class SalvagedDirectory:
         with suppress(CorruptRecord, KeyError):
             self.peers = layout.decode_peers(node_salt, found[layout.PEERS_KEY])
         self._salt = layout.checksum_salt(self.cluster_info.cluster_id)
+        if layout.GENERATION_KEY not in found or layout.BASE_KEY not in found:
+            raise CorruptRecord(f"{path}: the log's metadata is unreadable. {' '.join(self.losses)}")
         self._journal_entries = self._read_journal(path / JOURNAL_FILE, found.get(layout.JOURNAL_KEY))
         state = path / state_directory(layout.decode_generation(node_salt, found[layout.GENERATION_KEY]))
         try:
@@ -162,7 +168,7 @@ class SalvagedDirectory:
         """
         return open_state(
             *(path, 0, self._map_size_bytes, self._salt),
-            check=lambda environment, salt: scrub_until(environment, salt, lambda: False),
+            check=lambda environment, salt: scrub_until(environment, salt, lambda: False, KeyFilter()),
         )
 
     def _salvage(self, path: Path, base: Snapshot) -> LmdbState:
@@ -184,16 +190,25 @@ class SalvagedDirectory:
         shutil.rmtree(target, ignore_errors=True)
         target.parent.mkdir(mode=0o700, exist_ok=True)
         inherit_access(target.parent)
-        repaired = self._repair_records((key[1:], value) for key, value in records)
+        kept = ((key[1:], value) for key, value in records if key != layout.CHECKPOINT_KEY)
         size = self._map_size_bytes
-        build_state(target, checkpoint, repaired, salt=self._salt, map_size_bytes=size, check_free_space=lambda _: None)
+        build_state(target, checkpoint, kept, salt=self._salt, map_size_bytes=size, check_free_space=lambda _: None)
+        self.needs_repair = True
+        with open_file_tree(path / DATA_FILE) as original, open_file_tree(target / DATA_FILE) as copy:
+            total, saved = original.file.tree.records, copy.file.tree.records
+            self.losses.append(f"{saved:,} of the state's {total:,} records are readable")
+            tree = CheckedTree(original.file, layout.value_checksum_seed(self._salt))
+            try:
+                list(tree.scan(layout.STATE_PREFIX, layout.STATE_PREFIX + FIRST_KEY, reverse=False))
+            except CorruptRecord:
+                self.may_lack_sessions = saved != total
         return self._open_state(target)
 
     def _readable_records(self, file: Path) -> Iterator[Record]:
         """Yield the intact keys and values of the state in *file*, including its checkpoint record."""
         seed = layout.value_checksum_seed(self._salt)
         with open_file_tree(file) as tree:
-            for key, record in tree.readable_records(b"", self._record_loss):
+            for key, record in tree.readable_records(self._record_loss):
                 try:
                     if key == layout.CHECKPOINT_KEY:
                         layout.decode_checkpoint(self._salt, record)
@@ -228,13 +243,21 @@ class SalvagedDirectory:
         """Yield the readable records of all entries after *index*."""
         start = layout.entry_key(Index(index + 1))
         with open_file_tree(self._log_file) as tree:
-            yield from tree.readable_records(start, on_error)
+            for key, record in tree.readable_records(_ignore_error):
+                if key >= start:
+                    try:
+                        layout.decode_entry_header(self._salt, key, record)  # This also verifies the key.
+                    except CorruptRecord as error:
+                        on_error(error)
+                    else:
+                        yield key, record
         for key, record in self._journal_entries.items():
             if key >= start:
                 yield key, record
 
     def _record_loss(self, error: CorruptRecord) -> None:
-        self.losses.append(str(error))
+        if str(error) not in self.losses[-1:]:
+            self.losses.append(str(error))
 
 
 def _ignore_error(_: CorruptRecord) -> None:

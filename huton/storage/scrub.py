@@ -1,6 +1,6 @@
 """Scan a member's state for corruption ("scrub" it), and record where corruption was found.
 
-The scan proceeds in steps, each over a range of keys. When a step finds corruption, the first key of its range is
+The scan proceeds in steps, each over a range of keys. When a step, a read or a checkpoint finds corruption, its key is
 written to the file state.N/damaged. At its next start, the member checks that range again instead of assuming the
 worst: the corruption may have been only in memory, with the disk still intact.
 """
@@ -9,15 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from huton.errors import CorruptRecord
 from huton.storage import layout
 from huton.storage.lmdb_env import LmdbEnvironment
+from huton.storage.lmdb_filter import KeyFilter
+from huton.storage.lmdb_reads import CheckedTree
 from huton.storage.lmdb_verify import RecordCheck, open_environment_tree
 from huton.storage.permissions import inherit_access
 
-__all__ = ["check_at_startup", "make_record_check", "scrub_from", "scrub_until"]
+__all__ = ["check_at_startup", "make_record_check", "mark_damage", "scrub_from", "scrub_until"]
 
 CORRUPTION_MARKER_FILE: Final = "damaged"
 
@@ -45,29 +48,53 @@ def check_at_startup(environment: LmdbEnvironment, salt: int) -> None:
         tree.check_leftmost_path()
     marker = environment.path / CORRUPTION_MARKER_FILE
     if marker.exists():
-        scrub_from(environment, salt, marker.read_bytes(), SCRUB_BATCH_PAGES)
+        key = marker.read_bytes()
+        scrub_from(environment, salt, key, SCRUB_BATCH_PAGES, KeyFilter())
+        with open_environment_tree(environment) as tree:
+            # A read also depends on the records next to its key, which may be outside the pages of that step.
+            records = CheckedTree(tree.file, layout.value_checksum_seed(salt))
+            key = min(max(key, layout.STATE_PREFIX), layout.STATE_STOP)
+            list(islice(records.scan(key, layout.STATE_STOP, reverse=False), 2))
+            list(islice(records.scan(layout.STATE_PREFIX, key, reverse=True), 2))
         marker.unlink()
 
 
-def scrub_until(environment: LmdbEnvironment, salt: int, should_stop: Callable[[], bool]) -> None:
+def scrub_until(environment: LmdbEnvironment, salt: int, should_stop: Callable[[], bool], keys: KeyFilter) -> None:
     """Check the state for corruption, starting with the tree's branch pages. Stop if *should_stop* returns True."""
     with open_environment_tree(environment) as tree:
         tree.check_branches(should_stop)
     start: bytes | None = b""
     while start is not None and not should_stop():
-        start = scrub_from(environment, salt, start, SCRUB_BATCH_PAGES)
+        start = scrub_from(environment, salt, start, SCRUB_BATCH_PAGES, keys)
 
 
-def scrub_from(environment: LmdbEnvironment, salt: int, start: bytes, pages: int) -> bytes | None:
-    """Check *pages* pages of the state from the key *start*. Return the key to resume from, or None at the end."""
+def scrub_from(environment: LmdbEnvironment, salt: int, start: bytes, pages: int, keys: KeyFilter) -> bytes | None:
+    """Check *pages* pages of the state from the key *start*, and add their keys to *keys*.
+
+    Return the key to resume from, or None at the end.
+    """
+    check_record, found = make_record_check(salt), []
+
+    def check(key: bytes, record: bytes) -> None:
+        check_record(key, record)
+        found.append(key[1:])
+
+    if not start:
+        keys.begin_scrub(environment.lmdb.stat()["entries"])
     try:
         with open_environment_tree(environment) as tree:
-            for next_key in tree.check_leaves(start, make_record_check(salt)):
+            for next_key in tree.check_leaves(start, check):
                 if next_key is None or tree.pages_read >= pages:
+                    keys.finish_step(start, next_key, found)
                     return next_key
     except CorruptRecord:
-        with suppress(OSError):
-            (environment.path / CORRUPTION_MARKER_FILE).write_bytes(start)
-            inherit_access(environment.path / CORRUPTION_MARKER_FILE)
+        mark_damage(environment, start)
         raise
     return None
+
+
+def mark_damage(environment: LmdbEnvironment, key: bytes) -> None:
+    """Have the next start check the state around LMDB's *key*, so that the member repairs it before it serves."""
+    with suppress(OSError):
+        (environment.path / CORRUPTION_MARKER_FILE).write_bytes(key)
+        inherit_access(environment.path / CORRUPTION_MARKER_FILE)

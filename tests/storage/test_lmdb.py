@@ -24,7 +24,7 @@ from huton.storage.directory import DataDirectory
 from huton.storage.interface import ClusterInfo
 from huton.storage.lmdb import LmdbStorage
 from huton.storage.lmdb_env import READERS_MAX
-from huton.storage.lmdb_verify import TreeVerifier
+from huton.storage.lmdb_verify import open_file_tree
 from tests.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,
@@ -317,10 +317,9 @@ def test_out_of_bounds_node_offset_is_reported(path: Path, directory: str) -> No
     """LMDB would follow the offset and crash the process."""
     write_samples(path)
     file = path / directory / "data.mdb"
-    tree = TreeVerifier(file, 4096)
     data = bytearray(file.read_bytes())
-    data[tree._root * 4096 + 17] ^= 0x20  # the offset of the page's first node
-    tree.close()
+    with open_file_tree(file) as tree:
+        data[tree._root * 4096 + 17] ^= 0x20  # the offset of the page's first node
     file.write_bytes(data)
 
     with pytest.raises(CorruptRecord, match=rf"{directory}/data\.mdb: page \d+ is damaged"):

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from huton.errors import CorruptRecord
 from huton.storage.layout import checksum_salt
 from huton.storage.lmdb import LmdbStorage
+from huton.storage.lmdb_pages import PageFile
 from huton.storage.lmdb_verify import RecordCheck, TreeVerifier
 from huton.storage.scrub import make_record_check
 from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
@@ -23,6 +24,15 @@ from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persis
 Records = list[tuple[bytes, bytes]]
 
 SIZES = [0, 1, 5, 33, 100, 700, 2100, 9000]
+
+
+def open_tree(file: Path) -> TreeVerifier:
+    def read(size: int, offset: int) -> bytes:
+        with file.open("rb") as stream:
+            stream.seek(offset)
+            return stream.read(size)
+
+    return TreeVerifier(PageFile(file, read))
 
 
 def records_in(tree: TreeVerifier, start: bytes = b"", check: RecordCheck = lambda key, record: None) -> Records:
@@ -59,14 +69,13 @@ def test_verifier_finds_all_records(version: int, seed: int, writes: list[int], 
             write_at_random(environment, rng, count)
         with environment.begin() as transaction:
             expected = list(transaction.cursor())
-            tree = TreeVerifier(Path(directory, "data.mdb"), environment.stat()["psize"], transaction.id())
+            tree = open_tree(Path(directory, "data.mdb"))
             write_at_random(environment, rng, 500)
             write_at_random(environment, rng, 500)
 
             assert records_in(tree) == expected
             first = b"%04d" % start
             assert records_in(tree, first) == [one for one in expected if one[0] >= first]
-            tree.close()
         environment.close()
 
 
@@ -75,14 +84,14 @@ def test_scrub_retries_if_its_meta_page_is_overwritten(disk: LmdbDisk, monkeypat
     storage = disk.open()
     opened = 0
 
-    def begin(*args: Any) -> TreeVerifier:
+    def begin(*args: Any) -> PageFile:
         nonlocal opened
         opened += 1
         for _ in range(2 * (opened == 1)):
             storage.checkpoint([(b"key", b"new")], snapshot_at(1, 1))
-        return TreeVerifier(*args)
+        return PageFile(*args)
 
-    monkeypatch.setattr("huton.storage.lmdb_verify.TreeVerifier", begin)
+    monkeypatch.setattr("huton.storage.lmdb_env.PageFile", begin)
     assert storage.scrub_pages(b"", 4)
     assert opened == 2
 
@@ -138,10 +147,9 @@ def test_flipped_bit_is_reported_or_harmless(disk: LmdbDisk) -> None:
     """After a bit flip in a reachable page, the verifier either raises or finds every record unchanged."""
     file = disk.path / "state.0" / "data.mdb"
     valid = file.read_bytes()
-    tree = TreeVerifier(file, 4096)
+    tree = open_tree(file)
     expected = records_in(tree)
     pages = [tree._root, *(place.page for place in tree._children(tree._root_refs()[0]))]
-    tree.close()
     rng, reported = Random(7), 0
     for _ in range(500):
         damaged = bytearray(valid)
@@ -149,12 +157,11 @@ def test_flipped_bit_is_reported_or_harmless(disk: LmdbDisk) -> None:
         at = rng.choice(pages[:4]) * 4096 + rng.randrange(rng.choice([200, 4096]))
         damaged[at] ^= 1 << rng.randrange(8)
         file.write_bytes(damaged)
-        tree = TreeVerifier(file, 4096)
+        tree = open_tree(file)
         try:
             assert records_in(tree, check=make_record_check(checksum_salt(CLUSTER_INFO.cluster_id))) == expected
         except CorruptRecord:
             reported += 1
-        tree.close()
     assert reported > 150
 
 
@@ -163,9 +170,8 @@ def test_corrupt_page_is_reported_with_its_location(disk: LmdbDisk, flags: bytes
     """The check finds the page before LMDB uses it."""
     file = disk.path / "state.0" / "data.mdb"
     data = bytearray(file.read_bytes())
-    tree = TreeVerifier(file, 4096)
+    tree = open_tree(file)
     page = tree._root if flags == b"\1\0" else tree._children(tree._root_refs()[0])[7].page
-    tree.close()
     node = page * 4096 + int.from_bytes(data[page * 4096 + 20 : page * 4096 + 22], "little")
     data[node + 8 + 3] ^= 1
     file.write_bytes(data)

@@ -67,6 +67,31 @@ def test_next_start_rechecks_the_corrupt_range(disk: LmdbDisk) -> None:
     assert not (disk.path / "state.0" / "damaged").exists()
 
 
+@pytest.mark.parametrize("written", ["before", "during", "after", "around"])
+def test_key_filter_has_every_stored_key(disk: LmdbDisk, written: str) -> None:
+    """A miss is checked whenever its key was written, relative to the scrub. A key that never existed needs no page."""
+    storage = disk.open()
+    start: bytes | None = b""
+    for phase, pages in (("before", 4), ("during", 1000), ("after", 0)):
+        if phase == written:
+            storage.checkpoint([(b"00001-new", b"value")], snapshot_at(4, 1))
+        if start is not None:
+            start = storage.scrub_pages(start, pages)
+
+    def changes_with_scrub() -> Iterator[tuple[bytes, bytes]]:
+        yield b"00001-new", b"value"
+        scrub_all(storage)
+
+    if written == "around":
+        storage.checkpoint(changes_with_scrub(), snapshot_at(4, 1))
+    file = disk.path / "state.0" / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"00001-new", b"00001-now"))
+
+    assert storage.state().get(b"00001-never") is None
+    with pytest.raises(CorruptRecord):
+        storage.state().get(b"00001-new")
+
+
 @pytest.mark.parametrize("opens", [True, False])
 @pytest.mark.parametrize(
     ("index", "term", "kept"),

@@ -281,9 +281,9 @@ def change_value(data: bytearray, page: int) -> None:
 @pytest.mark.parametrize(
     ("damage", "message"),
     [
-        (drop_last, "the tree is damaged"),
-        (double_first, "the tree is damaged"),
-        (swap_first, "the tree is damaged"),
+        (drop_last, "is damaged"),
+        (double_first, "is damaged"),
+        (swap_first, "is damaged"),
         (change_value, "checksum mismatch"),
     ],
 )

@@ -25,6 +25,8 @@ def audit_collections(reader: StateReader) -> list[str]:
 
     A record is leaked if it belongs to no key, and no ``Sweep`` command will delete it.
     """
+    if next(reader.scan(b"c", b"d"), None) is None:
+        return []  # The first collection creates ``LAST_NUMBER_KEY``.
     audit = _Audit(reader)
     for state_key, record in reader.scan(b"k", b"l"):
         if record_kind(record):

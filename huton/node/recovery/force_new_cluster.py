@@ -8,9 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from huton.bootstrap.force_new_cluster import apply_all_entries, inherited_state_records, next_cluster_info
-from huton.bootstrap.salvage import complete_salvaged_state, repair_collections
+from huton.bootstrap.salvage import lost_session_records, repair_state
 from huton.errors import StorageError
-from huton.kv.scratch import ScratchState
 from huton.peers import AddressBook
 from huton.raft.quorum import majority
 from huton.raft.types import Member, NodeId, RaftConfig
@@ -38,9 +37,9 @@ def open_salvaged_directories(paths: Sequence[Path], map_size_bytes: int) -> lis
     found: list[SalvagedDirectory] = []
     try:
         for path in paths:
-            found.append(SalvagedDirectory(path, map_size_bytes, complete_salvaged_state))
-            if found[-1].losses:
-                found[-1].losses += repair_collections(ScratchState(found[-1].state()))
+            found.append(SalvagedDirectory(path, map_size_bytes))
+            if found[-1].needs_repair:
+                _repair(found[-1])
         ids = {salvaged.cluster_info.cluster_id.hex(): salvaged.directory.path for salvaged in found}
         if len(ids) > 1:
             raise StorageError(
@@ -51,6 +50,16 @@ def open_salvaged_directories(paths: Sequence[Path], map_size_bytes: int) -> lis
         close_all(found)
         raise
     return sorted(found, key=lambda salvaged: (salvaged.last.term, salvaged.last.index), reverse=True)
+
+
+def _repair(salvaged: SalvagedDirectory) -> None:
+    """Make the state of *salvaged* consistent, so that the log can be applied to it."""
+    salvaged.losses += repair_state(salvaged.state(), salvaged.write_repairs)
+    if salvaged.may_lack_sessions and (
+        sessions := lost_session_records(salvaged.state(), salvaged.checkpoint.index, salvaged.entries())
+    ):
+        salvaged.write_repairs(sessions)
+        salvaged.losses.append("sessions are unreadable: a write that was retried may take effect twice")
 
 
 def close_all(directories: Sequence[SalvagedDirectory]) -> None:
@@ -95,9 +104,7 @@ def force_new_cluster(
         StorageError, OSError: the directory could not be replaced, and is unchanged.
     """
     config = ReplicaConfig(raft=RaftConfig(id=salvaged.identity.node_id))
-    applied = apply_all_entries(
-        config, salvaged.checkpoint, salvaged.state(), salvaged.entries(), is_salvaged=bool(salvaged.losses)
-    )
+    applied = apply_all_entries(config, salvaged.checkpoint, salvaged.state(), salvaged.entries())
     path = salvaged.directory.prepare_replacement()
     try:
         cluster_info = _create_data_directory(path, salvaged, applied, map_size_bytes, randbytes)

@@ -50,6 +50,7 @@ __all__ = [
     "SessionTable",
     "decode_session",
     "encode_session",
+    "session_key",
     "session_owner",
 ]
 
@@ -265,7 +266,7 @@ class SessionTable:
         """
         changed, self._changed = sorted(self._changed), set()
         found = [(id, self.find(id)) for id in changed]
-        return [(_key(id), None if session is None else encode_session(session)) for id, session in found]
+        return [(session_key(id), None if session is None else encode_session(session)) for id, session in found]
 
     def apply(self, index: int, cluster_time: int, data: bytes, overlay: Overlay) -> list[WriteOutcome]:
         """Apply the commands in the payload *data* of entry *index*, skipping duplicates; return their outcomes.
@@ -497,5 +498,6 @@ def _lru_key(item: tuple[int, int, Session]) -> tuple[int, int]:
     return item[0], item[1]
 
 
-def _key(id: int) -> bytes:
+def session_key(id: int) -> bytes:
+    """Return the state key of the session *id*."""
     return _KEY_PREFIX + Index(id).to_bytes(8, "big")

@@ -6,25 +6,11 @@ fail in the step that produces the wrong state.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from huton.bootstrap.force_new_cluster import apply_all_entries
-from huton.kv.keyspace import (
-    HAS_CLEARED_KEY,
-    NEXT_EXPIRY_KEY,
-    bucket_key,
-    bucket_prefix,
-    count_keys,
-    list_buckets,
-    record_expiry,
-    scan_cleared_prefixes,
-    scan_expiries,
-)
-from huton.kv.queues.audit import audit_queues
-from huton.kv.queues.state import LAST_JOB_ID_KEY
-from huton.kv.trees.audit import audit_collections
-from huton.kv.trees.pages import LAST_NUMBER_KEY
+from huton.kv.record_families import audit_state
 from huton.raft.state import RaftState
 from huton.raft.types import Index, NodeId, RaftConfig, RecoveredState, Snapshot, Term
 from huton.replica import CheckpointPersisted, ReplicaConfig, SnapshotPersisted
@@ -46,9 +32,6 @@ __all__ = ["IndexesMatchData", "WholeStateEqualsReplay"]
 
 CHECKPOINT_SAMPLE: Final = 8
 """One in this many checkpoints is read back. Some runs write a checkpoint for almost every entry."""
-
-SWEPT_KINDS: Final = (b"l", b"r", b"s", b"u", b"v", b"w")
-"""The first bytes of the records outside buckets that a sweep must delete: locks, limiters, receipts and marks."""
 
 Summary = dict[str, object]
 """The parts of a state, by a name that a failure message can use."""
@@ -168,7 +151,7 @@ class IndexesMatchData(Check):
     """The key counts, the expiry index and the trees describe exactly the stored records, and no record is leaked."""
 
     name = "indexes-match"
-    source = "huton/kv/keyspace.py"
+    source = "huton/kv/record_families.py"
 
     def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
         self._audit(member, state)
@@ -182,47 +165,5 @@ class IndexesMatchData(Check):
                 self._audit(member, member.replica.state)
 
     def _audit(self, member: SimMember, state: StateReader) -> None:
-        records = dict(state.scan(b"b", None))
-        for problem in (*_bucket_problems(state, records), *_expiry_problems(state, records)):
-            raise self.violation(f"{member.name} {problem}")
-        # A collection gets a number before it writes any record apart from its key's.
-        for problem in audit_collections(state) if LAST_NUMBER_KEY in records else ():
+        for problem in audit_state(state):
             raise self.violation(f"on {member.name}, {problem}")
-        for problem in audit_queues(state) if LAST_JOB_ID_KEY in records else ():
-            raise self.violation(f"on {member.name}, {problem}")
-
-
-def _bucket_problems(state: StateReader, records: Mapping[bytes, bytes]) -> Iterator[str]:
-    keys = [key for key in records if key[:1] == b"k"]
-    indexed = {entry: None for entry, _ in scan_expiries(state, b"")}
-    cleared = [prefix for prefix, _ in scan_cleared_prefixes(state)]
-    # The flag also schedules the sweeps of detached pages, which ``audit_collections`` checks.
-    if bool(cleared) != (HAS_CLEARED_KEY in records) and (cleared or LAST_NUMBER_KEY not in records):
-        yield f"has the cleared prefixes {cleared}, but its flag for them says otherwise"
-    reachable = len([key for key in keys if key.startswith(tuple(cleared))])
-    for bucket in list_buckets(state):
-        prefix = bucket_prefix(records[bucket_key(bucket)], bucket)
-        own = [key for key in keys if key.startswith(prefix)]
-        reachable += len(own)
-        if not 0 < len(own) == count_keys(state, bucket):
-            yield f"counts {count_keys(state, bucket)} keys in {bucket!r}, but stores {len(own)}"
-        for key in own:
-            expiry = record_expiry(records[key])
-            if expiry and expiry.to_bytes(8, "big") + key not in indexed:
-                yield f"has no entry in the expiry index for {key[len(prefix) :]!r} in {bucket!r}"
-    if reachable != len(keys):
-        yield f"stores {len(keys)} keys, but its buckets and its cleared buckets account for {reachable}"
-
-
-def _expiry_problems(state: StateReader, records: Mapping[bytes, bytes]) -> Iterator[str]:
-    entries = [entry for entry, _ in scan_expiries(state, b"")]
-    if entries and not records.get(NEXT_EXPIRY_KEY, b"\xff" * 9) <= entries[0]:
-        yield "would start its next sweep after the first entry of the expiry index"
-    for entry in entries:
-        expiry, key = int.from_bytes(entry[:8], "big"), entry[8:]
-        if key not in records or (key[:1] == b"k" and record_expiry(records[key]) != expiry):
-            yield f"has an outdated entry for {key!r} at time {expiry} in the expiry index"
-    indexed = [entry[8:] for entry in entries]
-    for key in records:
-        if key[:1] in SWEPT_KINDS and indexed.count(key) != 1:
-            yield f"has {indexed.count(key)} entries for the record {key!r} in the expiry index"

@@ -21,6 +21,7 @@ from huton.node.recovery.force_new_cluster import (
     open_salvaged_directories,
 )
 from huton.node.recovery.probe import probe_members
+from huton.storage.lmdb_verify import open_file_tree
 from huton.storage.salvage import SalvagedDirectory
 from tests.node.cluster import DEADLINE_S, local_cluster, local_contents, single_node_config, until, write
 from tests.node.test_tls import make_tls
@@ -164,32 +165,69 @@ async def contents(path: Path) -> dict[str, list[tuple[bytes, bytes]]]:
         return found
 
 
-def flip_bits(file: Path, text: bytes) -> None:
+def flip_bits(file: Path, text: bytes, at: int = 0) -> None:
     """Flip a bit in every occurrence of *text* in *file*, including pages of earlier transactions."""
     data = file.read_bytes()
     assert text in data
-    file.write_bytes(data.replace(text, bytes((text[0] ^ 1,)) + text[1:]))
+    file.write_bytes(data.replace(text, text[:at] + bytes((text[at] ^ 1,)) + text[at + 1 :]))
 
 
-@pytest.mark.parametrize(
-    ("text", "bucket", "share"),
-    # Corrupt a key in the middle, or the page with the bucket's name, the applied index and the key count.
-    [(b"\x0101000", "b", 0.9), (b"sbb", "lost-1", 0.9)],
-    ids=["keys", "the first page"],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("part", ["a key", "the bucket's name", "the sessions", "the root page"])
 async def test_readable_part_of_corrupt_state_is_recovered(
-    tmp_path: Path, text: bytes, bucket: str, share: float
+    tmp_path: Path, part: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A normal start refuses the corrupt state; forcing a new cluster salvages most keys."""
-    before = await fill(tmp_path / "data", 2_000, checkpoint_bytes=20_000)
-    flip_bits(tmp_path / "data" / "state.0" / "data.mdb", text)
+    """A normal start refuses the corrupt state. Recovery keeps all other keys, and the writes since the checkpoint."""
+    monkeypatch.setattr("huton.node.recovery.startup.VERIFY_BUDGET_NS", 10**12)
+    path = tmp_path / "data"
+    file = path / "state.0" / "data.mdb"
+    stored = {b"%05d" % number: bytes(300) for number in range(2_000)}
+    async with open_node(single_node_config(path, checkpoint_bytes=500_000, request_timeout=DEADLINE_S)) as node:
+        await node.wait_ready()
+        await node.bucket("b").set_many(stored)
+        await until(lambda: b"\x0101000" in file.read_bytes(), "a checkpoint")
+        await node.bucket("b").set(b"recent", b"only in the log")
+    assert b"only in the log" not in file.read_bytes()
+    expected = {"b": stored | {b"recent": b"only in the log"}}
+    if part == "a key":
+        flip_bits(file, b"\x0101000")
+        del expected["b"][b"01000"]
+    elif part == "the bucket's name":
+        flip_bits(file, b"sbb\1", at=2)
+        expected = {"lost-1": stored, "b": {b"recent": b"only in the log"}}
+    elif part == "the sessions":
+        flip_bits(file, b"s\0s" + bytes(7), at=3)
+    else:
+        with open_file_tree(file) as tree, file.open("r+b") as stream:
+            stream.seek(tree.file.tree.root * tree.file.page_bytes)
+            stream.write(bytes(tree.file.page_bytes))
     with pytest.RaisesGroup(CorruptRecord, flatten_subgroups=True, allow_unwrapped=True):
-        await run_until_exit(single_node_config(tmp_path / "data"))
+        await run_until_exit(single_node_config(path))
 
-    assert "page" in recover(tmp_path / "data")[0]
-    found = (await contents(tmp_path / "data"))[bucket]
-    assert set(found) <= set(before)
-    assert share * len(before) < len(found) < len(before)
+    assert recover(path)
+    assert {name: dict(items) for name, items in (await contents(path)).items()} == expected
+
+
+async def test_damaged_job_is_dropped_and_reported(tmp_path: Path) -> None:
+    """The other jobs of its queue are recovered."""
+    path, values = tmp_path / "data", [b"job-%d" % number + bytes(2000) for number in range(5)]
+    file = path / "state.0" / "data.mdb"
+    async with open_node(single_node_config(path, checkpoint_bytes=1_000)) as node:
+        await node.wait_ready()
+        await node.queue("mail").put_many(values)
+        await until(lambda: b"job-2" in file.read_bytes(), "a checkpoint")
+    flip_bits(file, values.pop(2))
+
+    assert recover(path)[-1] == "the queue 'mail' has 4 of its 5 jobs left"
+    found = []
+
+    async def run(job: Any) -> None:
+        found.append(job.value)
+
+    async with open_node(single_node_config(path)) as node:
+        await node.wait_ready()
+        await node.queue("mail").work(run, burst=True)
+    assert sorted(found) == values
 
 
 async def test_collection_with_a_lost_page_is_dropped_and_reported(tmp_path: Path) -> None:

@@ -11,8 +11,11 @@ import pytest
 import trio
 
 from huton.api.open import open_node
-from huton.errors import CorruptRecord, NoLeader, StorageError
-from huton.storage.lmdb_verify import TreeVerifier
+from huton.errors import CorruptRecord, NoLeader, OutcomeUnknown, StorageError
+from huton.node.driver import ReplicaDriver
+from huton.raft.events import Timeout
+from huton.storage.lmdb_pages import BRANCH, NODE, Page
+from huton.storage.lmdb_verify import open_file_tree
 from tests.node.cluster import (
     DEADLINE_S,
     local_cluster,
@@ -32,13 +35,10 @@ def damage(data_dir: Path) -> None:
     """Corrupt a key in the root page, which makes some child pages unreachable."""
     (state,) = data_dir.glob("state.*")
     file = state / "data.mdb"
-    tree = TreeVerifier(file, 4096)
-    _, nodes = tree._read_page(tree._root_refs()[0], 1)
-    page = tree._root
-    tree.close()
-    key, at, _, _ = nodes[len(nodes) // 2]
+    with open_file_tree(file) as tree:
+        root = Page(tree.file, tree.file.tree.root, BRANCH)
     with file.open("r+b") as opened:
-        opened.seek(page * 4096 + at - len(key) + 12)
+        opened.seek(root.number * 4096 + root.offsets[len(root.offsets) // 2] + NODE.size + 12)
         opened.write(b"~")
 
 
@@ -83,6 +83,34 @@ async def test_member_repairs_its_state_from_a_peer(tmp_path: Path, whole: bool)
             await write(node, 10, begin=9000)
 
 
+@pytest.mark.slow
+async def test_member_that_meets_damage_while_applying_stops_and_is_repaired(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its next start finds the damage, although it has no time to check the whole state."""
+    monkeypatch.setattr("huton.node.recovery.startup.VERIFY_BUDGET_NS", 0)
+    monkeypatch.setattr("huton.node.scrub.PAUSE_NS", 10**12)
+    async with local_cluster(tmp_path, request_timeout=DEADLINE_S, checkpoint_bytes=50_000) as cluster:
+        leader = cluster.node(await cluster.leader())
+        away = next(name for name in cluster.names if name != leader.name)
+        file = tmp_path / away / "state.0" / "data.mdb"
+        await write(leader, 100)
+        await leader.bucket("bank").set_many({b"account-1": b"1000", b"filler": bytes(100_000)})
+        await until(lambda: b"account-1" in file.read_bytes(), "a checkpoint")
+        await cluster.stop(away)
+        file.write_bytes(file.read_bytes().replace(b"account-1", b"account-3"))
+        assert await leader.bucket("bank").increment(b"account-1") == 1001
+
+        with trio.fail_after(DEADLINE_S), pytest.raises(CorruptRecord, match="account-3"):
+            async with open_node(cluster.configs[away]):
+                await trio.sleep_forever()
+
+        await cluster.start(away)
+        await until(lambda: cluster.node(away).status().leader is not None, "the state of another member")
+        await wait_caught_up(cluster)
+        assert [node.bucket("bank").get_local(b"account-1") for node in cluster.nodes.values()] == [b"1001"] * 3
+
+
 async def test_scrub_stops_a_running_node_on_corruption(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The corruption is found even if no client reads the page."""
     monkeypatch.setattr("huton.node.scrub.PAUSE_NS", 1_000_000)
@@ -115,3 +143,28 @@ async def test_scrub_retries_when_too_many_files_or_views_are_open(
         await node.wait_ready()
         await until(lambda: not failures, "both errors")
         assert await node.bucket("b").set(b"k", b"v")
+
+
+async def test_no_event_follows_a_step_that_met_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A timer or a disk write may still deliver an event while the node's tasks are being cancelled."""
+    steps, step_batch = [], ReplicaDriver._step_batch
+
+    def fail(*args: object, **options: object) -> None:
+        steps.append(args)
+        raise CorruptRecord("damaged")
+
+    def step_with_late_event(driver: ReplicaDriver) -> None:
+        try:
+            step_batch(driver)
+        finally:
+            driver._step(driver._now, Timeout())
+
+    with trio.fail_after(DEADLINE_S), pytest.raises(CorruptRecord):
+        async with open_node(single_node_config(tmp_path)) as node:
+            await node.wait_ready()
+            monkeypatch.setattr("huton.replica.Replica.step", fail)
+            monkeypatch.setattr(ReplicaDriver, "_step_batch", step_with_late_event)
+            with suppress(OutcomeUnknown):
+                await node.bucket("b").set(b"k", b"v")
+            await trio.sleep_forever()
+    assert len(steps) == 1

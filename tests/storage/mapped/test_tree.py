@@ -10,7 +10,7 @@ from random import Random
 import lmdb
 import pytest
 
-from huton.storage import layout
+from huton.storage import layout, lmdb_reads
 from huton.storage.mapped import tree as tree_module
 from huton.storage.mapped.tree import MappedTree, Unreadable
 
@@ -42,7 +42,7 @@ def test_tree_agrees_with_a_dict(
     environment: lmdb.Environment, cached_keys: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The tree has three levels, overflow pages, keys of odd and even lengths, and deleted keys in unused space."""
-    monkeypatch.setattr(tree_module, "CACHED_KEYS_MAX", cached_keys)
+    monkeypatch.setattr(lmdb_reads, "CACHED_KEYS_MAX", cached_keys)
     rng, expected = Random(1), {}
     keys = [b"%d" % number * rng.choice((1, 3, 90)) for number in range(1500)]
     for count in (1, 3000, 700):
@@ -98,6 +98,6 @@ def test_corrupt_file_never_yields_a_wrong_value(environment: lmdb.Environment) 
             tree = MappedTree(file.fileno(), transaction, SEED)
             for key, value in expected.items():
                 with suppress(Unreadable):
-                    assert tree.get(key) in (value, None)  # As in LMDB, a corrupt page can hide a key.
+                    assert tree.get(key) == value
                     answers += 1
     assert answers > 1000
