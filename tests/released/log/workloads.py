@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE, Sweep, TransactionCommand
 from huton.kv.declarations import Operation
-from huton.kv.queues.commands import QueueOperation
+from huton.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, QueueOperation, SettleJobs, Settlement, TakeJobs
 from huton.kv.receipts import PopWithReceipt, SettleReceipts
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.scripts.store import digest
@@ -195,6 +196,18 @@ def pops(log: Recorder) -> None:
         log.add(SettleReceipts((16 * b"1",), 16 * b"2"))
         log.sweep(after=10 * SECOND - 1)
         log.sweep(after=1)
+
+
+@section()
+def queues_settlements(log: Recorder) -> None:
+    """End a job's first and last try in every pair of ways. A renewed lease expires."""
+    ways = ("ack", "renew", "retry", "fail", "release")
+    for delay, *actions in product((None, 0, SECOND), ways, ways):
+        log.add(PurgeQueue(b"q"), PutJobs(b"q", (b"job",), JobSettings(SECOND, 2), key=b"key"))
+        for action in actions:
+            for job in log.add(TakeJobs(b"q")).jobs:
+                log.add(SettleJobs(b"q", (Settlement(job.id, job.fence, action, "why", delay),)), after=1)
+                log.sweep(after=5 * SECOND)
 
 
 LUA_ARGUMENTS = (
