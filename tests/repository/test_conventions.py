@@ -41,7 +41,7 @@ IO_MODULES: Final = (
     *("server/redis/client_io.py", "server/redis/server.py"),
     # ``Bucket`` imports these for ``watch`` and ``mirror``, which the simulator does not call.
     *("api/watch.py", "api/mirror.py", "api/codecs.py", "api/interrupt_cleanup.py", "api/simulation_hook.py"),
-    *("base/fork_safety.py", "eventloop/thread_guard.py"),
+    *("api/pydantic_models.py", "base/fork_safety.py", "eventloop/thread_guard.py"),
     # ``Queue`` and ``Transaction`` import these for their trio tasks and codecs, which the simulator does not run.
     *("api/blocking.py", "api/coded_bucket.py", "api/lock_tasks.py", "eventloop/wakeup.py", "node/error_log.py"),
     *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
@@ -60,7 +60,7 @@ SIMULATED: Final = sorted(
         *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),
         *("api/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
         *("api/job_ledger.py", "api/queues/queue.py", "api/queues/status.py", "api/queues/waiter.py"),
-        "api/queues/transaction_queue.py",
+        *("api/queues/transaction_queue.py", "api/subscriber_counts.py"),
         *(
             "statemachine/context.py",
             "statemachine/protocols.py",
