@@ -11,7 +11,7 @@ from huton.replica import census, subscribers
 from huton.server.redis import session
 from huton.server.redis.commands import pubsub
 from tests.access.harness import log_in, open_secured, resp
-from tests.server.harness import open_servers, read_until
+from tests.server.harness import make_server_context, open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -71,6 +71,14 @@ async def test_counts_cover_the_cluster(tmp_path: Path, monkeypatch: pytest.Monk
         await expect(c, "PUBLISH x 1;PUBLISH xy 1;PUBLISH x 1", b":4\r\n:2\r\n:4\r\n")
         await expect(c, "MULTI;PUBSUB NUMPAT;PUBLISH x 1;EXEC", b"+OK\r\n+QUEUED\r\n+QUEUED\r\n", frame(1, 4))
         await expect(c, "EVAL \"return redis.call('PUBLISH', 'x', '1')\" 0", b":0\r\n")
+
+
+async def test_member_disconnects_its_subscribers_after_a_long_pause(tmp_path: Path) -> None:
+    async with open_servers(tmp_path) as servers, await servers.connect_resp() as client:
+        await expect(client, "SUBSCRIBE x", frame("subscribe", "x", 1))
+        make_server_context(servers.node).reactor_backend.watchers.census.pause_count += 1
+        await servers.node.publish("x", b"1")
+        assert await read_until(client) == b""
 
 
 async def test_client_id_names_no_client_of_another_node(tmp_path: Path) -> None:
