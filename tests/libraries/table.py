@@ -9,7 +9,7 @@ from typing import Final
 from tests.libraries.expectations import Expectation, ProgramResult
 
 PAGE: Final = Path(__file__).parent.parent.parent / "docs/redis-libraries.md"
-BEGIN: Final = "<!-- written by `nox -s libraries` -->\n\n"
+BEGIN: Final = "<!-- written by `nox -s redis -- libraries` -->\n\n"
 END: Final = "\n<!-- until here -->\n"
 HEAD: Final = "| library | version | result | unsupported calls and their errors | alternative |\n"
 

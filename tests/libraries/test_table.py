@@ -1,4 +1,4 @@
-"""``libraries.toml``, the programs and the table in the docs agree. ``nox -s libraries`` runs the programs."""
+"""``libraries.toml``, the programs and the table in the docs agree. ``nox -s redis -- libraries`` runs the programs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Celery and RQ run unmodified on an agent in broker mode. ``nox -s task-queues`` also tests them under faults."""
+"""Celery and RQ run unmodified on an agent in broker mode. ``nox -s queues -- faults`` also tests them under faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A short comparison with real Lua. ``nox -s lua`` does a long one, and compares with Redis too."""
+"""A short comparison with real Lua. ``nox -s redis -- lua`` does a long one, and compares with Redis too."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ SCALE_DOWN: Final = "kubectl exec huton-0 -- huton members remove huton-3 --addr
 DASK: Final = "$ dask scheduler --host 127.0.0.1 --port 8786 --no-dashboard --dashboard-address 127.0.0.1:0"
 
 QUEUE_SEARCH: Final = ("docs/tutorial-queue.md", "$ python -m pytest -q test_shop.py")
-NEEDS_DJANGO_6: Final = "it needs Django 6; `nox -s django-tasks` runs it"
+NEEDS_DJANGO_6: Final = "it needs Django 6; `nox -s django -- tasks` runs it"
 
 NOT_RUN: Final = {
     ("README.md", DEMO): "it installs from the network; tests/cli/demo/test_tour.py runs the same demo",

@@ -1,4 +1,4 @@
-"""``campaign --dask`` with a real scheduler and real workers. Run it with ``nox -s dask``.
+"""``campaign --dask`` with a real scheduler and real workers. Run it with ``nox -s dask -- campaign``.
 
 Every process gets an explicit loopback address. Otherwise Dask would listen on all interfaces, and would look up the
 route to a public address to find its own.

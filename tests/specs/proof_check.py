@@ -1,4 +1,4 @@
-"""The proof fails when it should. ``nox -s proof`` runs these tests, and then checks the proof itself."""
+"""The proof fails when it should. ``nox -s specs`` runs these tests, and checks the proof itself."""
 
 from __future__ import annotations
 

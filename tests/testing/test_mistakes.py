@@ -1,4 +1,4 @@
-"""The simulator finds common bugs and passes their fixes. ``nox -s mistakes`` tries many more seeds."""
+"""The simulator finds common bugs and passes their fixes. ``nox -s tests -- mistakes`` tries many more seeds."""
 
 from __future__ import annotations
 

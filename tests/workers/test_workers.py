@@ -23,7 +23,7 @@ def wait_for_progress(clients: list[Client]) -> None:
 def test_no_acknowledged_write_is_lost_or_duplicated_after_kills(kind: str, tmp_path: Path) -> None:
     """Kill the shared node process, a worker, and the next node process. All processes exit at the end.
 
-    ``nox -s workers`` runs the same test for gunicorn without ``--preload``.
+    ``nox -s tests -- workers`` runs the same test for gunicorn without ``--preload``.
     """
     with serving(kind, tmp_path) as server, counting(server, 3) as clients:
         for victim in (server.owner, lambda: server.workers()[0], server.owner):

@@ -1,4 +1,4 @@
-"""The cache works in Celery's prefork workers. ``nox -s django-backend`` installs Celery and runs this file."""
+"""The cache works in Celery's prefork workers. ``nox -s django -- servers`` installs Celery and runs this file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cache backend's behavior beyond Django's own test suite, which ``nox -s django-backend`` runs."""
+"""The cache backend's behavior beyond Django's own test suite, which ``nox -s django -- suite`` runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parts of the task backend that need no tasks framework. ``nox -s django-tasks`` tests the rest."""
+"""The parts of the task backend that need no tasks framework. ``nox -s django -- tasks`` tests the rest."""
 
 from __future__ import annotations
 
