@@ -296,8 +296,8 @@ class Node(Closable):
             codec: how to convert values to and from bytes: "text", "json", "msgpack", "pickle", or a pair of functions
                 ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can write to the bucket can
                 run code in the processes that read it.
-            type: the type of the values: a dataclass, an attrs class, a ``msgspec.Struct``, or a type such as
-                ``list[int]``. Values are checked against it, and stored as JSON unless *codec* is "msgpack".
+            type: the type of the values: a dataclass, an attrs class, a ``msgspec.Struct``, a pydantic model, or a type
+                such as ``list[int]``. Values are checked against it, and stored as JSON unless *codec* is "msgpack".
             key_type: ``str`` to get keys back as text. By default they are bytes.
 
         Raises:

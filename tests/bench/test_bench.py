@@ -32,7 +32,7 @@ from huton.bench.report import PANEL_HEIGHT, format_regressions, plot_cases, plo
 from huton.kv.backup import backup_blocks, restored_records
 from huton.raft.types import DATA_VERSION
 from huton.storage.memory import MemoryState
-from tests.cluster.test_upgrade import installed
+from tests.support.releases import installed
 
 ROOT = Path(__file__).parents[2]
 needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
