@@ -234,11 +234,11 @@ def compiled(command: str | Callable[..., None]) -> Callable[..., None]:
     """Return a check that runs *command* away from the source tree, with the compiled wheel installed."""
 
     def run(session: nox.Session, *arguments: str) -> None:
-        if "HUTON_WHEEL" not in session.env:
+        if "COMPILED_WHEEL" not in session.env:
             # The gate has no time for the C compiler's optimizations.
             file = compile_wheel(session, optimize=session.posargs not in ([], ["--gate"]))
             session.install("--force-reinstall", "--no-deps", str(file))
-            session.env["HUTON_WHEEL"] = str(file)
+            session.env["COMPILED_WHEEL"] = str(file)
         with session.chdir(copy_of(session, "outside", "docs", "examples", "sim", "tests")):
             session.run("python", "-c", "import huton.kv.machine as m; assert not m.__file__.endswith('.py')")
             run_check(session, Check(command), list(arguments))

@@ -60,7 +60,7 @@ def main(directory: Path, programs: tuple[str, ...], *, kill: bool) -> None:
                     environment = prepare(expectation, place)
                 except Missing as error:
                     click.secho(f"{expectation.program}: SKIPPED, {error}", fg="yellow")
-                    wrong += bool(os.environ.get("HUTON_FORBID_SKIPS"))
+                    wrong += bool(os.environ.get("FORBID_SKIPS"))
                     continue
                 seen = run(expectation, environment, place, cluster.addresses())
                 found[expectation.program] = seen

@@ -1,4 +1,4 @@
-"""A pytest plugin that fails skipped tests if ``HUTON_FORBID_SKIPS`` is set, as it is in the gate."""
+"""A pytest plugin that fails skipped tests if ``FORBID_SKIPS`` is set, as it is in the gate."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ ALLOWED = (
 
 
 def _forbid_skip(report: Any) -> Any:
-    if report.skipped and os.environ.get("HUTON_FORBID_SKIPS") and not hasattr(report, "wasxfail"):
+    if report.skipped and os.environ.get("FORBID_SKIPS") and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2]
         if not any(part in reason for part in ALLOWED):
-            report.outcome, report.longrepr = "failed", f"{reason} (HUTON_FORBID_SKIPS makes this a failure)"
+            report.outcome, report.longrepr = "failed", f"{reason} (FORBID_SKIPS makes this a failure)"
     return report
 
 

@@ -78,7 +78,7 @@ def test_a_timeout_does_not_excuse_a_wrong_value():
     ["pytest.importorskip('missing')", "@pytest.mark.skipif(True, reason='curl is missing')\ndef test_it(): pass"],
 )
 def test_a_missing_requirement_fails_the_gate(tmp_path, source):
-    done = run_pytest(tmp_path, f"import pytest\n{source}", "skips", HUTON_FORBID_SKIPS="1")
+    done = run_pytest(tmp_path, f"import pytest\n{source}", "skips", FORBID_SKIPS="1")
 
     assert done.returncode
-    assert "HUTON_FORBID_SKIPS makes this a failure" in done.stdout
+    assert "FORBID_SKIPS makes this a failure" in done.stdout
