@@ -170,7 +170,8 @@ def execute(store: StoreModel, command: Operation | TransactionCommand, version:
         try:
             outcomes.append(OPERATIONS[type(operation)](BucketModel(store, operation.bucket), operation))
         except CommandFailed as error:
-            if error.code == VALUE_TOO_LONG and version >= REFUSALS_ABORT_SINCE:
+            # The limits on values and TTLs are huton's own.
+            if error.code in (VALUE_TOO_LONG, BAD_COMMAND) and version >= REFUSALS_ABORT_SINCE:
                 raise
             if not (command.continue_on_error or isinstance(error, CompareFailed)):
                 raise
