@@ -116,8 +116,7 @@ async def test_snapshot_transfer_resumes_after_broken_connections(
         await until(lambda: is_from_snapshot(cluster, away), "a snapshot")
         await wait_caught_up(cluster)
         assert local_contents(cluster.node(away)) == local_contents(leader)
-        # No temporary files remain on either side.
-        assert [*leftover_snapshots(tmp_path)] == []
+        await until(lambda: not any(leftover_snapshots(tmp_path)), "the removal of the temporary files")
 
     sent = [record.args for record in caplog.records if record.msg.startswith("sending a snapshot at index")]
     assert len(sent) > 2
