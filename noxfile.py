@@ -22,9 +22,10 @@ nox.needs_version = ">=2026.12.24"
 nox.options.default_venv_backend = "uv|virtualenv"
 nox.options.error_on_missing_interpreters = True
 nox.options.download_python = "never"
-# The other default sessions run while `tests` compiles and collects the tests, which takes only one core.
 nox.options.sessions = ["tests", "lint", "types", "sim"]
-nox.options.parallel = 2
+if not sys.argv[1:]:
+    # The other sessions run while `tests` compiles and collects the tests, which takes only one core.
+    nox.options.parallel = 2
 
 # The tests start hundreds of processes. Without cached bytecode, each one would compile all of huton.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
