@@ -138,7 +138,7 @@ class MessageClient:
                 # A request to a process that crashes never returns, so this loop does not wait for it.
                 work = subscribe_and_count(SimBackend(world, home), SimBackend(world, counter), prefix)
                 start_coroutine(work, lambda _: None)
-            await self._pause(4 * POLL_NS)
+            await self._pause(2 * POLL_NS)
 
     async def _follow(self, member: SimMember) -> None:
         """Start or resume the subscription on *member*, and read from it for a while."""
