@@ -16,8 +16,9 @@ async def main(name: str, bind: str) -> None:
     scheduler = AsyncIOScheduler()
     scheduler.add_job(lambda: print(f"{name} cleans up", flush=True), "interval", seconds=1)
     scheduler.start(paused=True)
-    config = huton.Config(name=name, data_dir=f"data/{name}", bind=bind, peers="127.0.0.1:7420", expect=3)
-    async with huton.aio.open_node(config) as node:
+    async with huton.aio.open(
+        f"data/{name}", name=name, bind=bind, peers="127.0.0.1:7420", expect=3, shared=False
+    ) as node:
         async for term in node.lead("scheduler"):
             async with term:
                 scheduler.resume()

@@ -93,12 +93,13 @@ async def send(connection: h11.Connection, stream: trio.SocketStream, event: h11
     await stream.send_all(connection.send(event) or b"")
 
 
-async def main(config: huton.Config, port: int) -> None:
+async def main(options: argparse.Namespace) -> None:
     """Run the node and the HTTP server until Ctrl-C."""
-    async with huton.open_node(config) as node:
-        await node.wait_ready()
-        log.info("one of %d members; try curl -X POST http://127.0.0.1:%d/", len(node.members()), port)
-        await trio.serve_tcp(functools.partial(serve, Resource(node)), port, host="127.0.0.1")
+    async with huton.open(
+        options.data_dir, name=options.name, bind=options.bind, peers=options.peers, expect=options.expect, shared=False
+    ) as node:
+        log.info("one of %d members; try curl -X POST http://127.0.0.1:%d/", len(node.members()), options.port)
+        await trio.serve_tcp(functools.partial(serve, Resource(node)), options.port, host="127.0.0.1")
 
 
 def arguments() -> argparse.Namespace:
@@ -114,16 +115,8 @@ def arguments() -> argparse.Namespace:
 
 
 if __name__ == "__main__":
-    options = arguments()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)-7s %(name)s: %(message)s")
-    node_config = huton.Config(
-        name=options.name,
-        data_dir=options.data_dir,
-        bind=options.bind,
-        peers=options.peers,
-        expect=options.expect,
-    )
     try:
-        trio.run(main, node_config, options.port)
+        trio.run(main, arguments())
     except* KeyboardInterrupt:
         log.info("stopped; this node stays a member of its cluster")

@@ -12,8 +12,9 @@ import huton
 
 
 async def main(name: str, bind: str) -> None:
-    config = huton.Config(name=name, data_dir=f"data/{name}", bind=bind, peers="127.0.0.1:7420", expect=3)
-    async with huton.aio.open_node(config) as node:
+    async with huton.aio.open(
+        f"data/{name}", name=name, bind=bind, peers="127.0.0.1:7420", expect=3, shared=False
+    ) as node:
         async for term in node.lead("workers"):
             async with term:
                 print(f"{name} leads", flush=True)

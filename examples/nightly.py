@@ -16,8 +16,7 @@ def report(night: str) -> None:
 
 
 name, bind = sys.argv[1:]
-config = huton.Config(name=name, data_dir=f"data/{name}", bind=bind, peers="127.0.0.1:7420", expect=3)
-with huton.sync.open_node(config) as node:
+with huton.sync.open(f"data/{name}", name=name, bind=bind, peers="127.0.0.1:7420", expect=3, shared=False) as node:
     done = node.bucket("reports")
     while True:
         night = time.strftime("%Y-%m-%d")

@@ -18,9 +18,7 @@ def write(settings: huton.sync.Bucket) -> None:
 
 
 name, address, peer = sys.argv[1:]
-config = huton.Config(name=name, data_dir=f"data/{name}", bind=address, peers=peer, expect=3)
-with huton.sync.open_node(config) as node:
-    node.wait_ready()
+with huton.sync.open(f"data/{name}", name=name, bind=address, peers=peer, expect=3, shared=False) as node:
     bucket = node.bucket("settings")
     threading.Thread(target=write, args=(bucket,), daemon=True).start()
     current: dict[bytes, bytes] = {}

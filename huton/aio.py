@@ -163,6 +163,8 @@ def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNod
 def open_node(config: Config) -> AbstractAsyncContextManager[Node]:
     """Start the node that *config* describes, and close it at the end of the block.
 
+    Most programs use ``open`` instead. Use this function to do work before the cluster has a leader.
+
     The block is entered once the node is listening and has recovered its data from disk. Bootstrapping or rejoining the
     cluster continues in the background; see ``Node.wait_ready``. None of the node's tasks outlive the block. If the
     node fails, the block is cancelled and raises the error.
@@ -190,12 +192,15 @@ def connect(
     token: str | None = None,
     tls: Tls | None = None,
     request_timeout: float = 5.0,
-) -> AbstractAsyncContextManager[Node]:
+) -> AsyncNodeContext[Node]:
     """Connect to a cluster as a client, without joining it. The result has the same methods as a ``Node``.
 
     Calls go to one member, and fail over to another if it is down or cannot reach a quorum. A retried write is applied
     only once. The client has no local copy of the data: reads named ``..._local`` raise ``NotShared``, and each read in
     a transaction or view blocks the thread for a round trip. Views and backups end if the connection is lost.
+
+    Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the client and call its ``close``
+    method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``.
 
     Args:
         addresses: the peer addresses of one or more members. The client discovers the other members from them.

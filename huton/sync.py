@@ -92,7 +92,7 @@ from huton.api.subscriptions import Message
 from huton.api.transact import call_blocking
 from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop, pin_to_process
-from huton.bridge.lifetime import Closable, NodeContext
+from huton.bridge.lifetime import Closable, NodeContext, connect_client
 from huton.bridge.queue_threads import ThreadJobBlock, work_in_threads
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms, set_key
 from huton.bridge.trio_thread import Loop, enter_block
@@ -176,6 +176,8 @@ def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settin
 def open_node(config: Config, *, timeout: float | None = None) -> AbstractContextManager[Node]:
     """Start the node that *config* describes, and close it at the end of the block.
 
+    Most programs use ``open`` instead. Use this function to do work before the cluster has a leader.
+
     The block is entered once the node is listening and has recovered its data from disk. Bootstrapping or rejoining the
     cluster continues in the background; see ``Node.wait_ready``. None of the node's tasks outlive the block. If the
     node fails, all calls raise ``Closed``, and the end of the block raises the error.
@@ -205,12 +207,15 @@ def connect(
     tls: Tls | None = None,
     request_timeout: float = 5.0,
     timeout: float | None = None,
-) -> AbstractContextManager[Node]:
+) -> Node:
     """Connect to a cluster as a client, without joining it. The result has the same methods as a ``Node``.
 
     Calls go to one member, and fail over to another if it is down or cannot reach a quorum. A retried write is applied
     only once. The client has no local copy of the data: reads named ``..._local`` raise ``NotShared``, and each read in
     a transaction or view blocks the thread for a round trip. Views and backups end if the connection is lost.
+
+    Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the client and call its ``close``
+    method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``.
 
     Args:
         addresses: the peer addresses of one or more members. The client discovers the other members from them.
@@ -224,7 +229,7 @@ def connect(
         NotCertified: the token is wrong, or the members do not accept remote clients.
         TimeoutError: opening took longer than *timeout*.
     """
-    return NodeContext(Node, lambda: make_client_config(addresses, token, tls, request_timeout), timeout)
+    return connect_client(Node, make_client_config(addresses, token, tls, request_timeout), timeout)
 
 
 class Node(Closable):

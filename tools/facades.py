@@ -172,7 +172,7 @@ from huton.api.iteration import PageIterator, item_of, key_of, page_query, value
 from huton.api.transact import call_blocking
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton.bridge.threads import set_key
-from huton.bridge.lifetime import Closable, NodeContext
+from huton.bridge.lifetime import Closable, NodeContext, connect_client
 from huton.bridge.queue_threads import ThreadJobBlock, work_in_threads
 """,
 }
@@ -262,7 +262,7 @@ def connect(
     token: str | None = None,
     tls: Tls | None = None,
     request_timeout: float = 5.0,
-) -> AbstractAsyncContextManager[Node]:
+) -> AsyncNodeContext[Node]:
     {doc}
     return AsyncNodeContext(Node, lambda: make_client_config(addresses, token, tls, request_timeout))
 """,
@@ -274,9 +274,9 @@ def connect(
     tls: Tls | None = None,
     request_timeout: float = 5.0,
     timeout: float | None = None,
-) -> AbstractContextManager[Node]:
+) -> Node:
     {doc}
-    return NodeContext(Node, lambda: make_client_config(addresses, token, tls, request_timeout), timeout)
+    return connect_client(Node, make_client_config(addresses, token, tls, request_timeout), timeout)
 """,
 }
 

@@ -108,6 +108,8 @@ async def _wait_ready(node: Node, config: Config) -> None:
 async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[Node]:
     """Start the node that *config* describes, and close it at the end of the block.
 
+    Most programs use ``open`` instead. Use this function to do work before the cluster has a leader.
+
     The block is entered once the node is listening and has recovered its data from disk. Bootstrapping or rejoining the
     cluster continues in the background; see ``Node.wait_ready``. None of the node's tasks outlive the block. If the
     node fails, the block is cancelled and raises the error.
@@ -174,6 +176,7 @@ async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> Non
 # Remote clients: ``async with connect("h1:7420,h2:7420") as node``.
 
 
+@explains_misuse
 @asynccontextmanager
 async def connect(
     addresses: str | Address | Iterable[str | Address],
@@ -187,6 +190,9 @@ async def connect(
     Calls go to one member, and fail over to another if it is down or cannot reach a quorum. A retried write is applied
     only once. The client has no local copy of the data: reads named ``..._local`` raise ``NotShared``, and each read in
     a transaction or view blocks the thread for a round trip. Views and backups end if the connection is lost.
+
+    Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the client and call its ``close``
+    method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``.
 
     Args:
         addresses: the peer addresses of one or more members. The client discovers the other members from them.

@@ -1,4 +1,4 @@
-"""Helpful errors for a program that uses the result of ``open`` without entering or awaiting it."""
+"""Helpful errors for a program that uses the result of ``open`` or ``connect`` without entering or awaiting it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, ClassVar, NoReturn, ParamSpec
+from typing import TYPE_CHECKING, NoReturn, ParamSpec
 
 from huton.api.node import Node
 
@@ -22,7 +22,7 @@ class Unopened:
     subclass sets ``_usage`` to the advice that the error message gives.
     """
 
-    _usage: ClassVar[str]
+    _usage: str
 
     if not TYPE_CHECKING:  # Type checkers must still report these mistakes.
 
@@ -37,15 +37,15 @@ class Unopened:
 
 
 class _TrioContext(Unopened):
-    """Delegates ``async with`` to *inner*."""
+    """Delegates ``async with`` to *inner*, the result of the function *name*."""
 
-    _usage = (
-        "on trio, write `async with huton.open(path) as db`; on asyncio, use huton.aio.open; "
-        "without an event loop, use huton.sync.open"
-    )
-
-    def __init__(self, inner: AbstractAsyncContextManager[Node]) -> None:
+    def __init__(self, inner: AbstractAsyncContextManager[Node], name: str) -> None:
         self._inner = inner
+        self._name = name
+        self._usage = (
+            f"on trio, write `async with huton.{name}(...) as db`; on asyncio, use huton.aio.{name}; "
+            f"without an event loop, use huton.sync.{name}"
+        )
 
     async def __aenter__(self) -> Node:
         return await self._inner.__aenter__()
@@ -56,16 +56,16 @@ class _TrioContext(Unopened):
         return await self._inner.__aexit__(kind, error, traceback)
 
     def __await__(self) -> NoReturn:
-        raise TypeError(f"huton.open cannot be awaited: {self._usage}")
+        raise TypeError(f"huton.{self._name} cannot be awaited: {self._usage}")
 
 
 def explains_misuse(
     function: Callable[P, AbstractAsyncContextManager[Node]],
 ) -> Callable[P, AbstractAsyncContextManager[Node]]:
-    """Decorate ``huton.open``, so that using its result without ``async with`` raises an error that names the fix."""
+    """Decorate an entry point, so that using its result without ``async with`` raises an error that names the fix."""
 
     @wraps(function)
     def wrapper(*args: P.args, **kwargs: P.kwargs) -> AbstractAsyncContextManager[Node]:
-        return _TrioContext(function(*args, **kwargs))
+        return _TrioContext(function(*args, **kwargs), function.__name__)
 
     return wrapper

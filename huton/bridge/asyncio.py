@@ -86,8 +86,8 @@ def _check_asyncio() -> None:
         asyncio.get_running_loop()
     except RuntimeError:
         raise WrongThread(
-            "huton.aio needs a running asyncio event loop: use huton.open_node under trio, or "
-            "huton.sync.open_node without an event loop"
+            "huton.aio needs a running asyncio event loop: use huton.open under trio, or "
+            "huton.sync.open without an event loop"
         ) from None
 
 

@@ -14,6 +14,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Final, Generic, Self, TypeVar
 
@@ -29,9 +30,10 @@ from huton.errors import ConfigError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
 
-__all__ = ["BaseContext", "Closable", "NodeContext", "release_runner"]
+__all__ = ["BaseContext", "Closable", "NodeContext", "connect_client", "release_runner"]
 
 N = TypeVar("N")
+C = TypeVar("C", bound="Closable")
 
 COLLECT_TIMEOUT_S: Final = 1.0
 """How long garbage collection waits for an unreferenced node to close. Closing then continues in the background."""
@@ -54,7 +56,7 @@ class BaseContext(Unopened, Generic[N]):
 
     def _check_unused(self) -> None:
         if self._attachment is not None:
-            raise InvalidRequest("this context manager is already entered: call open_node or connect for each block")
+            raise InvalidRequest("this context manager is already entered: create a new one for each block")
 
     def _attach(self, node: Node, config: Config | ClientConfig, runner: NodeRunner) -> N:
         self._attachment = NodeAttachment(node, config, runner)
@@ -117,12 +119,23 @@ class Closable:
         _close_and_release(self._loop.attachment.detach())
 
     def __enter__(self) -> Self:
+        attachment = self._loop.attachment
+        if isinstance(attachment, NodeAttachment) and attachment.is_detached and attachment.reconnect is not None:
+            vars(self).update(vars(attachment.reconnect()))
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.close()
+
+
+def connect_client(facade: Callable[[Node, NodeLoop], C], config: ClientConfig, timeout: float | None) -> C:
+    """Return a connected client. A program may enter it in several ``with`` blocks in turn: each one reconnects."""
+    client = NodeContext(facade, lambda: config, timeout).__enter__()
+    assert isinstance(client._loop.attachment, NodeAttachment)
+    client._loop.attachment.reconnect = partial(connect_client, facade, config, timeout)
+    return client
 
 
 def _close_and_release(runner: NodeRunner | None) -> None:

@@ -134,10 +134,10 @@ def _usage_hint() -> str:
     asyncio = sys.modules.get("asyncio")
     if asyncio is not None and asyncio._get_running_loop() is not None:
         return (
-            "under asyncio, including notebooks, use huton.aio.open or huton.aio.open_node, whose nodes have the same "
+            "under asyncio, including notebooks, use huton.aio.open or huton.aio.connect, whose nodes have the same "
             "methods, or run your program with trio.run"
         )
     return (
         "in a thread started by trio.to_thread, use trio.from_thread.run(method, ...); in a program "
-        "without trio, use huton.sync.open or huton.sync.open_node, whose nodes work from every thread"
+        "without trio, use huton.sync.open or huton.sync.connect, whose nodes work from every thread"
     )

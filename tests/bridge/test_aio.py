@@ -119,7 +119,7 @@ def test_error_outside_asyncio_names_the_right_function(tmp_path: Path) -> None:
     """huton.open_node does the same under asyncio."""
 
     async def main() -> None:
-        with pytest.raises(huton.WrongThread, match=r"huton\.open_node under trio"):
+        with pytest.raises(huton.WrongThread, match=r"huton\.open under trio"):
             async with open_node(single_node_config(tmp_path)):
                 pass
 

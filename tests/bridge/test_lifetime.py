@@ -56,6 +56,31 @@ def test_a_watch_keeps_a_connection_open(tmp_path: Path) -> None:
             assert watch.next().reset
 
 
+def test_a_client_works_with_and_without_a_block(tmp_path: Path) -> None:
+    async def on_asyncio(address: str) -> None:
+        client = await huton.aio.connect(address, request_timeout=120)
+        assert await client.bucket("b").increment("n") == 4
+        await client.close()
+        with pytest.raises(huton.Closed):
+            await client.bucket("b").get("n")
+
+    with huton.sync.open(tmp_path, shared=False, bind="127.0.0.1:0") as node:
+        client = huton.sync.connect(node.address, request_timeout=120)
+        assert client.bucket("b").increment("n") == 1
+        client.close()
+        for expected in (2, 3):
+            with pytest.raises(huton.Closed):
+                client.bucket("b").get("n")
+            with client as entered:
+                assert entered.bucket("b").increment("n") == expected
+        asyncio.run(on_asyncio(str(node.address)))
+
+
+def test_a_trio_client_without_a_block_names_the_fix() -> None:
+    with pytest.raises(AttributeError, match=r"async with huton\.connect.*huton\.sync\.connect"):
+        huton.connect([]).bucket("b")
+
+
 def test_an_asyncio_node_outlives_the_event_loop_that_opened_it(tmp_path: Path) -> None:
     async def create() -> huton.aio.Bucket:
         node = await AsyncExitStack().enter_async_context(huton.aio.open_node(make_config(tmp_path, shared=False)))

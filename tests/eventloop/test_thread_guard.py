@@ -36,7 +36,7 @@ async def test_call_from_another_thread_raises_with_advice(tmp_path: Path, call:
         async with open_node(single_node_config(tmp_path)) as node:
             await node.wait_ready()
             for _ in range(2):
-                with pytest.raises(WrongThread, match=r"trio\.from_thread\.run\(.*huton\.sync\.open_node"):
+                with pytest.raises(WrongThread, match=r"trio\.from_thread\.run\(.*huton\.sync\.open or"):
                     await trio.to_thread.run_sync(call, node)
             await node.bucket("b").set(b"k", b"v")
             assert await node.bucket("b").get(b"k") == b"v"
@@ -58,9 +58,9 @@ async def test_call_from_asyncio_suggests_huton_aio(tmp_path: Path) -> None:
 
     async def use(bucket: Bucket) -> None:
         for _ in range(2):
-            with pytest.raises(WrongThread, match=r"under asyncio.* huton\.aio\.open_node"):
+            with pytest.raises(WrongThread, match=r"under asyncio.* huton\.aio\.open or"):
                 await bucket.set(b"k", b"v")
-        with pytest.raises(WrongThread, match=r"huton\.open_node requires trio.* huton\.aio\.open_node"):
+        with pytest.raises(WrongThread, match=r"huton\.open_node requires trio.* huton\.aio\.open or"):
             async with open_node(single_node_config(tmp_path / "2")):
                 pass
 
