@@ -2,8 +2,8 @@
 
     nox -s generate        writes both files, and those of ``tools/coded.py`` and ``tools/handles.py``
 
-Signatures and docstrings are copied, and the generated bodies delegate to the trio objects. ``REPLACEMENTS`` adapts
-trio-specific phrases in docstrings. A phrase that no longer occurs is an error.
+Signatures and docstrings are copied. A generated body delegates to the trio object, unless ``tools/templates`` has code
+for it. ``REPLACEMENTS`` adapts trio-specific phrases in docstrings. An unused phrase or template method is an error.
 """
 
 from __future__ import annotations
@@ -14,13 +14,24 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
+from copy import deepcopy
 from pathlib import Path
 from typing import Final
 
 from tools import handles
-from tools.bodies import BODIES, BODIES_BY_FLAVOUR, SYNC_OPERATORS
 from tools.coded import CODED_CLASSES, coded_class, coded_module
-from tools.syntax import add_timeout, has_decorator, parse, with_short_traceback
+from tools.syntax import (
+    Function,
+    add_timeout,
+    body_source,
+    has_decorator,
+    parameter_types,
+    parse,
+    template,
+    template_classes,
+    template_imports,
+    with_short_traceback,
+)
 from tools.words import REPLACEMENTS
 
 ROOT: Final = Path(__file__).parents[1]
@@ -113,44 +124,30 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, 
 }
 
 IMPORTS: Final = """
-from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
-from huton.api.open import make_client_config
-from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType
-from huton.bridge.forks import NodeLoop, pin_to_process
-from huton.bridge.trio_thread import Loop, enter_block
+from huton.api.interrupt_cleanup import closes_on_interrupt, guard_exit
+from huton.errors import InvalidRequest
+from huton.bridge.forks import NodeLoop
+from huton.bridge.trio_thread import Loop
 from huton.kv.commands import OnlyIf
 from huton.kv.buckets import BucketUsage
 from huton.kv.machine import KeyValue
-from huton.api import arguments
 from huton.api import bucket as inner_bucket
 from huton.api import bucket_view as inner_bucket_view
 from huton.api import locks as inner_locks
 from huton.api import mirror as inner_mirror
 from huton.api import node as inner_node
-from huton.api import subscriptions as inner_subscriptions
-from huton.api.publishing import Patterns, encode_message
-from huton.api.subscriptions import Message
+from huton.api.publishing import Patterns
 from huton.api import transaction_bucket as inner_transaction_bucket
-from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
-from huton.api import watch as inner_watch
-from huton.api.changes import Batch, K
 from huton.api.collections.access import BlockingAccess
-from huton.api.collections.handle import NO_CODEC
-from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
-from huton.eventloop.thread_guard import Closed
-from huton.api.fencing import FencingToken, JobToken
-from huton.api.locks import as_leadership_term
-from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, key_bytes, keys_bytes
+from huton.api.codecs import Entry
+from huton.api.fencing import JobToken
+from huton.api.arguments import ExpireWhen, Items, Ttl, item_bytes, key_bytes, keys_bytes
 from huton.api.metrics import Metrics
 from huton.api.rate_limits import RateLimitResult
-from huton.base.declined import DECLINED
-from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
+from huton.api.mirror import MIRROR_BYTES_MAX
 from huton.api.queues import job as inner_job
 from huton.api.queues import periodic as inner_periodic
-from huton.api.queues import queue as inner_queue
-from huton.api.queues import transaction_queue as inner_transaction_queue
 from huton.api.queues.arguments import Backoff
 from huton.api.queues.slots import TimeZone
 from huton.api.queues.status import JobStatus
@@ -158,22 +155,17 @@ from huton.api.queues.worker import StopEvent
 from huton.kv.queues.reads import QueueCounts
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 """
+"""The imports that the copied signatures need, in addition to those of the templates. ruff removes the unused ones."""
 
 RUNTIME_IMPORTS: Final = {
     "aio": """
-from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
-from huton.api.transact import call_async
-from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
-from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
-from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
+from huton.api.iteration import AsyncMap
+from huton.bridge.asyncio_lifetime import AsyncClosable
 """,
     "sync": """
-from huton.api.iteration import PageIterator, item_of, key_of, page_query, value_of
-from huton.api.transact import call_blocking
-from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
-from huton.bridge.threads import set_key
-from huton.bridge.lifetime import Closable, NodeContext, connect_client
-from huton.bridge.queue_threads import ThreadJobBlock, work_in_threads
+from huton.bridge.threads import ThreadBlock, current_thread, exit_lock_block, iterate, leadership_terms
+from huton.bridge.lifetime import Closable
+from huton.bridge.queue_threads import ThreadJobBlock
 """,
 }
 
@@ -228,58 +220,6 @@ D = TypeVar("D")
 BASES: Final = {"aio": {"Node": "AsyncClosable"}, "sync": {"Node": "Closable"}}
 """The base classes that add methods which the trio classes do not have."""
 
-OPEN_TEMPLATES: Final = {
-    "aio": """
-def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNodeContext[Node]:
-    {doc}
-    return AsyncNodeContext(Node, lambda: make_directory_config(path, settings))
-""",
-    "sync": """
-def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settings: Unpack[Settings]) -> Node:
-    {doc}
-    return NodeContext(Node, lambda: make_directory_config(path, settings), timeout).__enter__()
-""",
-}
-
-OPEN_NODE_TEMPLATES: Final = {
-    "aio": """
-def open_node(config: Config) -> AbstractAsyncContextManager[Node]:
-    {doc}
-    return AsyncNodeContext(Node, lambda: config)
-""",
-    "sync": """
-def open_node(config: Config, *, timeout: float | None = None) -> AbstractContextManager[Node]:
-    {doc}
-    return NodeContext(Node, lambda: config, timeout)
-""",
-}
-
-CONNECT_TEMPLATES: Final = {
-    "aio": """
-def connect(
-    addresses: str | Address | Iterable[str | Address],
-    *,
-    token: str | None = None,
-    tls: Tls | None = None,
-    request_timeout: float = 5.0,
-) -> AsyncNodeContext[Node]:
-    {doc}
-    return AsyncNodeContext(Node, lambda: make_client_config(addresses, token, tls, request_timeout))
-""",
-    "sync": """
-def connect(
-    addresses: str | Address | Iterable[str | Address],
-    *,
-    token: str | None = None,
-    tls: Tls | None = None,
-    request_timeout: float = 5.0,
-    timeout: float | None = None,
-) -> Node:
-    {doc}
-    return connect_client(Node, make_client_config(addresses, token, tls, request_timeout), timeout)
-""",
-}
-
 BLOCKING_IN_SYNC: Final = ("Bucket.keys", "Bucket.values", "Bucket.items", "Bucket.mirror")
 """The methods that are not async, but get a *timeout* in ``huton.sync``, because they or their iterators block."""
 
@@ -297,6 +237,36 @@ SYNC_DUNDERS: Final = {
 }
 """The special methods that have another name in ``huton.sync``. They take no *timeout*."""
 
+SYNC_NAMES: Final = {
+    "AsyncPageIterator": "PageIterator",
+    "StopAsyncIteration": "StopIteration",
+    "TaskBlock": "ThreadBlock",
+    "TaskJobBlock": "ThreadJobBlock",
+    "current_task": "current_thread",
+}
+"""The names in the asyncio template that have a counterpart for threads."""
+
+ASYNCIO_MODULES: Final = ("huton.bridge.asyncio", "huton.bridge.asyncio_lifetime", "huton.bridge.queue_tasks")
+"""The imports of the asyncio template that ``huton.sync`` omits."""
+
+
+class ToBlocking(ast.NodeTransformer):
+    """Rewrites code from the asyncio template for threads. *timeout* is the expression to pass to each ``call``."""
+
+    def __init__(self, timeout: str) -> None:
+        self.timeout = timeout
+
+    def visit_Await(self, node: ast.Await) -> ast.AST:
+        return self.visit(node.value)
+
+    def visit_Name(self, node: ast.Name) -> ast.AST:
+        return ast.Name(SYNC_NAMES.get(node.id, node.id))
+
+    def visit_Call(self, node: ast.Call) -> ast.AST:
+        if ast.unparse(node.func) == "call":
+            node.args.insert(1, ast.Name(self.timeout))
+        return self.generic_visit(node)
+
 
 class Facade:
     """The generator for one module: *flavour* is "aio" or "sync"."""
@@ -304,20 +274,24 @@ class Facade:
     def __init__(self, flavour: str) -> None:
         self.flavour = flavour
         self.used_phrases: set[str] = set()
+        self.aio_templates = template_classes("aio")
+        self.sync_templates = template_classes("sync") if flavour == "sync" else {}
 
     def source(self) -> str:
         """Return the whole file, not yet formatted."""
         is_sync = self.flavour == "sync"
         imports = f"{IMPORTS}{RUNTIME_IMPORTS[self.flavour]}{handles.facade_imports(is_sync=is_sync)}".splitlines()
+        imports += template_imports(self.flavour)
+        if is_sync:
+            imports += [line for line in template_imports("aio") if line.split()[1] not in ASYNCIO_MODULES]
         parts = [HEADERS[self.flavour].strip(), "\n".join(sorted(filter(None, imports))), MODULE_GLOBALS.strip()]
         modules = {name: ast.parse((ROOT / f"huton/api/{name}.py").read_text()) for name in CLASSES.values()}
         body = ast.parse((ROOT / "huton/api/open.py").read_text()).body
-        openers = {"open": OPEN_TEMPLATES, "open_node": OPEN_NODE_TEMPLATES, "connect": CONNECT_TEMPLATES}
-        for name, templates in openers.items():
-            (opener,) = [node for node in body if getattr(node, "name", "") == name]
-            assert isinstance(opener, ast.AsyncFunctionDef)
-            doc = self.adapt_docstring(ast.get_docstring(opener, clean=False) or "")
-            parts.append(templates[self.flavour].strip().format(doc=f'"""{doc}"""'))
+        openers = {node.name: node for node in body if isinstance(node, Function)}
+        for function in template(self.flavour):
+            if isinstance(function, Function):
+                function.body.insert(0, self.docstring(openers[function.name]))
+                parts.append(ast.unparse(function))
         classes: dict[str, ast.ClassDef] = {}
         for name, module in CLASSES.items():
             (class_def,) = [node for node in modules[module].body if getattr(node, "name", "") == name]
@@ -356,7 +330,8 @@ class Facade:
 
     def delegating_class_body(self, class_def: ast.ClassDef, module: str) -> Iterator[ast.stmt]:
         """Yield the body of a class whose methods delegate to the trio class."""
-        bodies = BODIES | BODIES_BY_FLAVOUR[self.flavour]
+        shared = {method.name: method for method in self.aio_templates.get(class_def.name, [])}
+        sync_only = {method.name: method for method in self.sync_templates.get(class_def.name, [])}
         yield self.docstring(class_def)
         loop_type = "NodeLoop" if class_def.name == "Node" else "Loop"
         parameters = TYPE_PARAMETERS.get(class_def.name, "")
@@ -371,7 +346,7 @@ class Facade:
                 continue
             if method.name in TRIO_ONLY_METHODS or f"{class_def.name}.{method.name}" in TRIO_ONLY_METHODS:
                 continue
-            if method.name.startswith("_") and f"{class_def.name}.{method.name}" not in bodies:
+            if method.name.startswith("_") and method.name not in shared:
                 continue
             if has_decorator(method, "overload"):
                 if self.flavour == "sync" and method.name == "transact":
@@ -381,21 +356,37 @@ class Facade:
                 continue
             if plain is not None:
                 method.args, method.returns, plain = plain.args, plain.returns, None
-            full_name, arguments = f"{class_def.name}.{method.name}", forwarded_arguments(method)
-            body = bodies.get(full_name) or self.delegating_method_body(class_def.name, method)
-            body = body.replace("ARGUMENTS", ", ".join(arguments))
-            if arguments and method.name not in FULL_TRACEBACK_METHODS:
-                body = with_short_traceback(body)
-            if self.flavour == "sync" and full_name in BLOCKING_IN_SYNC:
-                add_timeout(method)
-            head = [self.docstring(method)] if ast.get_docstring(method) else []
-            yield self.adapt_method(method, [*head, *parse(body)])
-        if self.flavour == "sync" and class_def.name == "Bucket":
-            for signature, body in SYNC_OPERATORS.items():
-                source = with_short_traceback(body) if "key" in signature else body
-                yield from parse(f"def {signature}:\n{textwrap.indent(source, '    ')}")
+            own = sync_only.pop(SYNC_DUNDERS.get(method.name, method.name), None)
+            yield self.generate_method(class_def.name, method, shared.pop(method.name, None), own)
+        unused = [*shared, *[name for name in sync_only if not name.startswith("__")]]
+        assert not unused, f"tools/templates has methods that {class_def.name} lacks: {unused}"
+        for operator in sync_only.values():
+            if forwarded_arguments(operator):
+                operator.body = parse(with_short_traceback(body_source(operator)))
+            yield operator
 
-    def delegating_method_body(self, owner: str, method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
+    def generate_method(self, owner: str, method: Function, shared: Function | None, own: Function | None) -> Function:
+        """Return the counterpart of the trio *method*. *shared* and *own* are its asyncio and sync templates."""
+        arguments, had_timeout = forwarded_arguments(method), "timeout" in parameter_types(method)
+        body = self.delegating_method_body(owner, method)
+        if self.flavour == "sync" and f"{owner}.{method.name}" in BLOCKING_IN_SYNC:
+            add_timeout(method)
+        method = self.adapt_method(method, [self.docstring(method)] if ast.get_docstring(method) else [])
+        if source := own or shared:
+            types = parameter_types(method)
+            wrong = parameter_types(source).items() - types.items() - {("forwarded", "Any")}
+            assert not wrong, f"tools/templates has parameters that {owner}.{method.name} lacks: {wrong}"
+            if self.flavour == "sync" and own is None:
+                # If the trio method has a timeout, it applies that timeout itself.
+                timeout = "timeout" if "timeout" in types and not had_timeout else "None"
+                source = ToBlocking(timeout).visit(deepcopy(source))
+            body = body_source(source).replace("**forwarded", ", ".join(arguments))
+        if arguments and method.name not in FULL_TRACEBACK_METHODS:
+            body = with_short_traceback(body)
+        method.body += parse(body)
+        return method
+
+    def delegating_method_body(self, owner: str, method: Function) -> str:
         """Return the source of a body that delegates *method* to the trio object."""
         arguments = forwarded_arguments(method)
         inner = f"self._inner.{method.name}"
@@ -408,7 +399,7 @@ class Facade:
             return f"return {inner}({', '.join(arguments)})"
         return f"return self._loop.run_sync({', '.join([inner, *arguments])})"
 
-    def adapt_method(self, method: ast.FunctionDef | ast.AsyncFunctionDef, body: list[ast.stmt]) -> ast.stmt:
+    def adapt_method(self, method: Function, body: list[ast.stmt]) -> Function:
         """Return *method* with the new *body*, and with its signature adapted to this module."""
         method.body = body
         if self.flavour == "sync" and method.returns:
@@ -422,7 +413,7 @@ class Facade:
             add_timeout(method)
         return ast.FunctionDef(method.name, method.args, body, method.decorator_list, method.returns, lineno=0)
 
-    def docstring(self, documented: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> ast.stmt:
+    def docstring(self, documented: ast.ClassDef | Function) -> ast.stmt:
         return ast.Expr(ast.Constant(self.adapt_docstring(ast.get_docstring(documented, clean=False) or "")))
 
 
@@ -432,7 +423,7 @@ def sync_return_type(annotation: str) -> str:
     return annotation.replace("AsyncIterator[", "Iterator[")
 
 
-def forwarded_arguments(method: ast.FunctionDef | ast.AsyncFunctionDef) -> list[str]:
+def forwarded_arguments(method: Function) -> list[str]:
     """Return the expressions that pass on all parameters of *method*."""
     parameters = method.args
     arguments = [CONVERTED_ARGUMENTS.get(argument.arg, argument.arg) for argument in parameters.args[1:]]

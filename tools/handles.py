@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from tools.syntax import Function, add_timeout, has_decorator, parse
+from tools.syntax import Function, add_timeout, has_decorator, parse, template_classes, template_imports
 
 PACKAGE: Final = Path(__file__).parents[1] / "huton/api/collections"
 OUTPUT_PATH: Final = PACKAGE / "views_and_transactions.py"
@@ -35,81 +35,6 @@ from collections.abc import Iterator
 from huton.api.collections.access import TransactionAccess, ViewAccess
 '''
 
-_LENGTH: Final = "def __len__(self) -> int:\n    return self.count()\n"
-
-READ_OPERATORS: Final = {
-    "Dict": f"""{_LENGTH}
-def __contains__(self, field: Key) -> bool:
-    return self.contains(field)
-def __getitem__(self, field: Key) -> V:
-    value: V = self.get(field, MISSING)
-    if value is MISSING:
-        raise KeyError(field)
-    return value
-def __reversed__(self) -> Iterator[K]:
-    # Without this method, ``reversed`` would treat the dict as a sequence.
-    raise TypeError("a stored dict is not reversible: use reversed(list(...))")
-""",
-    "Set": f"""{_LENGTH}
-def __contains__(self, member: V) -> bool:
-    return self.contains(member)
-""",
-    "Deque": f"""{_LENGTH}
-def __contains__(self, value: V) -> bool:
-    return self.contains(value)
-@overload
-def __getitem__(self, index: int) -> V: ...
-@overload
-def __getitem__(self, index: builtins.slice) -> list[V]: ...
-def __getitem__(self, index: int | builtins.slice) -> V | list[V]:
-    if not isinstance(index, slice):
-        return self.get(index)
-    if index.step is not None:
-        raise InvalidRequest("a slice of a deque cannot have a step")
-    return self.slice(index.start, index.stop)
-""",
-    "Ranking": f"""{_LENGTH}
-def __contains__(self, member: V) -> bool:
-    return self.contains(member)
-def __getitem__(self, member: V) -> float:
-    score = self.score(member)
-    if score is None:
-        raise KeyError(member)
-    return score
-def __reversed__(self) -> Iterator[V]:
-    return self.members(reverse=True)
-""",
-}
-"""The operators that only the derived classes have, because an operator cannot be awaited."""
-
-WRITE_OPERATORS: Final = {
-    "Dict": """
-def __setitem__(self, field: Key, value: V) -> None:
-    self.set(field, value)
-def __delitem__(self, field: Key) -> None:
-    if not self._access.write((b"HDEL", self._coder.encode_key(field))OPTIONS)[0]:
-        raise KeyError(field)
-""",
-    "Set": "",
-    "Deque": """
-def __setitem__(self, index: int, value: V) -> None:
-    self.set(index, value)
-""",
-    "Ranking": """
-def __setitem__(self, member: V, score: float) -> None:
-    self.set(member, score)
-def __delitem__(self, member: V) -> None:
-    self.remove(member)
-""",
-}
-"""The same for writes. ``OPTIONS`` stands for the keyword arguments that only threads pass."""
-
-OPERATOR_IMPORTS: Final = """
-import builtins
-from huton.api.collections.arguments import check_timeout_is_no_field
-from huton.errors import InvalidRequest
-"""
-
 
 def _imports() -> str:
     """Return the import statements that the derived classes need. ruff removes the unused ones."""
@@ -120,7 +45,8 @@ def _imports() -> str:
         if isinstance(node, ast.ImportFrom) and node.module != "__future__"
         for alias in node.names
     ]
-    return "\n".join([*dict.fromkeys(statements), OPERATOR_IMPORTS.strip()])
+    statements.append("from huton.api.collections.arguments import check_timeout_is_no_field")
+    return "\n".join(dict.fromkeys(statements + template_imports("handles")))
 
 
 def facade_imports(*, is_sync: bool) -> str:
@@ -139,8 +65,7 @@ def blocking_classes() -> Iterator[str]:
                 _pass_on_timeout(method)
             if (kind, method.name) == ("Dict", "update"):
                 method.body[1:1] = parse("check_timeout_is_no_field(timeout, items, fields)")
-        operators = READ_OPERATORS[kind] + WRITE_OPERATORS[kind].replace("OPTIONS", ", holding=None, timeout=None")
-        class_def.body += parse(operators)
+        class_def.body += _operators(f"{kind}Reads") + _operators(f"{kind}Writes")
         yield _without_await(class_def)
 
 
@@ -157,7 +82,7 @@ def _view_class(kind: str) -> str:
     for method in methods:
         _refer_to_original(kind, method)
     doc = f"The reads of a ``Stored{kind}`` in a view, without await. Returned by ``BucketView.as_{kind.lower()}``."
-    class_def.name, class_def.body = f"{kind}View", [*parse(repr(doc)), *methods, *parse(READ_OPERATORS[kind])]
+    class_def.name, class_def.body = f"{kind}View", [*parse(repr(doc)), *methods, *_operators(f"{kind}Reads")]
     return _without_await(class_def)
 
 
@@ -176,7 +101,9 @@ def _transaction_class(kind: str) -> str:
         f"A ``Stored{kind}`` in a transaction. It also has the reads of ``{kind}View``.\n\n"
         f"    Returned by ``TransactionBucket.as_{kind.lower()}``.\n    "
     )
-    operators = parse(WRITE_OPERATORS[kind].replace("OPTIONS", ""))
+    operators = _operators(f"{kind}Writes")
+    for operator in operators:
+        _remove_options(operator)
     class_def.name, class_def.body = f"Transaction{kind}", [*parse(repr(doc)), initialize, *methods, *operators]
     class_def.bases = [ast.Name(f"{kind}View[{'V, K' if kind == 'Dict' else 'V'}]")]
     return _without_await(class_def)
@@ -191,6 +118,10 @@ def _async_class(kind: str, access: str) -> ast.ClassDef:
 
 def _methods(class_def: ast.ClassDef) -> list[Function]:
     return [node for node in class_def.body if isinstance(node, Function)]
+
+
+def _operators(name: str) -> list[Function]:
+    return template_classes("handles")[name]
 
 
 def _calls(method: Function) -> list[ast.Call]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+from pathlib import Path
 from types import ModuleType
 from typing import Any
 
@@ -14,7 +15,7 @@ import huton
 import huton.aio
 import huton.errors
 import huton.sync
-from tools import facades, handles
+from tools import coded, facades, handles, syntax
 from tools.coded import CODED_CLASSES, coded_class
 from tools.facades import BLOCKING_IN_SYNC, CODED_PATH, TRIO_ONLY_METHODS, Facade, output_path, sync_return_type
 
@@ -47,6 +48,24 @@ def test_the_generator_refuses_bytes_that_it_cannot_convert(signature: str) -> N
 
     with pytest.raises(AssertionError, match="add a rule"):
         coded_class("Bucket", {"Bucket": bucket})
+
+
+@pytest.mark.parametrize("signature", ["misspelled(self)", "view(self, extra: int)", "backup(self, *, local: int)"])
+def test_the_generator_refuses_a_template_that_differs_from_the_trio_class(signature: str) -> None:
+    facade = Facade("aio")
+    facade.aio_templates["Node"] += syntax.parse(f"def {signature}: ...")
+
+    with pytest.raises(AssertionError, match="tools/templates has"):
+        facade.source()
+
+
+@pytest.mark.parametrize("generator", [facades, coded, handles, syntax], ids=lambda module: module.__name__)
+def test_a_generator_has_no_control_flow_in_strings(generator: ModuleType) -> None:
+    """Such code belongs in ``tools/templates``, where ruff checks it."""
+    tree = ast.parse(Path(inspect.getfile(generator)).read_text())
+    strings = "\n".join(str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant))
+
+    assert re.findall(r"(?m)^ *(?:try|(?:async )?for .*|while .*|if (?!TYPE_CHECKING).*):$", strings) == []
 
 
 @FACADES

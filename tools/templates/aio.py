@@ -1,0 +1,493 @@
+# ruff: noqa: ASYNC109, D101, TRY300  # the trio classes have the docstrings, and give the reasons
+"""The code of ``huton.aio`` that does more than delegate to trio. ``tools/facades.py`` copies it; nothing imports it.
+
+A method takes its docstring and its full signature from the trio class, so it lists only the parameters that it uses.
+``**forwarded`` stands for all parameters of the trio method. ``self._inner`` is the trio object, and ``self._loop`` is
+the node's event loop. mypy checks the copies.
+
+``huton.sync`` gets the same methods without ``await``, unless ``sync.py`` has its own version.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from types import TracebackType
+from typing import Any, Generic, Literal, Self, Unpack
+
+from huton.aio import (
+    CodedBucket,
+    CodedBucketView,
+    CodedTransactionBucket,
+    D,
+    Memoizer,
+    StoredDeque,
+    StoredDict,
+    StoredRanking,
+    StoredSet,
+    Ts,
+    V,
+)
+from huton.api import arguments
+from huton.api import subscriptions as inner_subscriptions
+from huton.api import transactions as inner_transactions
+from huton.api import watch as inner_watch
+from huton.api.arguments import Key, Seconds
+from huton.api.changes import Batch, K
+from huton.api.codecs import Codec, CodecName, Coder, make_coder
+from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.views_and_transactions import (
+    DequeView,
+    DictView,
+    RankingView,
+    SetView,
+    TransactionDeque,
+    TransactionDict,
+    TransactionRanking,
+    TransactionSet,
+)
+from huton.api.fencing import FencingToken
+from huton.api.interrupt_cleanup import current_guard
+from huton.api.iteration import AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
+from huton.api.locks import as_leadership_term
+from huton.api.mirror import KeyT
+from huton.api.open import make_client_config
+from huton.api.publishing import encode_message
+from huton.api.queues import queue as inner_queue
+from huton.api.queues import transaction_queue as inner_transaction_queue
+from huton.api.subscriptions import Message
+from huton.api.transact import call_async
+from huton.base.declined import DECLINED
+from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
+from huton.bridge.asyncio_lifetime import AsyncNodeContext
+from huton.bridge.forks import pin_to_process
+from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
+from huton.bridge.trio_thread import enter_block
+from huton.config import Address, Config, Settings, Tls, make_directory_config
+from huton.errors import Conflict, WrongProcess, WrongType
+from huton.eventloop.thread_guard import Closed
+
+
+def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNodeContext[Node]:
+    return AsyncNodeContext(Node, lambda: make_directory_config(path, settings))
+
+
+def open_node(config: Config) -> AbstractAsyncContextManager[Node]:
+    return AsyncNodeContext(Node, lambda: config)
+
+
+def connect(
+    addresses: str | Address | Iterable[str | Address],
+    *,
+    token: str | None = None,
+    tls: Tls | None = None,
+    request_timeout: float = 5.0,
+) -> AsyncNodeContext[Node]:
+    return AsyncNodeContext(Node, lambda: make_client_config(addresses, token, tls, request_timeout))
+
+
+class SameRepr:
+    """An object that prints like its trio object."""
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+
+class Resource:
+    """An object that can be closed even after its node has closed, or in a forked child."""
+
+    def close(self) -> None:
+        with suppress(Closed, WrongProcess):
+            self._loop.run_sync(self._inner.close)
+
+
+class Block(Resource):
+    """A resource that is open during a ``with`` block."""
+
+    async def __aenter__(self) -> Self:
+        await call(self._loop, enter_block, self._inner)
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
+
+
+class Stream(Block):
+    """An iterator that stops when its block has ended."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        try:
+            return await self.next()
+        except Closed:
+            if not self._inner.is_finished:
+                raise
+            raise StopAsyncIteration from None
+
+
+class Node(SameRepr):
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None,
+        type: type[Any] | None,
+        key_type: type[Any] | None,
+    ) -> Bucket | CodedBucket[Any, Any]:
+        bucket = Bucket(self._inner.bucket(name), self._loop)
+        if codec is None and type is None and key_type is None:
+            return bucket
+        return CodedBucket(bucket, make_coder(codec, type, key_type))
+
+    def view(self) -> View:
+        loop = pin_to_process(self._loop)
+        return View(loop.run_sync(self._inner.view), loop)
+
+    def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
+        return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
+
+    def lock(self, name: str | bytes, *, ttl: Seconds, label: str, timeout: float | None) -> Lock:
+        return Lock(self._inner.lock(name, ttl=ttl, label=label, timeout=timeout), self._loop)
+
+    def lead(self, name: str | bytes, *, ttl: Seconds, label: str) -> AsyncGenerator[Lock, None]:
+        return leadership_terms(
+            lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop)
+        )
+
+    def semaphore(self, **forwarded: Any) -> Lock:
+        return Lock(self._inner.semaphore(**forwarded), self._loop)
+
+    async def publish(
+        self, channel: str | bytes, value: object, *, codec: CodecName | Codec[Any] | None, type: type[Any] | None
+    ) -> int:
+        return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
+
+    def subscribe(self, **forwarded: Any) -> Subscription[Any]:
+        loop = pin_to_process(self._loop)
+        subscribe: Callable[..., inner_subscriptions.Subscription[Any]] = self._inner.subscribe
+        return Subscription(subscribe(**forwarded), loop)
+
+    def queue(self, **forwarded: Any) -> Queue[Any]:
+        queue: Callable[..., inner_queue.Queue[Any]] = self._inner.queue
+        return Queue(queue(**forwarded), self._loop)
+
+    def transaction(self, *, holding: FencingToken | None, finishing: Job[Any] | None) -> Transaction:
+        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+        return Transaction(inner, pin_to_process(self._loop))
+
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Ts], Any],
+        *args: *Ts,
+        holding: FencingToken | None,
+        finishing: Job[Any] | None,
+    ) -> Any:
+        retry_policy = self._inner.tries()
+        try:
+            while True:
+                loop = pin_to_process(self._loop)
+                try:
+                    async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
+                        return await call_async(function, transaction, *args)
+                except Conflict as conflict:
+                    await call(self._loop, retry_policy.wait_before_retry, conflict)
+        finally:
+            retry_policy.finish(self._loop.call_soon)
+
+
+class Bucket(SameRepr):
+    async def get(self, key: Key, default: D | None, *, min_revision: int | None) -> bytes | D | None:
+        value = self._inner._try_get(key, min_revision)
+        if value is DECLINED:
+            return await call(self._loop, self._inner.get, key, default, min_revision=min_revision)
+        await checkpoint()
+        return default if value is None else value
+
+    def keys(self, **forwarded: Any) -> AsyncIterator[bytes]:
+        query = page_query(self.name, **forwarded, keys_only=True)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, key_of)
+
+    def values(self, **forwarded: Any) -> AsyncIterator[bytes]:
+        query = page_query(self.name, **forwarded, keys_only=False)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, value_of)
+
+    def items(self, **forwarded: Any) -> AsyncIterator[tuple[bytes, bytes]]:
+        query = page_query(self.name, **forwarded, keys_only=False)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, item_of)
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self.keys()
+
+    def as_dict(self, **forwarded: Any) -> StoredDict[bytes, bytes]:
+        return StoredDict(self._inner.as_dict(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+
+    def as_set(self, **forwarded: Any) -> StoredSet[bytes]:
+        return StoredSet(self._inner.as_set(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+
+    def as_deque(self, **forwarded: Any) -> StoredDeque[bytes]:
+        return StoredDeque(self._inner.as_deque(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+
+    def as_ranking(self, **forwarded: Any) -> StoredRanking[bytes]:
+        return StoredRanking(self._inner.as_ranking(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+
+    def watch(self, **forwarded: Any) -> Watch:
+        loop = pin_to_process(self._loop)
+        return Watch(self._inner.watch(**forwarded), loop)
+
+    def mirror(self, **forwarded: Any) -> Mirror[bytes, bytes]:
+        loop = pin_to_process(self._loop)
+        return Mirror(self._inner.mirror(**forwarded), loop)
+
+    def memoize(self, **forwarded: Any) -> Memoizer:
+        from huton.bridge.memoize import runners
+
+        return self._inner.memoize(**forwarded)._with_runners(runners(self._loop))
+
+
+class View(Resource):
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None,
+        type: type[Any] | None,
+        key_type: type[Any] | None,
+    ) -> BucketView | CodedBucketView[Any, Any]:
+        bucket = BucketView(self._inner.bucket(name), self._loop)
+        if codec is None and type is None and key_type is None:
+            return bucket
+        return CodedBucketView(bucket, make_coder(codec, type, key_type))
+
+    def __enter__(self) -> View:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
+
+
+class BucketView:
+    def keys(self, **forwarded: Any) -> Iterator[bytes]:
+        query = page_query(self.name, **forwarded, keys_only=True)
+        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, key_of)
+
+    def values(self, **forwarded: Any) -> Iterator[bytes]:
+        query = page_query(self.name, **forwarded, keys_only=False)
+        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, value_of)
+
+    def items(self, **forwarded: Any) -> Iterator[tuple[bytes, bytes]]:
+        query = page_query(self.name, **forwarded, keys_only=False)
+        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, item_of)
+
+    def as_dict(self, **forwarded: Any) -> DictView[bytes, bytes]:
+        return DictView(self._inner.as_dict(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+    def as_set(self, **forwarded: Any) -> SetView[bytes]:
+        return SetView(self._inner.as_set(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+    def as_deque(self, **forwarded: Any) -> DequeView[bytes]:
+        return DequeView(self._inner.as_deque(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+    def as_ranking(self, **forwarded: Any) -> RankingView[bytes]:
+        return RankingView(self._inner.as_ranking(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.keys()
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return self.keys(reverse=True)
+
+    def __getitem__(self, key: Key) -> bytes:
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self.get(key) is not None
+        except WrongType:
+            return True
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __bool__(self) -> bool:
+        return True
+
+
+class Transaction(Block):
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None,
+        type: type[Any] | None,
+        key_type: type[Any] | None,
+    ) -> TransactionBucket | CodedTransactionBucket[Any, Any]:
+        bucket = TransactionBucket(self._inner.bucket(name), self._loop)
+        if codec is None and type is None and key_type is None:
+            return bucket
+        return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
+
+    def publish(
+        self, channel: str | bytes, value: object, *, codec: CodecName | Codec[Any] | None, type: type[Any] | None
+    ) -> None:
+        self._loop.run_sync(self._inner.publish, channel, encode_message(value, codec, type))
+
+    def queue(self, **forwarded: Any) -> TransactionQueue[Any]:
+        queue: Callable[..., inner_transaction_queue.TransactionQueue[Any]] = self._inner.queue
+        return TransactionQueue(queue(**forwarded), self._loop)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        if error is None:
+            await call(self._loop, self._inner.__aexit__, None, None, None)
+        self.close()
+        return False
+
+
+class TransactionBucket:
+    def __setitem__(self, key: Key, value: bytes) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: Key) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self.delete(key)
+
+    def as_dict(self, **forwarded: Any) -> TransactionDict[bytes, bytes]:
+        return TransactionDict(self._inner.as_dict(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+    def as_set(self, **forwarded: Any) -> TransactionSet[bytes]:
+        return TransactionSet(self._inner.as_set(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+    def as_deque(self, **forwarded: Any) -> TransactionDeque[bytes]:
+        return TransactionDeque(self._inner.as_deque(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+    def as_ranking(self, **forwarded: Any) -> TransactionRanking[bytes]:
+        return TransactionRanking(self._inner.as_ranking(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
+
+
+class Lock(SameRepr):
+    async def acquire(self, *, timeout: float | None) -> bool:
+        acquisition = self._inner._new_acquisition(current_task(), timeout)
+        try:
+            return await call(self._loop, self._inner._acquire, acquisition)
+        except BaseException:
+            self._loop.call_soon(partial(self._inner._abandon, acquisition))
+            raise
+
+    async def release(self) -> None:
+        await call(self._loop, self._inner._release_for, current_task())
+
+    async def __aenter__(self) -> Lock:
+        guard, block = current_guard(self), TaskBlock(self._inner, self._loop)
+        try:
+            guard.cleanup = block.abort
+            await block.enter()
+            return self
+        except BaseException:
+            guard.fire()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        return await exit_lock_block(self._inner, error)
+
+
+class Watch(Stream):
+    async def next(self) -> Batch[bytes]:
+        consumer = inner_watch.ThreadConsumer()
+        try:
+            batch = await call(self._loop, self._inner._next_for, consumer)
+            consumer.received = True
+            return batch
+        finally:
+            consumer.finish(self._loop.call_soon)
+
+
+class Mirror(Block, SameRepr, Generic[KeyT, V]):
+    def __getitem__(self, key: Key) -> V:
+        return self._inner[key]
+
+    def __iter__(self) -> Iterator[KeyT]:
+        return iter(self._inner)
+
+    def __len__(self) -> int:
+        return len(self._inner)
+
+    def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
+        mirror: Mirror[Any, Any] = self
+        mirror._inner._with_coder(coder)
+        return mirror
+
+
+class Subscription(Stream, Generic[V]):
+    async def next(self) -> Message[V]:
+        await checkpoint()
+        while (message := self._inner._take()) is None:
+            await call(self._loop, self._inner._wait_until_ready)
+        return message
+
+
+class Queue(SameRepr, Generic[V]):
+    async def put(self, **forwarded: Any) -> int:
+        return await call(self._loop, self._inner._put, self._inner._put_command(**forwarded))
+
+    async def put_many(self, **forwarded: Any) -> list[int]:
+        return await call(self._loop, self._inner._put_many, self._inner._put_many_command(**forwarded))
+
+    async def take(self, *, timeout: float | None) -> Job[V] | None:
+        job = await call(self._loop, partial(self._inner.take, timeout=timeout))
+        return None if job is None else Job(job, self._loop)
+
+    def jobs(self, *, timeout: float | None) -> AsyncIterator[Job[V]]:
+        return inner_queue.JobIterator(partial(self.take, timeout=arguments.check_timeout(timeout)))
+
+    async def work(self, function: Callable[[Job[V]], object], **forwarded: Any) -> None:
+        worker, loop = self._inner._new_worker(**forwarded, is_async=True), pin_to_process(self._loop)
+        await work_in_tasks(loop, worker, lambda job: function(Job(job, loop)))
+
+    def periodic(self, **forwarded: Any) -> PeriodicJob:
+        return PeriodicJob(self._inner.periodic(**forwarded), self._loop)
+
+
+class Job(SameRepr, Generic[V]):
+    async def __aenter__(self) -> Job[V]:
+        guard, block = current_guard(self), TaskJobBlock(self._inner, self._loop)
+        try:
+            guard.cleanup = block.abort
+            block.enter()
+            return self
+        except BaseException:
+            guard.fire()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        return await TaskJobBlock.exit_block(self._inner, error)
+
+
+class PeriodicJob(Block, SameRepr):
+    pass
+
+
+class TransactionQueue(Generic[V]):
+    def put(self, **forwarded: Any) -> None:
+        self._loop.run_sync(self._inner._add, self._inner._put_command(**forwarded))
+
+    def put_many(self, **forwarded: Any) -> None:
+        self._loop.run_sync(self._inner._add, self._inner._put_many_command(**forwarded))

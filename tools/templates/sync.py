@@ -1,0 +1,177 @@
+# ruff: noqa: D101, TRY300  # the trio classes have the docstrings, and give the reasons
+"""The code of ``huton.sync`` that cannot be derived from ``aio.py``, which describes the conventions."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, Generic, Unpack, cast
+
+from huton.api import arguments
+from huton.api import mirror as inner_mirror
+from huton.api.arguments import Key, Ttl
+from huton.api.collections.access import BlockingAccess
+from huton.api.collections.handle import NO_CODEC
+from huton.api.fencing import FencingToken
+from huton.api.mirror import KeyT
+from huton.api.open import make_client_config
+from huton.api.subscriptions import Message
+from huton.api.transact import call_blocking
+from huton.base.declined import DECLINED
+from huton.bridge.forks import pin_to_process
+from huton.bridge.lifetime import NodeContext, connect_client
+from huton.bridge.queue_threads import work_in_threads
+from huton.bridge.threads import call, set_key
+from huton.bridge.trio_thread import enter_block
+from huton.config import Address, Config, Settings, Tls, make_directory_config
+from huton.errors import Conflict, WrongType
+from huton.kv.commands import OnlyIf
+from huton.sync import D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Transaction, Ts, V
+
+
+def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settings: Unpack[Settings]) -> Node:
+    return NodeContext(Node, lambda: make_directory_config(path, settings), timeout).__enter__()
+
+
+def open_node(config: Config, *, timeout: float | None = None) -> AbstractContextManager[Node]:
+    return NodeContext(Node, lambda: config, timeout)
+
+
+def connect(
+    addresses: str | Address | Iterable[str | Address],
+    *,
+    token: str | None = None,
+    tls: Tls | None = None,
+    request_timeout: float = 5.0,
+    timeout: float | None = None,
+) -> Node:
+    return connect_client(Node, make_client_config(addresses, token, tls, request_timeout), timeout)
+
+
+class Node:
+    def transact(
+        self,
+        function: Callable[[Transaction, *Ts], V],
+        *args: *Ts,
+        holding: FencingToken | None,
+        finishing: Job[Any] | None,
+        timeout: float | None,
+    ) -> V:
+        retry_policy = self._inner.tries(timeout)
+        try:
+            while True:
+                loop = pin_to_process(self._loop)
+                try:
+                    with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
+                        return cast("V", call_blocking(function, transaction, *args))
+                except Conflict as conflict:
+                    call(self._loop, None, retry_policy.wait_before_retry, conflict)
+        finally:
+            retry_policy.finish(self._loop.call_soon)
+
+
+class Bucket:
+    def get(self, key: Key, default: D | None, *, min_revision: int | None, timeout: float | None) -> bytes | D | None:
+        value = self._inner._try_get(key, min_revision)
+        if value is DECLINED:
+            return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
+        if timeout is not None:
+            arguments.check_timeout(timeout)
+        return default if value is None else value
+
+    def set(
+        self,
+        key: Key,
+        value: bytes,
+        *,
+        ttl: Ttl | None,
+        only_if: OnlyIf | None,
+        holding: FencingToken | None,
+        timeout: float | None,
+    ) -> int:
+        if ttl is None and only_if is None and holding is None and timeout is None:
+            return set_key(self._loop, self._inner, key, value)
+        return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
+
+    def mirror(self, *, timeout: float | None, **forwarded: Any) -> Mirror[bytes, bytes]:
+        loop = pin_to_process(self._loop)
+        mirror = Mirror(self._inner.mirror(**forwarded), loop)
+        close = partial(loop.call_soon, mirror._inner.close)
+        inner_mirror.close_when_collected(mirror, close)
+        try:
+            call(loop, timeout, enter_block, mirror._inner)
+            return mirror
+        except BaseException:
+            close()
+            raise
+
+    def as_dict(self, **forwarded: Any) -> StoredDict[bytes, bytes]:
+        return StoredDict(BlockingAccess(self._inner.as_dict(**forwarded)._access, partial(call, self._loop)), NO_CODEC)
+
+    def as_set(self, **forwarded: Any) -> StoredSet[bytes]:
+        return StoredSet(BlockingAccess(self._inner.as_set(**forwarded)._access, partial(call, self._loop)), NO_CODEC)
+
+    def as_deque(self, **forwarded: Any) -> StoredDeque[bytes]:
+        return StoredDeque(
+            BlockingAccess(self._inner.as_deque(**forwarded)._access, partial(call, self._loop)), NO_CODEC
+        )
+
+    def as_ranking(self, **forwarded: Any) -> StoredRanking[bytes]:
+        return StoredRanking(
+            BlockingAccess(self._inner.as_ranking(**forwarded)._access, partial(call, self._loop)), NO_CODEC
+        )
+
+    # Only this module has the operators, because an operator cannot be awaited.
+
+    def __getitem__(self, key: Key) -> bytes:
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: Key, value: bytes) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: Key) -> None:
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def __contains__(self, key: Key) -> bool:
+        try:
+            return self.get(key) is not None
+        except WrongType:
+            return True
+
+    def __len__(self) -> int:
+        return self.count()
+
+    def __bool__(self) -> bool:
+        # Otherwise Python would derive the truth value from ``__len__``, and an empty bucket would be false.
+        return True
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return self.keys(reverse=True)
+
+
+class Mirror(Generic[KeyT, V]):
+    def __enter__(self) -> Mirror[KeyT, V]:
+        return self
+
+
+class Subscription(Generic[V]):
+    def next(self, *, timeout: float | None) -> Message[V]:
+        timeouts = self._inner._remaining(arguments.check_timeout(timeout))
+        while (message := self._inner._take()) is None:
+            call(self._loop, next(timeouts), self._inner._wait_until_ready)
+        return message
+
+
+class Queue(Generic[V]):
+    def jobs(self, *, timeout: float | None) -> Iterator[Job[V]]:
+        return iter(partial(self.take, timeout=arguments.check_timeout(timeout)), None)
+
+    def work(self, function: Callable[[Job[V]], object], **forwarded: Any) -> None:
+        worker, loop = self._inner._new_worker(**forwarded, is_async=False), pin_to_process(self._loop)
+        work_in_threads(loop, worker, lambda job: function(Job(job, loop)))
