@@ -312,8 +312,8 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
     "lua": Check("python -m tests.lua.oracle", gate="--seeds 20", release=""),
     "library-scripts": Check(
         "python -m tests.conformance.library_scripts",
-        gate="--seeds 1",
-        release="",
+        gate="--seeds 4",
+        release="--seeds 20",
         needs=f"{groups('queues')} channels-redis>=4.3 limits>=5.8 python-redis-lock>=4",
     ),
     "libraries": Check("python -m tests.libraries {tmp}", release=""),

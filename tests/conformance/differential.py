@@ -17,6 +17,7 @@ import click
 
 from huton.config import Address
 from huton.sim.datatypes.generator import KEYS, CommandGenerator
+from huton.sim.datatypes.invalid import REFUSED_COMMANDS
 from tests.conformance.servers import open_agent, open_redis
 
 Words = tuple[bytes, ...]
@@ -107,7 +108,7 @@ def _damage(generator: CommandGenerator, words: Words) -> Words:
     if b"" in words or (name == b"ZADD" and words[1] == b"lex"):
         return words
     position = 1 + generator.below(len(words))
-    if name in SCANS and position <= 2:
+    if name == b"SCAN" or (name in SCANS and position <= 2):
         return words  # Each server has its own cursors.
     inserted, removed = generator.choice(((1, 1), (1, 1), (1, 0), (0, 1)))
     return (*words[:position], *[generator.choice(ODD_WORDS)] * inserted, *words[position + removed :])
@@ -128,6 +129,8 @@ def normalize(connection: Connection, words: Words, reply: Reply) -> object:
     if name in RANDOM and marker not in "-+":
         is_distinct = name != b"SRANDMEMBER" or not isinstance(content, list) or words[2].startswith(b"-")
         return _shape(reply), is_distinct or len(set(content))
+    if marker == "-":
+        return marker, content.rstrip()  # Redis ends "unknown command" with a space.
     if not isinstance(content, list):
         return reply
     if name in SCANS:
@@ -190,6 +193,11 @@ def _contrast(found: str, expected: str) -> str:
     return f"  huton: {found[start:]:.200}\n  redis: {expected[start:]:.200}"
 
 
+def _exceeds_limit(words: Words) -> bool:
+    """Return whether the generator drew a key or a bucket name that huton refuses. ``tiny_limits`` tests refusals."""
+    return words[0] == b"MOVE" or REFUSED_COMMANDS[0][1] in words
+
+
 def run_seed(huton: Connection, redis: Connection, seed: int, commands: int) -> Iterator[str]:
     """Run about this many *commands* from *seed*, then compare the stored values. Yield each difference."""
     # Seeds alternate between the protocols. Collections of 300 elements have several pages, and other Redis encodings.
@@ -197,7 +205,8 @@ def run_seed(huton: Connection, redis: Connection, seed: int, commands: int) -> 
     for connection in (huton, redis):
         connection.send((b"HELLO", b"%d" % (2 + seed % 2)), (b"FLUSHDB",))
     while commands > 0:
-        batch, in_multi = draw_batch(generator), not generator.below(3)
+        batch = [words for words in draw_batch(generator) if not _exceeds_limit(words)]
+        in_multi = not generator.below(3)
         commands -= len(batch)
         for difference in compare(huton, redis, batch, in_multi=in_multi):
             yield f"{'in MULTI: ' * in_multi}{difference}"
