@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final, Literal, TypeVar
+from typing import Literal
 
 from huton.api.backend import (
     ReadWriteBackend,
@@ -16,11 +15,10 @@ from huton.api.backend import (
 )
 from huton.api.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton.api.server_context import ServerContext
-from huton.errors import CompareFailed, InvalidRequest, Overloaded, WrongType
+from huton.errors import InvalidRequest, WrongType
 from huton.kv.commands import (
     TTL_NS_MAX,
     Delete,
-    Expire,
     Get,
     SetWithOptions,
     TransactionCommand,
@@ -30,17 +28,20 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import AtRevision
 from huton.kv.keyspace import get_entry
-from huton.kv.results import ChangeResult, DeleteResult, GetResult, TransactionResult
+from huton.kv.results import DeleteResult, GetResult, TransactionResult
+from huton.server.http import legacy
 from huton.server.http.locks import pop_fencing_token
-from huton.server.http.messages import HttpProblem, Request, Response
-from huton.server.http.preconditions import Preconditions, Revisions, parse_preconditions
+from huton.server.http.messages import Request, Response
+from huton.server.http.preconditions import (
+    Preconditions,
+    Revisions,
+    already_exists_error,
+    check_if_match,
+    not_found_error,
+    parse_preconditions,
+)
 
 __all__ = ["delete_key", "get_key", "put_key"]
-
-T = TypeVar("T")
-
-ATTEMPTS_MAX: Final = 8
-"""Maximum number of attempts for a conditional write that is implemented as a read and a compare-and-swap."""
 
 
 async def get_key(context: ServerContext, request: Request) -> Response:
@@ -53,12 +54,12 @@ async def get_key(context: ServerContext, request: Request) -> Response:
     entry = get_entry(state, bucket, key, context.backend.cluster_time)
     if entry is None:
         # 404 takes precedence over preconditions (RFC 9110 §13.2.1).
-        raise _not_found_error()
+        raise not_found_error()
     if entry.length is not None:
         raise WrongType(
             f"the key holds a {entry.type}, not a string; append /elements to the path to read a collection"
         )
-    _check_if_match(condition, entry.mod_revision)
+    check_if_match(condition, entry.mod_revision)
     headers = (*_revision_headers(entry.mod_revision), (b"Cache-Control", b"no-cache"))
     if condition.violates_if_none_match(entry.mod_revision):
         return Response(304, headers)
@@ -100,11 +101,9 @@ async def put_key(context: ServerContext, request: Request) -> Response:
                 await _change_in_transaction(backend, condition, SetWithOptions(bucket, (item,), ttl), fencing_token)
             ).revision
         case _:
-
-            async def swap(expected: int) -> int:
-                return await put(backend, bucket, items, ttl, expected_revision=expected, holding=fencing_token)
-
-            revision = await _change_with_retries(backend, bucket, check_key(key), condition, swap, creates=True)
+            revision = await legacy.put_if(
+                backend, bucket, key, request.body, condition, ttl=ttl, fencing_token=fencing_token
+            )
     return Response(204, _revision_headers(revision))
 
 
@@ -116,21 +115,17 @@ async def delete_key(context: ServerContext, request: Request) -> Response:
     backend, bucket, key = context.backend, check_bucket_name(name), check_key(key)
     if condition.none_match is None and condition.match in (None, "*"):
         if not (await submit(backend, Delete(bucket, (key,)), DeleteResult, fencing_token)).count:
-            raise _not_found_error()
+            raise not_found_error()
         return Response(204)
 
     if await supports_transactions(backend):
         if (await _change_in_transaction(backend, condition, Delete(bucket, (key,)), fencing_token)).results == (
             DeleteResult(0),
         ):
-            raise _not_found_error()
+            raise not_found_error()
         return Response(204)
 
-    async def remove(expected: int) -> None:
-        if not (await submit(backend, Expire(bucket, key, 0, None, expected), ChangeResult, fencing_token)).changed:
-            raise CompareFailed("the key was modified or deleted")
-
-    await _change_with_retries(backend, bucket, key, condition, remove)
+    await legacy.delete_if(backend, bucket, key, condition, fencing_token)
     return Response(204)
 
 
@@ -160,63 +155,13 @@ async def _change_in_transaction(
         raise lock_lost_error(*lock_conditions)
     found = [entry for got in result.results if isinstance(got, GetResult) for entry in got.found if entry is not None]
     if not found and isinstance(operation, Delete):
-        raise _not_found_error()
-    _check_if_match(condition, found[0].mod_revision if found else None)
-    raise _already_exists_error()
+        raise not_found_error()
+    check_if_match(condition, found[0].mod_revision if found else None)
+    raise already_exists_error()
 
 
 def _sorted_revisions(revisions: Revisions) -> tuple[int, ...] | Literal["*"] | None:
     return tuple(sorted(revisions)) if isinstance(revisions, frozenset) else revisions
-
-
-async def _change_with_retries(
-    backend: ReadWriteBackend,
-    bucket: bytes,
-    key: bytes,
-    condition: Preconditions,
-    change: Callable[[int], Awaitable[T]],
-    *,
-    creates: bool = False,
-) -> T:
-    """Make a conditional write: read the key, check *condition*, and write with compare-and-swap.
-
-    This is the fallback for clusters whose data format is too old to support transactions.
-
-    Args:
-        change: performs the write, given the expected revision.
-        creates: *change* can create a missing key, and receives revision 0 in that case.
-    """
-    for _ in range(ATTEMPTS_MAX):
-        entry = get_entry(await linearizable_state(backend), bucket, key)
-        if entry is None and not creates:
-            raise _not_found_error()
-        _check_if_match(condition, None if entry is None else entry.mod_revision)
-        if entry is not None and condition.violates_if_none_match(entry.mod_revision):
-            raise _already_exists_error()
-        try:
-            return await change(entry.mod_revision if entry else 0)
-        except CompareFailed:
-            continue  # Another client wrote first, but the condition may still hold.
-    raise Overloaded("the key kept changing concurrently; retry the request")
-
-
-def _check_if_match(condition: Preconditions, revision: int | None) -> None:
-    """Check ``If-Match`` against the key's *revision*, which is None if the key does not exist.
-
-    Raises:
-        HttpProblem: the precondition fails.
-    """
-    if not condition.satisfies_if_match(revision):
-        found = "the key does not exist" if revision is None else f"the key's revision is {revision}"
-        raise HttpProblem(412, "compare-failed", found)
-
-
-def _not_found_error() -> HttpProblem:
-    return HttpProblem(404, "not-found", "the key does not exist")
-
-
-def _already_exists_error() -> HttpProblem:
-    return HttpProblem(412, "compare-failed", "the key exists and matches If-None-Match")
 
 
 def _revision_headers(revision: int) -> tuple[tuple[bytes, bytes], ...]:

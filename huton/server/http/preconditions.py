@@ -16,7 +16,16 @@ import attrs
 
 from huton.server.http.messages import HttpProblem, Response
 
-__all__ = ["Preconditions", "Revisions", "check_untagged_read", "parse_preconditions", "refuse_preconditions"]
+__all__ = [
+    "Preconditions",
+    "Revisions",
+    "already_exists_error",
+    "check_if_match",
+    "check_untagged_read",
+    "not_found_error",
+    "parse_preconditions",
+    "refuse_preconditions",
+]
 
 Revisions = frozenset[int] | Literal["*"] | None
 """A parsed ``If-Match`` or ``If-None-Match`` header.
@@ -127,3 +136,22 @@ def _parse_revisions(name: bytes, lines: list[bytes], *, weak: bool) -> Revision
     if position < len(text) or not tags:
         raise HttpProblem(400, "bad-precondition", f'{name.decode()} must be * or a list of revisions, such as "42"')
     return frozenset(found)
+
+
+def check_if_match(condition: Preconditions, revision: int | None) -> None:
+    """Check ``If-Match`` against the key's *revision*, which is None if the key does not exist.
+
+    Raises:
+        HttpProblem: the precondition fails.
+    """
+    if not condition.satisfies_if_match(revision):
+        found = "the key does not exist" if revision is None else f"the key's revision is {revision}"
+        raise HttpProblem(412, "compare-failed", found)
+
+
+def not_found_error() -> HttpProblem:
+    return HttpProblem(404, "not-found", "the key does not exist")
+
+
+def already_exists_error() -> HttpProblem:
+    return HttpProblem(412, "compare-failed", "the key exists and matches If-None-Match")

@@ -9,6 +9,7 @@ from huton.api.backend import linearizable_state, require_version, submit
 from huton.errors import InvalidRequest, RequestError
 from huton.kv.calls import Call, evaluate_call
 from huton.kv.command_table import TABLE
+from huton.kv.commands import COMMAND_SINCE
 from huton.kv.replies import decode_reply
 from huton.kv.results import CallResult
 from huton.kv.work import BYTES_PER_UNIT, WorkMeter
@@ -17,7 +18,15 @@ from huton.server.redis.command_spec import COMMANDS, CommandSpec, ReadCall, Wri
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
 
-__all__ = ["execute_read_calls", "find_cursor", "make_call", "needs_call", "register_table", "submit_call"]
+__all__ = [
+    "execute_read_calls",
+    "find_cursor",
+    "is_callable",
+    "make_call",
+    "needs_call",
+    "register_table",
+    "submit_call",
+]
 
 READ_RUN_WORK: Final = 8_192
 """Pipelined reads are answered together until they have done this much work. Then other clients get a turn."""
@@ -33,6 +42,12 @@ def register_table() -> None:
             _GENERIC.add(name)
             action = ReadCall() if row.is_read_only else WriteCommand(submit_call)
             COMMANDS[name] = CommandSpec(row.group, action, row.arity, row.summary, row.flags, row.keys, True)
+
+
+def is_callable(session: RedisSession, command: Command) -> bool:
+    """Return whether all members can execute *command* as a ``Call``, so that it needs no older implementation."""
+    row = TABLE.get(command[0].upper())
+    return row is not None and session.backend.data_version >= max(row.since, COMMAND_SINCE[Call])
 
 
 def needs_call(command: Command) -> bool:

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import attrs
 
-from huton.api.backend import ReadWriteBackend
+from huton.api.backend import ReadWriteBackend, linearizable_state
+from huton.kv.commands import check_key
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs
 from huton.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns, string_value
 from huton.statemachine import StateReader
 
-__all__ = ["WatchedKey", "read_watched_key", "unchanged_conditions"]
+__all__ = ["ATTEMPTS_MAX", "WatchedKey", "read_entry", "read_watched_key", "unchanged_conditions"]
+
+ATTEMPTS_MAX: Final = 1_000
+"""Maximum number of attempts under contention before a command raises ``Overloaded``.
+
+The limit is high for two reasons. With 100 clients on one key, only 1 attempt in 100 succeeds. And some client
+libraries fall back to an unconditional write after an error.
+"""
 
 
 @attrs.frozen
@@ -48,3 +57,8 @@ def unchanged_conditions(bucket: bytes, key: bytes, entry: KeyValue | None, expi
         return [AtRevision(bucket, key, (0,))]
     # Changing the TTL does not change the revision, so compare the expiry too.
     return [AtRevision(bucket, key, (entry.mod_revision,)), ExpiryIs(bucket, key, expiry)]
+
+
+async def read_entry(backend: ReadWriteBackend, bucket: bytes, key: bytes) -> KeyValue | None:
+    """Return the entry of *key* from a linearizable read."""
+    return get_entry(await linearizable_state(backend), bucket, check_key(key))

@@ -5,31 +5,24 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from huton.api.backend import linearizable_state, require_version, submit, submit_transaction
-from huton.errors import InvalidRequest, Overloaded
+from huton.api.backend import linearizable_state, require_version, submit
+from huton.errors import InvalidRequest
 from huton.kv import keyspace
 from huton.kv.arguments import SCAN_COUNT_MAX, parse_scan_options
 from huton.kv.commands import (
     Clear,
     Delete,
     DeleteResult,
-    Operation,
-    SetWithOptions,
-    TransactionCommand,
-    check_bucket_name,
-    check_key,
     check_keys,
 )
-from huton.kv.conditions import AtRevision
 from huton.kv.entry import string_size
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.machine import KeyValue
 from huton.kv.patterns import compile_pattern
-from huton.kv.ttl import pack_time
 from huton.kv.values.elements import make_cursor, parse_cursor
-from huton.kv.values.key_commands import NO_SUCH_KEY, SAME_OBJECT, check_flush_mode, parse_copy_options
+from huton.kv.values.key_commands import check_flush_mode
 from huton.server.common.paging import PAGE_BYTES_MAX, KeyRange, read_page
-from huton.server.redis.calls import find_cursor, submit_call
+from huton.server.redis.calls import find_cursor, is_callable, submit_call
 from huton.server.redis.command_spec import (
     ALL_KEYS,
     DELETE,
@@ -44,10 +37,9 @@ from huton.server.redis.command_spec import (
     read_key,
     read_keys,
 )
-from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX, is_callable
+from huton.server.redis.commands import legacy
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
-from huton.server.redis.watched_key import read_watched_key
 from huton.statemachine import StateReader
 
 __all__ = ["matching_keys", "random_key"]
@@ -211,56 +203,8 @@ async def scan(session: RedisSession, command: Command) -> Reply:
 @GENERIC.register(b"COPY", alone, -3, "Copy a key", WRITE, (1, 2, 1), in_transaction=False)
 @GENERIC.register(b"MOVE", alone, 3, "Move a key to another bucket", WRITE, FIRST_KEY, in_transaction=False)
 async def rename_or_copy(session: RedisSession, command: Command) -> Reply:
-    """Handle ``RENAME``, ``RENAMENX``, ``COPY`` and ``MOVE``: see ``huton.kv.values.key_commands``.
-
-    A cluster that is too old for ``Call`` has only strings. This node then reads the key, and writes the target on
-    condition that the source is unchanged. The target gets the remaining TTL, so it may expire slightly later.
-    """
+    """Handle ``RENAME``, ``RENAMENX``, ``COPY`` and ``MOVE``: see ``huton.kv.values.key_commands``."""
     await require_version(session.backend, 1)
     if is_callable(session, command):
         return await submit_call(session, command)
-    name = command[0].upper()
-    if name == b"COPY":
-        bucket, replace = parse_copy_options(command, session.bucket)
-        return int(bool(await _copy_or_move(session, command, check_bucket_name(bucket), replace=replace, move=False)))
-    if name == b"MOVE":
-        key, bucket = command[1], check_bucket_name(command[2])
-        if bucket == session.bucket:
-            raise InvalidRequest(SAME_OBJECT)
-        return int(bool(await _copy_or_move(session, (name, key, key), bucket, replace=False, move=True)))
-    done = await _copy_or_move(session, command, session.bucket, replace=name == b"RENAME", move=True)
-    if done is None:
-        raise InvalidRequest(NO_SUCH_KEY)
-    return OK if name == b"RENAME" else int(done)
-
-
-async def _copy_or_move(
-    session: RedisSession, command: Command, bucket: bytes, *, replace: bool, move: bool
-) -> bool | None:
-    """Copy the first key of *command* to its second key in *bucket*. Delete the source if *move* is true.
-
-    Returns:
-        True on success, None if the source does not exist, or False if the target exists and *replace* is false.
-    """
-    backend, source_bucket = session.backend, session.bucket
-    source, target = check_key(command[1]), check_key(command[2])
-    for _ in range(ATTEMPTS_MAX):
-        watched = read_watched_key(backend, await linearizable_state(backend), source_bucket, source)
-        if watched.value is None:
-            return None
-        if (source_bucket, source) == (bucket, target):
-            return replace
-        conditions = [*watched.unchanged_conditions]
-        if not replace:
-            conditions.append(AtRevision(bucket, target, (0,)))
-        operations: list[Operation] = [
-            SetWithOptions(bucket, ((target, watched.value),), watched.ttl and pack_time(watched.ttl))
-        ]
-        if move:
-            operations.append(Delete(source_bucket, (source,)))
-        result = await submit_transaction(backend, TransactionCommand(tuple(conditions), tuple(operations)))
-        if result.unmet is None:
-            return True
-        if result.unmet == len(watched.unchanged_conditions):  # The target exists; the source is unchanged.
-            return False
-    raise Overloaded("too much contention on this key; nothing was written")
+    return await legacy.rename_or_copy(session, command)

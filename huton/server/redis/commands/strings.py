@@ -28,7 +28,7 @@ from huton.kv.machine import KeyValue
 from huton.kv.results import DeleteResult, GetResult, IncrementResult, LengthResult, SumResult
 from huton.kv.values.string_commands import parse_amount, parse_offset, parse_set_options, substring
 from huton.server.common.tracebacks import clear_tracebacks
-from huton.server.redis.calls import submit_call
+from huton.server.redis.calls import is_callable, submit_call
 from huton.server.redis.command_spec import (
     ALL_KEYS,
     FIRST_KEY,
@@ -43,12 +43,12 @@ from huton.server.redis.command_spec import (
     read_key,
     read_keys,
 )
-from huton.server.redis.commands import legacy_cas
+from huton.server.redis.commands import legacy
 from huton.server.redis.commands.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, SECOND_NS, parse_packed_ttl
-from huton.server.redis.commands.legacy_cas import change_value, is_callable, read_entry
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
+from huton.server.redis.watched_key import read_entry
 
 __all__ = ["get_reply"]
 
@@ -210,7 +210,7 @@ async def _read_value(session: RedisSession, key: bytes) -> bytes | None:
     if await supports_transactions(session.backend):
         [found] = (await submit(session.backend, Get(session.bucket, (check_key(key),)), GetResult)).found
         return None if found is None else found.value
-    entry = await read_entry(session, key)
+    entry = await read_entry(session.backend, session.bucket, key)
     return None if entry is None else entry.value
 
 
@@ -244,12 +244,7 @@ async def _get_and_store(
     if await supports_transactions(session.backend):
         item = (check_key(key), check_value(new, session.backend.value_bytes_max))
         return await _get_and_apply(session, key, StoreItems(session.bucket, (item,), ttl, keep_ttl, only_if))
-
-    def change(entry: KeyValue | None) -> bytes | None:
-        return None if only_if is not None and (entry is None) != (only_if == "absent") else new
-
-    entry = await change_value(session, key, change, ttl, keep_ttl=keep_ttl)
-    return None if entry is None else entry.value
+    return await legacy.get_and_store(session, key, new, ttl, keep_ttl=keep_ttl, only_if=only_if)
 
 
 @STRING.register(b"GETDEL", alone, 2, "Return a value and delete its key", WRITE, FIRST_KEY)
@@ -258,7 +253,7 @@ async def get_and_delete(session: RedisSession, command: Command) -> Reply:
     key = command[1]
     if await supports_transactions(session.backend):
         return await _get_and_apply(session, key, Delete(session.bucket, (check_key(key),)))
-    return await legacy_cas.get_and_delete(session, key)
+    return await legacy.get_and_delete(session, key)
 
 
 @STRING.register(b"GETEX", alone, -2, "Return a value and change its TTL", WRITE, FIRST_KEY)
@@ -271,7 +266,7 @@ async def get_and_expire(session: RedisSession, command: Command) -> Reply:
     ttl: int | None
     match options:
         case []:
-            return string_value(await read_entry(session, key))
+            return string_value(await read_entry(session.backend, session.bucket, key))
         case [b"PERSIST"]:
             ttl = None
         case [word, _] if word in EXPIRY_OPTIONS:
@@ -281,7 +276,7 @@ async def get_and_expire(session: RedisSession, command: Command) -> Reply:
             raise InvalidRequest("syntax error")
     if await supports_transactions(session.backend):
         return await _get_and_apply(session, key, Expire(session.bucket, check_key(key), ttl))
-    return await legacy_cas.get_and_expire(session, key, ttl)
+    return await legacy.get_and_expire(session, key, ttl)
 
 
 def _value_bytes_max(session: RedisSession) -> int:
@@ -293,7 +288,7 @@ async def append(session: RedisSession, command: Command) -> Reply:
     """Handle ``APPEND key value``: append to the key's value, and reply with the new length."""
     key, added = command[1:]
     if not await supports_transactions(session.backend):
-        return await legacy_cas.append(session, key, added)
+        return await legacy.append(session, key, added)
     return (
         await submit(
             session.backend, Append(session.bucket, check_key(key), added, _value_bytes_max(session)), LengthResult
@@ -306,7 +301,7 @@ async def set_range(session: RedisSession, command: Command) -> Reply:
     """Handle ``SETRANGE key offset value``: overwrite part of the key's value, and reply with the new length."""
     key, offset, part = command[1], parse_offset(command, _value_bytes_max(session)), command[3]
     if not await supports_transactions(session.backend):
-        return await legacy_cas.overwrite(session, key, offset, part)
+        return await legacy.overwrite(session, key, offset, part)
     overwrite = Overwrite(session.bucket, check_key(key), offset, part, _value_bytes_max(session))
     return (await submit(session.backend, overwrite, LengthResult)).length
 
@@ -331,5 +326,5 @@ async def increment_by_float(session: RedisSession, command: Command) -> Reply:
     """Handle ``INCRBYFLOAT key amount``: add a decimal amount to the key's value, and reply with the result."""
     key, amount = command[1:]
     if not await supports_transactions(session.backend):
-        return await legacy_cas.add_decimal(session, key, amount)
+        return await legacy.add_decimal(session, key, amount)
     return (await submit(session.backend, AddDecimal(session.bucket, check_key(key), amount), SumResult)).value

@@ -39,7 +39,7 @@ from huton.kv.scripts.operation import SCRIPT_COMMANDS
 from huton.kv.transactions import TransactionPart, evaluate_reads, is_read_only
 from huton.kv.values.expiry import TTL_COMMANDS, ttl_reply
 from huton.replica import CommandSource
-from huton.server.redis.calls import needs_call, submit_call
+from huton.server.redis.calls import is_callable, needs_call, submit_call
 from huton.server.redis.command_spec import (
     ADMIN,
     ALL_KEYS,
@@ -56,7 +56,6 @@ from huton.server.redis.command_spec import (
     alone,
     read_key,
 )
-from huton.server.redis.commands.legacy_cas import is_callable
 from huton.server.redis.commands.pubsub import add_receiver_counts, count_before_exec
 from huton.server.redis.commands.strings import get_reply
 from huton.server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply

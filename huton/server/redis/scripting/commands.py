@@ -6,13 +6,11 @@ left. A later command of the same pipeline could otherwise overtake it.
 
 from __future__ import annotations
 
-from typing import Final
-
 from huton.api.backend import linearizable_state, require_version
-from huton.errors import InvalidRequest, StorageFull
+from huton.errors import StorageFull
 from huton.kv.scripts.store import digest
 from huton.server.redis.command_spec import ADMIN, SCRIPTING, SLOW_READ, WRITE, alone
-from huton.server.redis.resp import OK, Command, ErrorReply, Reply
+from huton.server.redis.resp import Command, ErrorReply, Reply
 from huton.server.redis.script_calls import (
     SCRIPTS_SINCE,
     evaluate_script,
@@ -20,15 +18,11 @@ from huton.server.redis.script_calls import (
     script_reply,
     submit_script,
 )
+from huton.server.redis.scripting import legacy
 from huton.server.redis.scripting.known_scripts import SCRIPTS, find_known_script
 from huton.server.redis.session import RedisSession
 
 __all__: list[str] = []
-
-NOT_UPGRADED: Final = (
-    "a cluster member runs an older version of huton without Lua: upgrade it first. Until then, only the built-in "
-    "scripts work (see docs/scripting.md)"
-)
 
 
 @SCRIPTING.register(b"EVAL", alone, -3, "Run a Lua script", WRITE)
@@ -39,10 +33,7 @@ async def evaluate(session: RedisSession, command: Command) -> Reply:
     if known is not None:
         return await known()
     if not await _supports_scripts(session):
-        if command[0].upper() == b"EVAL":
-            raise InvalidRequest(NOT_UPGRADED)
-        # NOSCRIPT makes the client send the full script. If it has already done so, the user sees the explanation.
-        return ErrorReply(f"NOSCRIPT No matching script. Please use EVAL. ({NOT_UPGRADED})")
+        return legacy.refuse_script(command)
     return await evaluate_script(session, command)
 
 
@@ -64,7 +55,7 @@ async def script(session: RedisSession, command: Command) -> Reply:
     if subcommand == b"KILL":
         return ErrorReply("NOTBUSY No scripts in execution right now.")  # The node serves nothing during a script.
     if not await _supports_scripts(session):
-        return _script_without_store(subcommand, command[2:])
+        return legacy.script_without_store(subcommand, command[2:])
     if subcommand not in (b"LOAD", b"FLUSH"):
         return await evaluate_read_only(session, command)
     try:
@@ -73,22 +64,6 @@ async def script(session: RedisSession, command: Command) -> Reply:
         if len(command) == 3 and digest(command[2]).decode() in SCRIPTS:
             return digest(command[2])  # A built-in script works without being stored.
         raise
-
-
-def _script_without_store(subcommand: bytes, arguments: Command) -> Reply:
-    """Handle SCRIPT in a cluster that is not upgraded, which has only the built-in scripts."""
-    match subcommand, arguments:
-        case b"LOAD", [text]:
-            # Accept even scripts that EVALSHA will refuse. Some libraries ignore an error from SCRIPT LOAD, but raise
-            # an error from EVALSHA. After an error here, cashews would silently stop enforcing its rate limit.
-            return digest(text)
-        case b"EXISTS", [_, *_]:
-            return [int(name.decode("latin-1").lower() in SCRIPTS) for name in arguments]
-        case b"FLUSH", _:
-            return OK
-    raise InvalidRequest(
-        "unknown subcommand or wrong number of arguments for 'script': SCRIPT supports LOAD, EXISTS, FLUSH and KILL"
-    )
 
 
 async def _supports_scripts(session: RedisSession) -> bool:

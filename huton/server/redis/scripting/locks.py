@@ -20,11 +20,10 @@ from huton.kv.commands import (
 from huton.kv.conditions import Condition, ValueIs
 from huton.kv.results import ChangeResult
 from huton.server.redis.commands.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, parse_ttl_ns
-from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import OK, Reply
 from huton.server.redis.session import RedisSession
-from huton.server.redis.watched_key import read_watched_key
+from huton.server.redis.watched_key import ATTEMPTS_MAX, read_watched_key
 
 __all__ = ["extend", "reacquire", "release", "set_if_equal"]
 

@@ -24,12 +24,11 @@ from huton.kv.conditions import AtRevision, ValueIs
 from huton.kv.keyspace import get_entry
 from huton.kv.results import GetResult, IncrementResult
 from huton.server.redis.commands.expiry import MILLISECOND_NS, SECOND_NS, parse_ttl_ns
-from huton.server.redis.commands.legacy_cas import ATTEMPTS_MAX, read_entry
 from huton.server.redis.numbers import parse_integer
 from huton.server.redis.resp import Reply
 from huton.server.redis.script_calls import SCRIPTS_SINCE, evaluate_script
 from huton.server.redis.session import RedisSession
-from huton.server.redis.watched_key import WatchedKey, read_watched_key
+from huton.server.redis.watched_key import ATTEMPTS_MAX, WatchedKey, read_entry, read_watched_key
 
 __all__ = [
     "acquire_sliding_window",
@@ -62,7 +61,11 @@ async def increment_if_present(
     key = check_key(keys[0])
     if not await supports_transactions(session.backend):
         # Do not fail: django-redis would fall back to GET and SET, and silently lose concurrent increments.
-        return None if await read_entry(session, key) is None else await increment(session, backend, keys, arguments)
+        return (
+            None
+            if await read_entry(session.backend, session.bucket, key) is None
+            else await increment(session, backend, keys, arguments)
+        )
     is_present = AtRevision(session.bucket, key, (0,), negate=True)
     add = Increment(session.bucket, key, parse_integer(arguments[0]))
     result = await submit_transaction(backend, TransactionCommand((is_present,), (add,)))
