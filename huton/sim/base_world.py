@@ -53,6 +53,7 @@ class BaseWorld:
         side_events: the events of the separate simulations that faults have run, such as a restored cluster.
         members: the members by name, in order. ``all_names`` lists only the names.
         ids, names: map a member's name to its id, and back.
+        has_initial_state: whether the cluster starts from another cluster's disk or backup.
         healed: whether the fault injection phase has ended. Faults end only for the members in ``healthy_quorum``,
             which is empty until then.
         workloads: the clients of all workloads.
@@ -78,6 +79,7 @@ class BaseWorld:
         self.now = 0
         self.events = 0
         self.side_events = 0
+        self.has_initial_state = False
         self.healed = False
         self.healed_at = self.options.heal_at_ns
         self.ends_at = self.options.duration_ns

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol, get_args
 
 import attrs
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
 __all__ = [
+    "SCRIPTABLE_CLIENTS",
     "ClientScript",
     "Deliveries",
     "Delivery",
@@ -45,6 +47,24 @@ __all__ = [
 
 MESSAGE_TYPES: Final = tuple(kind.__name__ for kind in get_args(PeerMessage))
 """The names of the peer message types."""
+
+SCRIPTABLE_CLIENTS: Final = {
+    "a": "workload.apps",
+    "b": "workload.poppers",
+    "c": "workload.clients",
+    "e": "workload.cachers",
+    "j": "workload.workers",
+    "l": "workload.lockers",
+    "s": "workload.limiters",
+    "t": "workload.traders",
+    "v": "workload.collection_users",
+    "o": "operators",
+    "p": "programs",
+    "r": "redis",
+}
+"""Maps the first letter of a client's name in a schedule to the option of its workload."""
+
+_REMOTE_LETTERS: Final = ("p", "r")
 
 
 @attrs.frozen(kw_only=True)
@@ -70,7 +90,7 @@ class ScriptedCall:
     @property
     def is_remote(self) -> bool:
         """Whether the client connects over the network. Such a client detects an unavailable member by itself."""
-        return self.client.startswith(("r", "p"))
+        return self.client.startswith(_REMOTE_LETTERS)
 
 
 @attrs.frozen(kw_only=True)
@@ -128,17 +148,11 @@ def client_exists(client: str, options: Options) -> bool:
 
     A client's name is a letter for its kind followed by a number, such as ``c1`` for the first key-value client.
     """
-    workload = options.workload
-    counts = {"c": workload.clients, "t": workload.traders, "l": workload.lockers, "o": options.operators}
-    counts["a"] = workload.apps
-    counts["b"] = workload.poppers
-    counts["j"] = workload.workers
-    counts["s"] = workload.limiters
-    counts["e"] = workload.cachers
-    counts["v"] = workload.collection_users
-    if options.tier == "wire":
-        counts |= {"r": options.redis, "p": options.programs}
-    return 1 <= int(client[1:]) <= counts.get(client[:1], 0)
+    option = SCRIPTABLE_CLIENTS.get(client[:1])
+    if option is None or (client.startswith(_REMOTE_LETTERS) and options.tier != "wire"):
+        return False
+    count: int = attrgetter(option)(options)
+    return 1 <= int(client[1:]) <= count
 
 
 def delivery_from_json(line: Mapping[str, Any], options: Options) -> Delivery:

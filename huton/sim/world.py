@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from heapq import heappop
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
-from huton.api.interface import TransactionBackend
 from huton.replica import Receive
-from huton.sim.app.client import AppClient
 from huton.sim.base_world import TIEBREAK_MASK, BaseWorld
 from huton.sim.checks import CHECKS, Check, CheckEngine, RunState, Violation
 from huton.sim.checks.liveness import (
@@ -30,28 +28,14 @@ from huton.sim.model.member import SimMember
 from huton.sim.model.network import SimNetwork
 from huton.sim.options import SECOND
 from huton.sim.schedule import Schedule
-from huton.sim.scripted_events import ClientScript, Deliveries
+from huton.sim.scripted_events import SCRIPTABLE_CLIENTS, ClientScript, Deliveries, ScriptedClient
 from huton.sim.tcp.links import TcpLinks
 from huton.sim.tcp.member import TcpNetwork
 from huton.sim.tcp.redis_client import RedisClient
-from huton.sim.tcp.redis_guarantees import RedisGuaranteesClient
 from huton.sim.tcp.rpc import SimRpcClient
 from huton.sim.trace import Trace
-from huton.sim.workloads.backups import BackupClient
-from huton.sim.workloads.bank import BankClient, local_backend
-from huton.sim.workloads.cache import CacheClient
-from huton.sim.workloads.jobs import make_job_clients
 from huton.sim.workloads.kv import KeyValueClient
-from huton.sim.workloads.limiters import LimiterClient
-from huton.sim.workloads.locks import LockClient
-from huton.sim.workloads.membership import OperatorClient
-from huton.sim.workloads.messages import MessageClient
-from huton.sim.workloads.pops import make_pop_clients
-from huton.sim.workloads.process import SimWriteBackend
-from huton.sim.workloads.scripts import ScriptClient
-from huton.sim.workloads.tenants import TenantClient
-from huton.sim.workloads.value_types import CollectionClient
-from huton.sim.workloads.watch import WatchClient
+from huton.sim.workloads.table import WORKLOADS, applicable_checks
 from huton.wire import PeerMessage
 
 __all__ = ["World", "collect_history"]
@@ -74,6 +58,9 @@ class World(BaseWorld):
 
     Args:
         initial_state: the cluster info and data of the first member, if the cluster does not start empty.
+
+    Attributes:
+        clients: the clients whose operations form the history that must be linearizable.
     """
 
     def __init__(
@@ -89,8 +76,9 @@ class World(BaseWorld):
         self._done = False
         facts = RunState()
         if initial_state is not None:
+            self.has_initial_state = True
             facts.set_initial_state(initial_state[1])
-        self.checks = CheckEngine(self, [kind(self, facts) for kind in checks if kind.applies_to(self.options)], facts)
+        self.checks = CheckEngine(self, [kind(self, facts) for kind in applicable_checks(checks, self.options)], facts)
         self.network = (TcpNetwork if self.options.tier == "wire" else SimNetwork)(
             self.options.network,
             self.rng,
@@ -111,70 +99,31 @@ class World(BaseWorld):
         if schedule.deliveries:
             self.network.deliveries = Deliveries(schedule.deliveries)
         self.script = ClientScript(self, schedule.calls, all_scripted=schedule.all_scripted)
-        tcp = TcpLinks(self, self.network) if isinstance(self.network, TcpNetwork) else None
-        self.links = Links(self) if tcp is None else tcp
-        self.clients: Final[Sequence[KeyValueClient | RedisClient | RedisGuaranteesClient | SimRpcClient]] = [
-            # Offset the client numbers, so that the values written differ from those in the initial state.
-            *(
-                KeyValueClient(self, number + (1 if initial_state is None else 100))
-                for number in range(self.options.workload.clients)
-            ),
-            *(() if tcp is None else tcp.clients()),
+        self.links = TcpLinks(self, self.network) if isinstance(self.network, TcpNetwork) else Links(self)
+        self._awaited_clients: list[Any] = []
+        scriptable = self._start_clients()
+        self.clients: Final[Sequence[KeyValueClient | RedisClient | SimRpcClient]] = [
+            *self.workloads_of(KeyValueClient),
+            *self.workloads_of(RedisClient),
+            *self.workloads_of(SimRpcClient),
         ]
-        connect: Callable[[int, SimMember], tuple[SimWriteBackend, TransactionBackend]] = (
-            partial(local_backend, self) if tcp is None else tcp.transaction_backend
-        )
-        self.bank_clients: Final = [
-            BankClient(self, number + 1, connect) for number in range(self.options.workload.traders)
-        ]
-        self.lock_clients: Final = [
-            *[LockClient(self, number + 1) for number in range(self.options.workload.lockers)],
-            *[LimiterClient(self, number + 1) for number in range(self.options.workload.limiters)],
-            *make_pop_clients(self),
-            *make_job_clients(self),
-        ]
-        self.app_clients: Final = [AppClient(self, number + 1) for number in range(self.options.workload.apps)]
-        self.cache_clients: Final = [CacheClient(self, number + 1) for number in range(self.options.workload.cachers)]
-        self.collection_clients: Final = [
-            CollectionClient(self, number + 1) for number in range(self.options.workload.collection_users)
-        ]
-        self.message_clients: Final = [
-            MessageClient(self, number + 1) for number in range(self.options.workload.messengers)
-        ]
-        # These clients choose their own operations, even in a run whose other calls are scripted.
-        self.other_clients: Final[Sequence[ScriptClient | BackupClient | TenantClient]] = [
-            *[ScriptClient(self, number + 1) for number in range(self.options.workload.scripters)],
-            *[BackupClient(self, number + 1) for number in range(self.options.workload.backup_writers)],
-            *[TenantClient(self, number + 1) for number in range(self.options.workload.tenants)],
-        ]
-        self.watch_clients: Final = [WatchClient(self, number + 1) for number in range(self.options.workload.watchers)]
-        self.operators: Final = [OperatorClient(self, number + 1) for number in range(self.options.operators)]
-        self.workloads.extend(
-            [
-                *self.clients,
-                *self.bank_clients,
-                *self.lock_clients,
-                *self.app_clients,
-                *self.cache_clients,
-                *self.collection_clients,
-                *self.message_clients,
-                *self.other_clients,
-                *self.watch_clients,
-                *self.operators,
-            ]
-        )
         self._schedule_run()
-        self.script.schedule_calls(
-            [
-                *self.bank_clients,
-                *self.lock_clients,
-                *self.app_clients,
-                *self.cache_clients,
-                *self.collection_clients,
-                *self.operators,
-                *self.clients,
-            ]
-        )
+        self.script.schedule_calls(scriptable)
+
+    def _start_clients(self) -> list[ScriptedClient]:
+        """Start the clients of all workloads, and return those whose operations a schedule can list."""
+        scriptable: list[ScriptedClient] = []
+        for workload in WORKLOADS:
+            count = workload.count(self.options)
+            if not count:
+                continue
+            clients = workload.start(self, count)
+            self.workloads.extend(clients)
+            if workload.is_awaited:
+                self._awaited_clients.extend(clients)
+            if workload.option in SCRIPTABLE_CLIENTS.values():
+                scriptable.extend(clients)
+        return scriptable
 
     def _deliver(self, source: str, target: str, message: PeerMessage) -> None:
         member = self.members[target]
@@ -299,10 +248,7 @@ class World(BaseWorld):
         return World(schedule, initial_state=initial_state)
 
     def open_operations(self) -> int:
-        clients = (*self.clients, *self.bank_clients, *self.lock_clients, *self.app_clients, *self.operators)
-        return sum(
-            client.open for client in (*clients, *self.message_clients, *self.other_clients, *self.cache_clients)
-        )
+        return sum([client.open for client in self._awaited_clients])
 
 
 def collect_history(world: World) -> list[Operation]:

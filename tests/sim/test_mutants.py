@@ -23,6 +23,7 @@ from huton.sim.mutation import SAVED_SCHEDULES_DIR, MutantResult, MutationResult
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import write_schedule
+from huton.sim.workloads.table import WORKLOADS
 from tests.sim.worlds import calm_schedule
 
 MUTANTS = Path(__file__).parents[1] / "mutants"
@@ -30,9 +31,8 @@ PACKAGE = Path(huton.__file__).parent
 
 ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen"),
-    *("job-api", "messages", "session-owners"),
-    *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "replies", "replies-kept", "client-gone"),
-    *("program-reads", "bootstrap-once", "pop-wakeup", "pop-idle", "pop-order", "pop-timeout", "scripts"),
+    *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "bootstrap-once"),
+    *(name for workload in WORKLOADS for name in workload.violations),
 )
 """Failure names that have no check class: assertions, exceptions, corruption, peer admission and client errors."""
 

@@ -13,7 +13,6 @@ from huton.replica import Event
 from huton.sim.app.history import Applied, Failed, Point, Write
 from huton.sim.app.model import BUCKETS, StoreModel, read_store
 from huton.sim.checks.base import Check
-from huton.sim.options import Options
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.statemachine import ApplyContext
 from huton.storage.memory import MemoryState
@@ -33,10 +32,6 @@ class AppModelCheck(Check):
 
     name = "app-model"
     source = "huton/sim/app/model.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.apps > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

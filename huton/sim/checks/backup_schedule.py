@@ -10,7 +10,6 @@ from huton.kv.backup_schedule import BackupCommand, ClaimBackup, RecordBackup, r
 from huton.kv.commands import decode_command, decode_result
 from huton.kv.results import ChangeResult
 from huton.sim.checks.base import Check
-from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.statemachine import ApplyContext
 
@@ -51,10 +50,6 @@ class BackupScheduleCheck(Check):
 
     name = "backup-schedule"
     source = "huton/kv/backup_schedule.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.backup_writers > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

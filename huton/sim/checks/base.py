@@ -27,7 +27,10 @@ class Check(CheckHooks):
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:
-        """Return whether this check is relevant to a run with *options*."""
+        """Return whether this check is relevant to a run with *options*.
+
+        A check that needs a workload is listed in that row of ``huton.sim.workloads.table`` instead.
+        """
         return True
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:

@@ -9,7 +9,6 @@ from huton.errors import LeaseLost
 from huton.sim.checks.base import Check
 from huton.sim.checks.jobs import JobsCheck
 from huton.sim.checks.locks import DRIFT_MAX
-from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.statemachine import ApplyContext
 
@@ -28,10 +27,6 @@ class JobLeaseCheck(Check):
 
     name = "job-told"
     source = "huton/api/job_ledger.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.workers > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Literal
 from huton.api.job_ledger import Lease
 from huton.sim.checks.base import Check
 from huton.sim.checks.jobs import JobsCheck
-from huton.sim.options import Options
 from huton.sim.queues.model import LOST_WORKER
 from huton.sim.run_state import RunState
 from huton.statemachine import ApplyContext
@@ -30,10 +29,6 @@ class JobTriesCheck(Check):
 
     name = "job-tries"
     source = "huton/api/job_ledger.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.workers > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -19,7 +19,6 @@ from huton.kv.results import FailureResult, TakeResult, TransactionResult
 from huton.sim.checks.base import Check
 from huton.sim.checks.locks import decode_outcome
 from huton.sim.checks.reference_replay import ReferenceReplay
-from huton.sim.options import Options
 from huton.sim.queues.model import QueuesModel
 from huton.sim.queues.stored import differences, stored_queues
 from huton.sim.run_state import RunState
@@ -49,10 +48,6 @@ class JobsCheck(Check):
 
     name = "jobs"
     source = "huton/sim/queues/model.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.workers > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -14,7 +14,7 @@ from huton.sim.checks.base import Check
 from huton.sim.checks.locks import decode_outcome
 from huton.sim.checks.reference_limiters import CLAIM_WINDOW_NS, SemaphoreModel, TokenBucketModel
 from huton.sim.consistency.history import Operation
-from huton.sim.options import SECOND, Options
+from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
 from huton.sim.workloads.limiters import LimiterClient
 from huton.statemachine import ApplyContext
@@ -36,10 +36,6 @@ class SemaphoreSafety(Check):
 
     name = "semaphores"
     source = "huton/kv/semaphores.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.limiters > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -145,10 +141,6 @@ class RateLimitSafety(Check):
 
     name = "rate-limits"
     source = "huton/kv/rate_limits.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.limiters > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -130,10 +130,9 @@ class LockSafety(Check):
         # The locks that commands have used since the model was last compared with a member's state.
         self._uncompared: dict[bytes, None] = {}
         self._last_revision = 0
-        self._enabled = world.options.workload.lockers + world.options.workload.apps > 0
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
-        if not self._enabled or context.revision <= self._last_revision:
+        if context.revision <= self._last_revision:
             return
         self._last_revision = context.revision
         if command[1] not in LOCK_COMMAND_TAGS:
@@ -276,7 +275,7 @@ class LockLossDetected(Check):
         self._written_at: dict[int, int] = {}
         self._free_at: dict[bytes, tuple[int, int]] = {}
         disturbed = any(fault.do in ("clock_jump", "clock_drift") for fault in world.schedule.faults)
-        self._enabled = world.options.workload.lockers > 0 and not disturbed and world.options.clocks.drift <= DRIFT_MAX
+        self._enabled = not disturbed and world.options.clocks.drift <= DRIFT_MAX
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         if not self._enabled or context.revision <= self._last_revision:

@@ -19,7 +19,7 @@ from huton.sim.checks.legacy_prevote import has_legacy_members
 from huton.sim.checks.reference_quorum import voter_sets
 from huton.sim.checks.votes import VoteDecision
 from huton.sim.consistency.history import Operation
-from huton.sim.options import SECOND, Options
+from huton.sim.options import SECOND
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.wire import PeerMessage
 
@@ -177,10 +177,6 @@ class QuorumPreserved(Check):
     received_types = (AppendEntriesReply,)
     event_types = (ChangeMembers, Timeout)
 
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.operators > 0
-
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         # Per term and heartbeat round, the time at which the round was first sent.
@@ -306,10 +302,6 @@ class RemovalNoticeTimely(Check):
     source = "huton/raft/membership.py, track_non_member"
     liveness = True
 
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.operators > 0
-
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         self._started_at: dict[str, int] = {}
@@ -359,10 +351,6 @@ class ReplicatesOnlyToMembers(Check):
     name = "members-served"
     source = "Raft thesis §4.1"
     sent_types = (AppendEntries,)
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.operators > 0
 
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
         assert member.replica is not None

@@ -11,7 +11,6 @@ from huton.kv.keyspace import scan
 from huton.kv.receipts import scan_receipts
 from huton.sim.checks.base import Check
 from huton.sim.consistency.history import Operation
-from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.sim.workloads.pops import ELEMENT, POP_BUCKET, PopClient, PopProcess, newest_state
 from huton.statemachine import ApplyContext
@@ -28,10 +27,6 @@ class PopConservation(Check):
 
     name = "pops"
     source = "huton/server/redis/deliveries.py; huton/kv/receipts.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.poppers > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

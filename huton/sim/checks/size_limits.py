@@ -10,7 +10,6 @@ from huton.kv.keyspace import HAS_CLEARED_KEY, record_expiry, record_revisions, 
 from huton.kv.size_limit import has_backlog, read_account, scan_backlog
 from huton.sim.checks.base import Check
 from huton.sim.checks.reference_cache import BrokenRule, CachedKey, ReferenceCache
-from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.sim.workloads.cache import CACHE_BUCKET
 from huton.statemachine import ApplyContext, StateReader
@@ -87,10 +86,6 @@ class SizeLimits(Check):
 
     name = "size-limits"
     source = "huton/kv/size_limit.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.cachers > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -15,7 +15,6 @@ from huton.sim.checks.base import Check
 from huton.sim.datatypes.generator import BUCKETS
 from huton.sim.datatypes.observer import ModelObserver
 from huton.sim.datatypes.store import Mismatch
-from huton.sim.options import Options
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.statemachine import ApplyContext
 
@@ -38,10 +37,6 @@ class ValueModelCheck(Check):
 
     name = "value-model"
     source = "huton/sim/datatypes/observer.py"
-
-    @classmethod
-    def applies_to(cls, options: Options) -> bool:
-        return options.workload.collection_users > 0
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -62,7 +62,6 @@ class WatchCompleteness(Check):
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
-        self._enabled = world.options.workload.watchers > 0
         options = world.options
         self._keeps_full_history = (
             options.recent_bytes_max >= FULL_HISTORY_BYTES and not options.limits.command_changes_bytes
@@ -85,7 +84,7 @@ class WatchCompleteness(Check):
     # ---- expected changes
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
-        if self._enabled and (not self._commands or context.revision > self._commands[-1][0].revision):
+        if not self._commands or context.revision > self._commands[-1][0].revision:
             copied = ApplyContext(context.index, context.cluster_time, context.revision, context.version)
             copied.earlier_work = context.earlier_work
             self._commands.append((copied, command))

@@ -13,6 +13,7 @@ from huton.sim.options import MS, SECTIONS, NetworkOptions, Options, WorkloadOpt
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import client_exists
 from huton.sim.shrink.oracle import FAILURE_DELAY_MAX_NS, SMALL_COUNT_MAX, Oracle, ddmin, round_up_to_ms
+from huton.sim.workloads.table import WORKLOADS
 
 __all__ = [
     "SMALLEST_LIMITS",
@@ -168,23 +169,8 @@ def minimize_change_history(oracle: Oracle) -> None:
         oracle.try_candidate(with_option(oracle.best.schedule, ("recent_bytes_max",), 1), seeds=COARSE_STEP_SEEDS)
 
 
-OPTIONAL_CLIENTS: Final = (
-    *(
-        ("workload", "watchers"),
-        ("workload", "traders"),
-        ("workload", "lockers"),
-        ("workload", "limiters"),
-        ("workload", "poppers"),
-        ("workload", "workers"),
-        ("workload", "scripters"),
-        ("workload", "backup_writers"),
-        ("workload", "tenants"),
-        ("workload", "cachers"),
-        ("workload", "messengers"),
-        ("workload", "collection_users"),
-        ("workload", "apps"),
-    ),
-    *(("redis",), ("programs",), ("operators",), ("failover",)),
+OPTIONAL_CLIENTS: Final = tuple(
+    tuple(workload.option.split(".")) for workload in WORKLOADS if not workload.count(SIMPLEST_OPTIONS)
 )
 
 

@@ -6,17 +6,13 @@ discards duplicates, so the options ``loss``, ``double`` and ``straggle`` all ju
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from huton.errors import CorruptRecord
 from huton.raft.types import Configuration
 from huton.sim.model.links import Links
 from huton.sim.tcp.disk_rollback import roll_back_disk
-from huton.sim.tcp.failover import ClientProgressCheck
 from huton.sim.tcp.member import MemberProcess, TcpNetwork
-from huton.sim.tcp.redis_client import RedisClient
-from huton.sim.tcp.redis_guarantees import RedisGuaranteesClient
 from huton.sim.tcp.rpc import SimRpcClient
 from huton.sim.tcp.rpc_transactions import RpcTransactionBackend
 from huton.sim.tcp.streams import SimTcp
@@ -50,7 +46,6 @@ class TcpLinks(Links):
     def __init__(self, world: BaseWorld, network: TcpNetwork) -> None:
         super().__init__(world)
         self._network = network
-        self._rpc_clients: Sequence[SimRpcClient] = ()
         self._moves: dict[str, int] = {}
         self._clone_count = 0
         network.processes = {}
@@ -103,15 +98,6 @@ class TcpLinks(Links):
         """Reset all connections of *member*, and return whether there were any."""
         return self._network.streams.reset_connections(member.name)
 
-    def clients(self) -> Sequence[RedisClient | RedisGuaranteesClient | SimRpcClient]:
-        world, streams = self._world, self._network.streams
-        if world.options.failover:
-            ClientProgressCheck(world, streams)
-        self._rpc_clients = [SimRpcClient(world, streams, number + 1) for number in range(world.options.programs)]
-        redis = [RedisClient(world, streams, number + 1) for number in range(world.options.redis)]
-        guarantees = [RedisGuaranteesClient(world, streams)] if world.options.redis_guarantees else []
-        return [*redis, *guarantees, *self._rpc_clients]
-
     def transaction_backend(self, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:
         """Return (recorder, backend) for the simulated transaction client with the given *number*.
 
@@ -120,9 +106,10 @@ class TcpLinks(Links):
         If there is an RPC client with the same number, the transactions go through that RPC client. Otherwise they call
         the replica of *member* directly.
         """
-        if number > len(self._rpc_clients):
+        rpc_clients = self._world.workloads_of(SimRpcClient)
+        if number > len(rpc_clients):
             return local_backend(self._world, number, member)
-        backend = RpcTransactionBackend(self._world, self._rpc_clients[number - 1])
+        backend = RpcTransactionBackend(self._world, rpc_clients[number - 1])
         return backend, backend
 
     def change_address(self, member: SimMember) -> bool:

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
-    from huton.sim.workloads.kv import HistoryEntry
 
 __all__ = ["BUCKET", "RedisGuaranteesClient"]
 
@@ -115,14 +114,12 @@ class RedisGuaranteesClient:
     The two tests run concurrently.
 
     Attributes:
-        history: always empty, because this client checks its own replies.
         open: the number of connections in use.
     """
 
     name = "g1"
 
     def __init__(self, world: BaseWorld, streams: SimTcp) -> None:
-        self.history: list[HistoryEntry] = []
         self.open = 0
         self._world = world
         self._streams = streams
@@ -133,9 +130,6 @@ class RedisGuaranteesClient:
         # With one loop per member, an increment is usually in flight when a member is partitioned.
         for name in world.options.names[:INCREMENTERS_MAX]:
             start_coroutine(self._repeat("increment", name), lambda _: None)
-
-    def perform(self, draw_key: str, number: int, member: SimMember) -> None:
-        """Do nothing, because a run's schedule never contains scripted operations for this client."""
 
     async def _repeat(self, role: str, member_name: str | None) -> None:
         world = self._world

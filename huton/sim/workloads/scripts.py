@@ -10,8 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from huton.api.backend import submit
-from huton.errors import CommandFailed, NotUpgraded, RequestError, command_failed
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.errors import CommandFailed, command_failed
 from huton.kv.commands import TransactionCommand
 from huton.kv.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.replies import FailureReply, decode_reply, error_text
@@ -20,11 +19,13 @@ from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
 from huton.kv.scripts.store import digest
 from huton.replica import Overtaken
 from huton.sim.violation import Violation
-from huton.sim.workloads.process import ProcessBackend, ProcessDied
+from huton.sim.workloads.loop import LoopingClient
+from huton.sim.workloads.process import ProcessBackend
 from huton.sim.workloads.script_cases import BUCKET, CASES, COUNT, LOADED_SCRIPT, REFUSALS, Step
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
 
 __all__ = ["ScriptClient"]
 
@@ -38,49 +39,20 @@ ENDINGS: Final = {
 CASES_PER_TRANSACTION: Final = 6
 
 
-class ScriptClient:
-    """A client that runs one script at a time, on a random member.
+class ScriptClient(LoopingClient):
+    """A client that runs one script at a time."""
 
-    Attributes:
-        name: e1, e2, ...
-        open: the number of the client's writes in progress.
-    """
+    letter = "e"
+    draw_key = "scripts"
 
     def __init__(self, world: BaseWorld, number: int) -> None:
-        self.name: Final = f"e{number}"
-        self.open = 0
-        self._world = world
-        self._draws = 0
+        super().__init__(world, number)
         self._has_loaded = False
         # The bounds on the counter. They differ after scripts whose outcome is unknown.
         self._lowest = self._highest = 0
-        start_coroutine(self._run_forever(), lambda _: None)
 
-    def _draw(self, bound: int) -> int:
-        self._draws += 1
-        return self._world.rng.between(0, bound - 1, "scripts", self.name, self._draws)
-
-    async def _pause(self) -> None:
-        delay_ns = 1 + self._draw(self._world.options.workload.think_ns + 1)
-        await CallbackFuture[None](lambda resume: self._world.call_later(delay_ns, lambda: resume(None)))
-
-    async def _run_forever(self) -> None:
-        world = self._world
-        while True:
-            await self._pause()
-            names, called_at = world.serving_members(), world.now
-            if called_at >= world.ends_at:
-                return
-            self.open += 1
-            try:
-                await self._act(ProcessBackend(world, world.members[names[self._draw(len(names))]], self.name))
-            except (ProcessDied, NotUpgraded, Overtaken):
-                pass
-            except RequestError as error:
-                world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)
-            self.open -= 1
-
-    async def _act(self, backend: ProcessBackend) -> None:
+    async def _act(self, member: SimMember) -> None:
+        backend = ProcessBackend(self._world, member, self.name)
         if not self._has_loaded:
             await self._submit(backend, b"SCRIPT", b"LOAD", LOADED_SCRIPT)
             self._has_loaded = True

@@ -22,7 +22,7 @@ from huton.sim.app.commands import CONDITIONS, OPERATIONS
 from huton.sim.app.model import BucketModel
 from huton.sim.app.redis import REDIS_COMMANDS
 from huton.sim.mix import MIX, fresh_schedule
-from huton.sim.options import WorkloadOptions
+from huton.sim.workloads.table import WORKLOADS
 from huton.sim.world import World
 
 OTHER_METHODS: Final = {
@@ -85,11 +85,6 @@ def test_every_redis_command_on_data_is_simulated_or_listed() -> None:
     assert sorted(missing) == sorted(REDIS_NOT_SIMULATED)
 
 
-def client_kinds(workload: WorkloadOptions) -> set[str]:
-    """Return the names of the options that add clients to a run."""
-    return {name for name in dir(workload) if name.endswith(("ers", "apps")) and getattr(workload, name)}
-
-
 @pytest.mark.slow
 def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fresh seeds apply each declared command and condition, and evaluate each declared query."""
@@ -105,7 +100,7 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
     runs: dict[str, int] = {}
     for seed in range(len(MIX)):
         schedule = fresh_schedule(seed)
-        kinds = client_kinds(schedule.options.workload)
+        kinds = [row.option for row in WORKLOADS if row.count(schedule.options) and row.option.startswith("workload.")]
         # To save time, run each kind of client only a few times, and only where all commands are available.
         is_newest = schedule.options.build_version >= max(COMMAND_SINCE.values())
         if not unused or not is_newest or all(runs.get(kind, 0) >= 6 for kind in kinds):
