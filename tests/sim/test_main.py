@@ -17,7 +17,9 @@ import huton
 from huton.sim import campaign
 from huton.sim.__main__ import main
 from huton.sim.cli.failures import worse_exit_code
+from huton.sim.cli.summary import FAULT_NOUNS
 from huton.sim.faults.generator import draw_schedule
+from huton.sim.faults.kinds import FAULTS
 from huton.sim.mutants import mutated_package, read_mutant
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import simulate
@@ -79,16 +81,37 @@ def unsafe_package() -> Iterator[Path]:
 # ------------------------------------------------------------------ run
 
 
-def test_run_prints_options_events_and_verdict() -> None:
-    """The output has the generated options, the event counts, the digest and the verdict."""
+@pytest.mark.slow
+def test_run_prints_a_summary_without_internal_names() -> None:
     result = run_cli("run", "--seed", "5", *SMALL_RUN_ARGS)
+    report = simulate(draw_schedule(5, nodes=3, duration_ns=3 * SECOND))
+    lines = result.output.splitlines()
+    faults = result.output.partition("  faults")[2].partition("  work ")[0]
+
+    assert lines[0] == "seed 5: profile swarm, 3 nodes"
+    assert re.findall(r"(?m)^  (\w+)", result.output) == ["clients", "network", "faults", "work", "checks"]
+    assert (
+        sum(map(int, re.findall(r"\d+", faults))) == sum(report.happened[kind] for kind in FAULTS if kind != "heal") > 0
+    )
+    assert f" {report.happened['became_leader']} leader election" in result.output
+    assert "_" not in result.output
+    assert max(map(len, lines)) <= 80
+    assert (result.exit_code, lines[-2:]) == (0, [f"trace {report.digest}", "ok"])
+
+
+def test_summary_has_a_term_for_every_fault() -> None:
+    assert sorted(["heal", *(kind for kinds in FAULT_NOUNS.values() for kind in kinds)]) == sorted(FAULTS)
+
+
+@pytest.mark.slow
+def test_verbose_run_prints_options_counters_and_checks() -> None:
+    result = run_cli("run", "--seed", "5", "--verbose", *SMALL_RUN_ARGS)
     report = simulate(draw_schedule(5, nodes=3, duration_ns=3 * SECOND))
     lines = result.output.splitlines()
 
     assert result.exit_code == 0, result.output
-    assert re.fullmatch(r"seed 5: swarm, 3 nodes, \d+ faults", lines[0])
-    assert [line.split()[0] for line in lines[1:5]] == ["network", "disk", "clocks", "workload"]
-    assert "duration 3s" in lines[5]
+    assert "duration 3s" in result.output
+    assert "election-safety" in result.output
     assert f"{report.events:,} events, {report.operations:,} operations ({report.unknown} unknown)" in result.output
     assert f"became_leader {report.happened['became_leader']}" in result.output
     assert lines[-2:] == [f"trace {report.digest}", "ok"]

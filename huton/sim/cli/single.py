@@ -31,11 +31,13 @@ from huton.sim.cli.failures import (
     save_schedule,
     worse_exit_code,
 )
+from huton.sim.cli.summary import format_count, format_summary
 from huton.sim.options import SECOND, options_to_json
 from huton.sim.profile import PROFILE_NAMES
-from huton.sim.runner import RunReport, simulate
+from huton.sim.runner import RunReport, run_world, simulate
 from huton.sim.schedule import Schedule, ScheduleError, change_schedule
 from huton.sim.trace import Trace
+from huton.sim.world import World
 
 __all__ = ["replay", "run"]
 
@@ -65,6 +67,7 @@ main(sys.argv[1:], prog_name="python -m huton.sim")
     is_flag=True,
     help="Repeat the run in two processes with other hash seeds and addresses, and check that all three match.",
 )
+@click.option("--verbose", "-v", is_flag=True, help="Also print all options, counters and checks by name.")
 def run(
     *,
     seed: int,
@@ -77,17 +80,23 @@ def run(
     save: Path | None,
     keep: Path,
     twice: bool,
+    verbose: bool,
 ) -> None:
-    """Run one seed, and print the result."""
+    """Run one seed, and print its faults, the work done, the checks and the verdict."""
     config = CampaignConfig(
         profiles=(profile,), tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model
     )
     schedule = config.schedule(seed)
-    _print_schedule(schedule)
+    click.echo(f"seed {seed}: profile {profile}, {format_count(schedule.options.nodes, 'node')}")
     if save is not None:
         save_schedule(schedule, save)
-    report = simulate(schedule, trace=None if trace is None else Trace(trace))
-    _print_report(report)
+    world = World(schedule, None if trace is None else Trace(trace))
+    report = run_world(world, trace=world.trace)
+    click.echo(format_summary(world, report))
+    if verbose:
+        _print_schedule(schedule)
+        _print_counters(world, report)
+    click.echo(f"trace {report.digest}")
     if report.failure is not None:
         save_failure(schedule, report, keep)
     click.echo(format_verdict(report))
@@ -148,8 +157,7 @@ def replay(
 def _print_schedule(schedule: Schedule) -> None:
     """Print the simulation options that were generated from the seed."""
     options = options_to_json(schedule.options)
-    nodes = options.pop("nodes")
-    click.echo(f"seed {schedule.seed}: {schedule.profile}, {nodes} nodes, {len(schedule.faults)} faults")
+    click.echo(f"schedule: {format_count(len(schedule.faults), 'fault')}")
     sections = {name: options.pop(name) for name in [*options] if isinstance(options[name], dict)}
     # A limit of 0 stands for its production value.
     limits = {name: value for name, value in sections.pop("limits").items() if value}
@@ -164,13 +172,13 @@ def _format_option(key: str, value: object) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
-def _print_report(report: RunReport) -> None:
+def _print_counters(world: World, report: RunReport) -> None:
     click.echo(
         f"{report.simulated_ns / SECOND:.1f}s simulated, {report.events:,} events, {report.operations:,} operations "
         f"({report.unknown} unknown)"
     )
     click.echo("  " + ", ".join(f"{event} {count}" for event, count in report.happened.items() if count))
-    click.echo(f"trace {report.digest}")
+    click.echo("checks: " + ", ".join(sorted({check.name for check in world.checks.checks})))
 
 
 def _check_determinism(report: RunReport, arguments: list[str]) -> None:
