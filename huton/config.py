@@ -6,14 +6,15 @@ import logging
 import os
 import re
 from collections.abc import Iterable, Mapping
+from datetime import timedelta  # noqa: TID251  # a duration type, not a clock
 from difflib import get_close_matches
-from math import isfinite
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
 import attrs
 
 from huton.base.address import Address, parse_address
+from huton.base.settings_table import BACKUP_INTERVAL_S_MAX, MAP_SIZE_BYTES_MIN, SETTINGS, Kind, settings_of_kind
 from huton.base.text import clean_path, clean_setting
 from huton.base.tls import Tls, load_client_tls, load_server_tls, load_tls
 from huton.errors import ConfigError
@@ -37,14 +38,6 @@ __all__ = [
     "parse_address",
     "parse_addresses",
 ]
-
-MAP_SIZE_BYTES_MIN: Final = 1 << 20
-"""The smallest LMDB map size with which a data directory can be created."""
-
-MAP_SIZE_BYTES_MAX: Final = 1 << 47
-"""The size of a process's address space on current 64-bit machines."""
-
-BACKUP_INTERVAL_S_MAX: Final = 366 * 86_400
 
 REDIS_REQUEST_TIMEOUT_S: Final = 4.0
 """The request timeout of a node that serves Redis clients, in seconds.
@@ -80,6 +73,10 @@ def expand_home(path: str | os.PathLike[str]) -> Path:
 def _convert_name(value: str) -> str:
     given: object = to_builtin(value)
     return clean_setting(given) if isinstance(given, str) else value
+
+
+def _convert_seconds(value: float | timedelta) -> float:
+    return value.total_seconds() if isinstance(value, timedelta) else value
 
 
 def _convert_path(value: str | bytes | os.PathLike[str], setting: str) -> Path:
@@ -190,30 +187,48 @@ def parse_addresses(value: str | Address | Iterable[str | Address] | None, setti
     )
 
 
-_FIELD_TYPES: Final[dict[str, type | tuple[type, ...]]] = {
-    "name": str,
-    "data_dir": Path,
-    "bind": Address,
-    "advertise": (Address, type(None)),
-    "expect": (int, type(None)),
-    "restore": (Path, type(None)),
-    "tls": (Tls, type(None)),
-    "peer_secret": (str, type(None)),
-    "client_token": (str, type(None)),
-    "credentials_file": (Path, type(None)),
-    "member_san": (str, type(None)),
-    "http": (Address, type(None)),
-    "resp": (Address, type(None)),
-    "password": (str, type(None)),
-    "admin_token": (str, type(None)),
-    "backup_dir": (Path, type(None)),
+_TYPES: Final[Mapping[Kind, type | tuple[type, ...]]] = {
+    Kind.FLAG: bool,
+    Kind.TEXT: str,
+    Kind.NAMES: tuple,
+    Kind.ADDRESS: Address,
+    Kind.ADDRESSES: tuple,
+    Kind.FILE: Path,
+    Kind.DIRECTORY: Path,
+    Kind.COUNT: int,
+    Kind.BYTES: int,
+    Kind.SECONDS: (int, float),
+    Kind.SECRET: str,
+    Kind.TLS: Tls,
 }
-"""The types of the settings whose type cannot be inferred from their default."""
+"""The type that each kind of setting has after its conversion."""
+
+
+def _check_setting(name: str, value: object) -> object:
+    """Check *value* against the row *name* of ``SETTINGS``, and return the value that the node will use."""
+    setting = SETTINGS[name]
+    if not isinstance(value, _TYPES[setting.kind]) or (isinstance(value, bool) and setting.kind is not Kind.FLAG):
+        description = f"a {type(value).__name__}" if setting.kind is Kind.SECRET else describe_value(value)
+        raise ConfigError(f"{name}: {description} has the wrong type")
+    if not isinstance(value, int | float):
+        return value
+    if isinstance(value, int) and value.bit_length() > 1000:  # Too large to convert to a float.
+        raise ConfigError(f"{name}: {describe_value(value)} is out of range")
+    try:
+        setting.check_bounds(value)
+    except ValueError as error:
+        raise ConfigError(f"{name}: {error}") from None
+    if setting.cap is not None and value > setting.cap:
+        log.warning("%s: %s is capped at %s, the largest supported value", name, value, setting.cap)
+        return setting.cap
+    return value
 
 
 @attrs.frozen(kw_only=True)
 class Config:
     """The settings of one node. The node learns everything else from its data directory and its peers.
+
+    Each duration is a number of seconds or a ``timedelta``, and is stored as seconds.
 
     Attributes:
         name: this member's name, unique in its cluster: 1 to 64 letters, digits, ``-``, ``_`` or ``.``.
@@ -264,7 +279,8 @@ class Config:
             to 4, because many Redis clients send a request again after 5 seconds.
         view_age_max: seconds after which a view (a read-only picture of the data at one moment) expires. An open view
             keeps old data on disk and in memory.
-        max_value_bytes: the maximum size of a value.
+        max_value_bytes: the maximum size of a value. A whole write, including its keys, is limited to 16 MiB, so a
+            higher setting is capped at 16 MiB, with a warning in the log.
         map_size_bytes: the virtual address space reserved for each of the two LMDB maps: the memory-mapped database
             files that hold the log and the data.
         disk_reserve_bytes: the space to keep free on the disk and in each LMDB map. In a map, at most an eighth is kept
@@ -302,12 +318,12 @@ class Config:
     plain: tuple[str, ...] = attrs.field(default=(), converter=_convert_plain)
     insecure: bool = False
     backup_dir: Path | None = attrs.field(default=None, converter=_convert_backup_dir)
-    backup_interval: float = 3600.0
+    backup_interval: float = attrs.field(default=3600.0, converter=_convert_seconds)
     backup_keep: int = 24
-    election_timeout: float = 1.0
-    heartbeat_interval: float = 0.25
-    request_timeout: float = 5.0
-    view_age_max: float = 10.0
+    election_timeout: float = attrs.field(default=1.0, converter=_convert_seconds)
+    heartbeat_interval: float = attrs.field(default=0.25, converter=_convert_seconds)
+    request_timeout: float = attrs.field(default=5.0, converter=_convert_seconds)
+    view_age_max: float = attrs.field(default=10.0, converter=_convert_seconds)
     max_value_bytes: int = 1 << 20
     map_size_bytes: int = 64 << 30
     disk_reserve_bytes: int = 64 << 20
@@ -317,27 +333,17 @@ class Config:
 
     def __attrs_post_init__(self) -> None:
         for field in attrs.fields(Config):
-            value, expected_types = (
-                to_builtin(getattr(self, field.name)),
-                _FIELD_TYPES.get(field.name, type(field.default)),
-            )
-            object.__setattr__(self, field.name, value)
-            is_int_for_float = isinstance(value, int) and not isinstance(value, bool) and expected_types is float
-            if not (isinstance(value, expected_types) or is_int_for_float) or (
-                isinstance(value, bool) and expected_types is int
-            ):
-                description = describe_value(value) if field.repr else f"a {type(value).__name__}"
-                raise ConfigError(f"{field.name}: {description} has the wrong type")
-            if isinstance(value, int) and value.bit_length() > 1000:  # Too large to convert to a float.
-                raise ConfigError(f"{field.name}: {describe_value(value)} is out of range")
-        for name in ("peers", "join"):
+            value = to_builtin(getattr(self, field.name))
+            if value is not None or field.default is not None:
+                object.__setattr__(self, field.name, _check_setting(field.name, value))
+        for name in settings_of_kind(Kind.ADDRESSES):
             if not all(isinstance(peer, Address) for peer in getattr(self, name)):
                 raise ConfigError(f"{name}: expected addresses such as 'host:7420'")
         for setting, names in (("name", (self.name,)), ("allow_members", self.allow_members)):
             for name in names:
                 if not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", name):
                     raise ConfigError(f"{setting}: expected 1 to 64 letters, digits, '-', '_' or '.', got {name!r}")
-        for setting in ("peer_secret", "client_token", "password", "admin_token"):
+        for setting in settings_of_kind(Kind.SECRET):
             if getattr(self, setting) == "":
                 raise ConfigError(f"{setting}: must not be empty")
             check_secret(setting, getattr(self, setting))
@@ -364,8 +370,6 @@ class Config:
             )
         if self.learner and not self.join:
             raise ConfigError("learner: only a node that joins an existing cluster can be a learner: set join too")
-        if self.expect is not None and self.expect < 1:
-            raise ConfigError(f"expect: expected at least 1 member, got {self.expect}")
         if self.expect is not None and self.expect > 1 and not self.peers:
             raise ConfigError(f"peers: at least one seed peer is required with expect={self.expect}")
         if self.resp is not None and self.request_timeout == attrs.fields(Config).request_timeout.default:
@@ -373,32 +377,14 @@ class Config:
         default_heartbeat = attrs.fields(Config).heartbeat_interval.default
         if self.heartbeat_interval == default_heartbeat and self.election_timeout < 4 * default_heartbeat:
             object.__setattr__(self, "heartbeat_interval", self.election_timeout / 4)
-        if not 0 < self.heartbeat_interval < self.election_timeout:
-            raise ConfigError("heartbeat_interval must be positive and shorter than election_timeout")
-        for name in ("election_timeout", "heartbeat_interval", "request_timeout", "view_age_max"):
-            if not isfinite(getattr(self, name) * 1e9):  # The node counts in nanoseconds.
-                raise ConfigError(f"{name}: expected a finite number of seconds, got {getattr(self, name)}")
-        for name in ("request_timeout", "view_age_max"):
-            if getattr(self, name) <= 0:
-                raise ConfigError(f"{name}: {getattr(self, name)} is not a positive number of seconds")
-        for name in ("max_value_bytes", "log_entries_kept", "log_bytes_kept", "disk_reserve_bytes"):
-            if getattr(self, name) < 0:
-                raise ConfigError(f"{name}: {getattr(self, name)} is negative")
-        if self.checkpoint_bytes < 1:
-            raise ConfigError(f"checkpoint_bytes: {self.checkpoint_bytes} is not a positive number of bytes")
-        if self.map_size_bytes < MAP_SIZE_BYTES_MIN:
-            raise ConfigError(f"map_size_bytes: {self.map_size_bytes} is below {MAP_SIZE_BYTES_MIN}")
-        if self.map_size_bytes > MAP_SIZE_BYTES_MAX:
-            raise ConfigError(f"map_size_bytes: {self.map_size_bytes} is above {MAP_SIZE_BYTES_MAX}")
+        if self.heartbeat_interval >= self.election_timeout:
+            raise ConfigError(
+                f"heartbeat_interval: expected less than election_timeout ({self.election_timeout:g} s), "
+                f"got {self.heartbeat_interval:g} s"
+            )
         self._check_backup_schedule()
 
     def _check_backup_schedule(self) -> None:
-        if not 1 <= self.backup_interval <= BACKUP_INTERVAL_S_MAX:
-            raise ConfigError(
-                f"backup_interval: expected 1 to {BACKUP_INTERVAL_S_MAX} seconds, got {self.backup_interval}"
-            )
-        if self.backup_keep < 1:
-            raise ConfigError(f"backup_keep: expected at least 1 backup, got {self.backup_keep}")
         if self.backup_dir is None:
             for name in ("backup_interval", "backup_keep"):
                 if getattr(self, name) != getattr(attrs.fields(Config), name).default:
@@ -436,12 +422,12 @@ class Settings(TypedDict, total=False):
     plain: str | Iterable[str] | None
     insecure: bool
     backup_dir: str | os.PathLike[str] | None
-    backup_interval: float
+    backup_interval: float | timedelta
     backup_keep: int
-    election_timeout: float
-    heartbeat_interval: float
-    request_timeout: float
-    view_age_max: float
+    election_timeout: float | timedelta
+    heartbeat_interval: float | timedelta
+    request_timeout: float | timedelta
+    view_age_max: float | timedelta
     max_value_bytes: int
     map_size_bytes: int
     disk_reserve_bytes: int

@@ -13,25 +13,18 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-from click.core import ParameterSource
 
 from huton.base.cli_output import exit_with_error
 from huton.base.text import MARKDOWN_FENCE, decode_text, escape_controls
 from huton.cli.options import EXIT_USAGE, EnvOption, PathType, env_option
 from huton.cli.output import format_table, print_json
+from huton.cli.setting_options import SOURCE_NAMES, source_of
 from huton.errors import ConfigError
 
 __all__ = ["config_option", "print_settings"]
 
 FILE_BYTES_MAX: Final = 1 << 20
 """A larger file is not a settings file, and is rejected before it is read completely."""
-
-SOURCE_NAMES: Final = {
-    ParameterSource.COMMANDLINE: "command line",
-    ParameterSource.ENVIRONMENT: "environment",
-    ParameterSource.DEFAULT_MAP: "file",
-    ParameterSource.DEFAULT: "default",
-}
 
 
 def _load(ctx: click.Context, _param: click.Parameter, path: Path | None) -> None:
@@ -149,13 +142,14 @@ def _describe(value: object) -> str:
     return repr(value) if isinstance(value, str) else str(value).lower()
 
 
-def print_settings(as_json: bool) -> None:
-    """Print each setting of the current command that has a value, with the source of that value."""
+def print_settings(values: dict[str, Any], as_json: bool) -> None:
+    """Print each setting of the current command that has a value in *values*, with the source of that value."""
     ctx = click.get_current_context()
     rows = [("setting", "source", "value")]
     for name, option in _settings(ctx).items():
-        value = ctx.params[str(option.name)]
-        source = SOURCE_NAMES[ctx.get_parameter_source(str(option.name)) or ParameterSource.DEFAULT]
+        if option.name not in values:
+            continue
+        value, source = values[option.name], SOURCE_NAMES[source_of(option.name)]
         if source == "default" and not value:
             continue
         if isinstance(value, tuple):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable
+from decimal import Decimal
 from math import isnan
 from pathlib import Path
 from typing import Any, Final
@@ -29,6 +30,7 @@ __all__ = [
     "PathType",
     "env_option",
     "parse_duration",
+    "parse_size",
 ]
 
 HTTP_DEFAULT: Final = "127.0.0.1:7422"
@@ -161,3 +163,16 @@ def parse_duration(text: str) -> float | None:
     except ValueError:
         return None
     return None if isnan(seconds) else seconds
+
+
+_UNIT_BYTES: Final = {
+    "b": 1,
+    **{f"{letter}b": 1000**power for power, letter in enumerate("kmgt", start=1)},
+    **{f"{letter}ib": 1024**power for power, letter in enumerate("kmgt", start=1)},
+}
+
+
+def parse_size(text: str) -> int | None:
+    """Return the size *text*, such as ``500MB`` or ``2GiB``, in bytes, or None if it is not a valid size."""
+    match = re.fullmatch(r"([0-9]{1,19}(?:\.[0-9]{1,9})?) ?([kmgt]i?b|b)?", text.lower())
+    return None if match is None else int(Decimal(match[1]) * _UNIT_BYTES[match[2] or "b"])

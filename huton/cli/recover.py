@@ -6,15 +6,15 @@ import sys
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from huton.base.cli_output import exit_with_error
-from huton.base.secret_files import read_secret
 from huton.base.text import escape_controls
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType, env_option
 from huton.cli.output import json_option, print_json
+from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, load_tls
 from huton.errors import ConfigError, StorageError
 
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from huton.storage.salvage import SalvagedDirectory
 
 __all__ = ["recover"]
+
+NODE_SETTINGS: Final = ("peer_secret", "map_size_bytes")
+"""The agent's settings that a recovery needs too."""
 
 
 @click.command(
@@ -55,15 +58,7 @@ Exit code 3: the cluster still has a quorum. In both cases nothing was changed."
 @env_option("--tls-cert", type=PathType(), help="Same as for 'huton agent'.")
 @env_option("--tls-key", type=PathType(), help="Same as for 'huton agent'.")
 @env_option("--tls-ca", type=PathType(), help="Same as for 'huton agent'.")
-@env_option("--peer-secret-file", type=PathType(), help="Same as for 'huton agent'.")
-@env_option(
-    "--quota-mib",
-    type=click.IntRange(min=1, max=1 << 20),
-    default=64 << 10,
-    show_default=True,
-    metavar="MIB",
-    help="Same as for 'huton agent'.",
-)
+@setting_options(NODE_SETTINGS)
 @json_option
 def recover(
     *,
@@ -72,9 +67,8 @@ def recover(
     tls_cert: Path | None,
     tls_key: Path | None,
     tls_ca: Path | None,
-    peer_secret_file: Path | None,
-    quota_mib: int,
     as_json: bool,
+    **_settings: object,
 ) -> None:
     """Create a new cluster from the surviving data of a cluster that has permanently lost its quorum."""
     from huton.node.recovery.force_new_cluster import (  # imported late: loads lmdb and trio
@@ -86,13 +80,11 @@ def recover(
         tls = None
         if tls_cert is not None and tls_key is not None and tls_ca is not None:
             tls = load_tls(tls_cert, tls_key, tls_ca)
-        secret = read_secret("--peer-secret-file", peer_secret_file)
-        salvaged = open_salvaged_directories(data_dir, quota_mib << 20)
+        settings = read_settings(NODE_SETTINGS)
+        salvaged = open_salvaged_directories(data_dir, settings["map_size_bytes"])
         try:
             name = salvaged[0].identity.name
-            config = Config(
-                name=name, data_dir=data_dir[0], tls=tls, peer_secret=secret, map_size_bytes=quota_mib << 20
-            )
+            config = Config(name=name, data_dir=data_dir[0], tls=tls, **settings)
             _recover(salvaged, config, take_over=take_over, as_json=as_json)
         finally:
             close_all(salvaged)

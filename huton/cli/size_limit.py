@@ -2,23 +2,16 @@
 
 from __future__ import annotations
 
-import re
-from decimal import Decimal
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from huton.cli.http_client import NodeClient
+from huton.cli.options import parse_size
 from huton.cli.output import json_option, print_result
 from huton.cli.requests import bucket_option, client_options
 
 __all__ = ["size_limit"]
-
-_UNIT_BYTES: Final = {
-    "b": 1,
-    **{f"{letter}b": 1000**power for power, letter in enumerate("kmgt", start=1)},
-    **{f"{letter}ib": 1024**power for power, letter in enumerate("kmgt", start=1)},
-}
 
 
 @click.command(
@@ -41,17 +34,16 @@ Do not limit a bucket that holds Redis locks or task queues: they would be evict
 def size_limit(client: NodeClient, size: str | None, bucket: str, as_json: bool) -> None:
     """Limit a bucket to SIZE, such as 500MB or 2GiB, and print its usage. The SIZE 'none' removes the limit."""
     if size is not None:
-        client.set_size_limit(bucket, _parse_size(size))
+        client.set_size_limit(bucket, _parse_limit(size))
     usage = client.usage(bucket)
     print_result(as_json, _format_usage(usage), **usage)
 
 
-def _parse_size(text: str) -> int | None:
+def _parse_limit(text: str) -> int | None:
     """Return the size *text* in bytes, or None if it is "none"."""
     if text.lower() == "none":
         return None
-    match = re.fullmatch(r"([0-9]{1,19}(?:\.[0-9]{1,9})?) ?([kmgt]i?b|b)?", text.lower())
-    size = 0 if match is None else int(Decimal(match[1]) * _UNIT_BYTES[match[2] or "b"])
+    size = parse_size(text)
     if not size:
         raise click.BadParameter(
             f"expected a positive number of bytes, a size such as 500MB or 2GiB, or 'none', got {text!r}",

@@ -5,25 +5,16 @@ from __future__ import annotations
 import hashlib
 import json
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import attrs
 
+from huton.base.settings_table import SETTINGS, Kind
 from huton.base.tls import load_tls
 from huton.config import Address, Config, DirectoryConfig
 from huton.errors import ConfigError
 
 __all__ = ["decode_settings", "describe_settings", "encode_settings"]
-
-PATH_FIELDS: Final = ("data_dir", "restore", "credentials_file", "backup_dir")
-
-SECRET_FIELDS: Final = ("peer_secret", "client_token", "password", "admin_token")
-
-PER_PROCESS_FIELDS: Final = ("name", "data_dir", "shared", "request_timeout", "restore", "take_over")
-"""The settings that are not compared between the processes that share a node.
-
-Each of these settings either may differ between processes or has a separate check.
-"""
 
 
 def encode_settings(config: Config, lock_fd: int) -> bytes:
@@ -46,9 +37,9 @@ def _config_to_dict(config: Config) -> dict[str, Any]:  # Any: the fields have d
         value = getattr(config, field.name)
         if isinstance(value, Address):
             value = str(value)
-        elif field.name in ("peers", "join"):
+        elif SETTINGS[field.name].kind is Kind.ADDRESSES:
             value = [str(address) for address in value]
-        elif field.name in PATH_FIELDS and value is not None:
+        elif isinstance(value, Path):
             value = str(value.absolute())
         settings[field.name] = value
     if config.tls is not None:
@@ -63,9 +54,9 @@ def describe_settings(config: Config) -> dict[str, str]:
     """
     described = {}
     for name, value in _config_to_dict(config).items():
-        if name in SECRET_FIELDS and value is not None:
+        if SETTINGS[name].kind is Kind.SECRET and value is not None:
             described[name] = f"another one ({hashlib.sha256(f'{name}:{value}'.encode()).hexdigest()[:8]})"
-        elif name not in PER_PROCESS_FIELDS:
+        elif not SETTINGS[name].per_process:
             described[name] = json.dumps(value)
     if isinstance(config, DirectoryConfig) and not config.listens:
         described["bind"] = "no port"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -61,18 +62,20 @@ def test_invalid_address_error_explains_the_mistake(text: str, reason: str) -> N
         ({"peer_secret": ""}, "peer_secret: .*empty"),
         ({"peer_secret": b"hush"}, "peer_secret: a bytes has the wrong type"),
         ({"expect": 3}, "peers: at least one seed peer"),
-        ({"heartbeat_interval": 1.0}, "heartbeat_interval "),
-        ({"heartbeat_interval": 0.0}, "heartbeat_interval "),
+        ({"heartbeat_interval": 1.0}, "heartbeat_interval: expected less than election_timeout"),
+        ({"heartbeat_interval": 0.0}, "heartbeat_interval: .* got 0.0"),
+        ({"election_timeout": 1e-10}, "election_timeout: .* got 1e-10"),
+        ({"view_age_max": timedelta(0)}, "view_age_max: .* got 0.0"),
         ({"election_timeout": math.inf}, "election_timeout: .* got inf"),
         ({"request_timeout": math.inf}, "request_timeout: .* got inf"),
         ({"request_timeout": math.nan}, "request_timeout: .* got nan"),
-        ({"request_timeout": 0.0}, "request_timeout: 0.0"),
-        ({"max_value_bytes": -1}, "max_value_bytes: -1"),
-        ({"log_entries_kept": -1}, "log_entries_kept: -1"),
-        ({"log_bytes_kept": -1}, "log_bytes_kept: -1"),
-        ({"checkpoint_bytes": 0}, "checkpoint_bytes: 0"),
-        ({"map_size_bytes": MAP_SIZE_BYTES_MIN - 1}, "map_size_bytes: 1048575"),
-        ({"map_size_bytes": 1 << 70}, "map_size_bytes: 1180591620717411303424 is above"),
+        ({"request_timeout": 0.0}, "request_timeout: .* got 0.0"),
+        ({"max_value_bytes": -1}, "max_value_bytes: .* got -1"),
+        ({"log_entries_kept": -1}, "log_entries_kept: .* got -1"),
+        ({"log_bytes_kept": -1}, "log_bytes_kept: .* got -1"),
+        ({"checkpoint_bytes": 0}, "checkpoint_bytes: .* got 0"),
+        ({"map_size_bytes": MAP_SIZE_BYTES_MIN - 1}, "map_size_bytes: .* got 1048575"),
+        ({"map_size_bytes": 1 << 70}, "map_size_bytes: .* got 1180591620717411303424"),
     ],
 )
 def test_invalid_setting_is_rejected(settings: dict[str, Any], message: str) -> None:

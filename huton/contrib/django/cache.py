@@ -6,6 +6,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from functools import cached_property
 from importlib import import_module
 from typing import Any, Final
@@ -73,6 +74,8 @@ class HutonCache(BaseCache):
 
     def __init__(self, location: object, params: Mapping[str, Any]) -> None:
         super().__init__(params if isinstance(params.get("OPTIONS", {}), Mapping) else {})
+        if isinstance(params.get("TIMEOUT"), timedelta):  # Django would replace it with 300 seconds.
+            self.default_timeout = params["TIMEOUT"].total_seconds()
         self._location = location
         self._params = params
         self._bound: tuple[huton.sync.Node, _Buckets] | None = None

@@ -6,6 +6,7 @@ import inspect
 import os
 import re
 from collections.abc import Collection, Mapping
+from datetime import timedelta
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
@@ -99,7 +100,11 @@ def parse_location(location: object, options: Mapping[str, object], own_options:
             kind = "a cluster's addresses" if directory is None else "a data directory"
             advice = f"; did you mean {similar[0]!r}?" if similar else ""
             raise ImproperlyConfigured(f"OPTIONS: {name!r} is not an option for {kind}{advice}")
-    settings = {name: value for name, value in options.items() if name in known and value is not None}
+    settings = {
+        name: value.total_seconds() if isinstance(value, timedelta) else value
+        for name, value in options.items()
+        if name in known and value is not None
+    }
     parsed = Location(directory, addresses, settings)
     _check_settings(parsed)
     return parsed

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 from typing import Final
+
+import attrs
 
 from huton.config import Config
 from huton.eventloop.env import Env
@@ -14,6 +17,8 @@ from huton.replica import Replica, ReplicaConfig
 from huton.storage.interface import Storage
 
 __all__ = ["recover_replica", "verify_state"]
+
+log = logging.getLogger(__name__)
 
 VERIFY_BUDGET_NS: Final = 300_000_000
 """The time that startup spends checking the on-disk state for corruption.
@@ -71,7 +76,7 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
             round(max(SILENCE_HEARTBEATS * heartbeat_ns, SILENCE_TIMEOUT_FRACTION * election_timeout_ns)),
         ),
         log_entries_kept=config.log_entries_kept,
-        log_bytes_kept=min(config.log_bytes_kept, config.map_size_bytes // LOG_SIZE_DIVISOR),
+        log_bytes_kept=_cap_to_quota(config, "log_bytes_kept", LOG_SIZE_DIVISOR),
         data_version=DATA_VERSION,
         was_admitted=True,
     )
@@ -79,7 +84,7 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
         ReplicaConfig(
             raft=raft,
             request_timeout_ns=round(config.request_timeout * 1e9),
-            overlay_bytes_max=min(config.checkpoint_bytes, config.map_size_bytes // CHECKPOINT_SIZE_DIVISOR),
+            overlay_bytes_max=_cap_to_quota(config, "checkpoint_bytes", CHECKPOINT_SIZE_DIVISOR),
             follower_commit=True,
         ),
         boot=recovered,
@@ -89,3 +94,12 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
         epoch=env.random.getrandbits(63),
         frees_space=frees_space,
     )
+
+
+def _cap_to_quota(config: Config, setting: str, divisor: int) -> int:
+    """Return the size *setting*, but at most 1/*divisor* of the quota. Warn if that lowers a size that the user set."""
+    size: int = getattr(config, setting)
+    cap = config.map_size_bytes // divisor
+    if size > cap and size != attrs.fields_dict(Config)[setting].default:
+        log.warning("%s: %d is capped at %d, which is 1/%d of map_size_bytes", setting, size, cap, divisor)
+    return min(size, cap)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,6 +16,7 @@ from django.test import override_settings
 
 from huton.contrib.django import HutonCache
 from huton.contrib.django.checks import check_caches
+from huton.contrib.django.locations import parse_location
 
 BACKEND = "huton.contrib.django.HutonCache"
 
@@ -104,3 +106,13 @@ def test_without_the_checks_the_backend_reports_the_error(monkeypatch: pytest.Mo
     monkeypatch.setattr(settings, "INSTALLED_APPS", [])
     with pytest.raises(ImproperlyConfigured, match="LOCATION"):
         HutonCache("", {})
+
+
+@pytest.mark.real_time
+def test_durations_may_be_timedeltas(tmp_path: Path) -> None:
+    options = {"shared": False, "request_timeout": timedelta(minutes=1)}
+    with parse_location(tmp_path, options).open() as node:
+        assert node.bucket("b").set("k", b"v")
+
+    assert parse_location("h1:7420", {"request_timeout": timedelta(seconds=2)}).settings == {"request_timeout": 2}
+    assert HutonCache(str(tmp_path), {"TIMEOUT": timedelta(hours=1)}).default_timeout == 3600

@@ -1,0 +1,178 @@
+"""The table of settings has no holes: ``Config`` and the agent accept the same settings, within the same bounds."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import math
+import re
+from collections.abc import Callable
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Final
+
+import attrs
+import pytest
+from click.testing import CliRunner, Result
+
+import huton.server.agent
+import huton.sync
+from huton.api.pickling import LIMITS
+from huton.base.settings_table import SETTINGS, Kind, settings_of_kind
+from huton.cli import main
+from huton.config import Config, Settings
+from huton.errors import ConfigError
+from huton.kv.limits import COMMAND_BYTES_MAX
+
+SOURCES: Final = ("options", "variables", "file")
+NUMBERS: Final = settings_of_kind(Kind.COUNT, Kind.BYTES, Kind.SECONDS)
+BASE: Final = {"name": "a", "data_dir": "data", "peers": "127.0.0.1:1", "backup_dir": "backups"}
+
+SAMPLES: Final = {
+    Kind.FLAG: True,
+    Kind.TEXT: "other",
+    Kind.NAMES: "http",
+    Kind.ADDRESS: "127.0.0.1:2",
+    Kind.ADDRESSES: "127.0.0.1:2,127.0.0.1:3",
+    Kind.FILE: "other",
+    Kind.DIRECTORY: "other",
+    Kind.COUNT: 7,
+    Kind.BYTES: 3_000_000,
+    Kind.SECONDS: 5,
+    Kind.SECRET: "secret",
+}
+
+Start = Callable[..., dict[str, Any] | None]
+
+
+def run(*arguments: str, options: Any = (), variables: Any = (), file: Any = ()) -> Result:
+    """Run the agent with ``BASE`` and the given settings from each source."""
+    lines = [
+        f"{name} = {str(value).lower() if not isinstance(value, str) else repr(value)}"
+        for name, value in (BASE | dict(file)).items()
+    ]
+    Path("huton.toml").write_text("\n".join(lines))
+    flags = [f"--{name.replace('_', '-')}={value}".removesuffix("=True") for name, value in dict(options).items()]
+    environment = {f"HUTON_{name.upper()}": str(value) for name, value in dict(variables).items()}
+    return CliRunner().invoke(main, ["agent", "--config=huton.toml", *flags, *arguments], env=environment)
+
+
+@pytest.fixture(autouse=True)
+def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Start:
+    """Return a function that returns the settings with which the agent would start, or None if it rejects them."""
+    monkeypatch.chdir(tmp_path)
+    started: list[Any] = []
+    monkeypatch.setattr(huton.server.agent, "run_agent", lambda *arguments: started.append(arguments))
+
+    def start(**sources: Any) -> dict[str, Any] | None:
+        result = run(**sources)
+        if result.exit_code == 2:
+            return None
+        assert result.exit_code == 0, result.exception
+        config, ports, _ = started.pop()
+        return {name: getattr(ports if row.client_port else config, name) for name, row in SETTINGS.items()}
+
+    return start
+
+
+def test_every_field_has_a_row_a_keyword_of_open_and_a_description() -> None:
+    described = re.findall(r"(?m)^    (\w[\w, ]*):", inspect.getdoc(Config))
+
+    assert set(SETTINGS) == set(attrs.fields_dict(Config)) == {*Settings.__annotations__, "data_dir"}
+    assert set(SETTINGS) == {name for names in described for name in names.split(", ")}
+    assert {field.name for field in attrs.fields(Config) if not field.repr} == set(settings_of_kind(Kind.SECRET))
+
+
+def test_only_secrets_and_tls_lack_an_option_of_the_same_name() -> None:
+    options = {option.name for option in main.commands["agent"].params if option.help}
+
+    assert set(SETTINGS) - options == set(settings_of_kind(Kind.SECRET, Kind.TLS))
+
+
+def test_every_limit_travels_with_a_pickled_node() -> None:
+    """The receiver neither bootstraps nor writes backups, and the request timeout travels separately."""
+    assert set(NUMBERS) - set(LIMITS) == {"expect", "backup_interval", "backup_keep", "request_timeout"}
+
+
+@pytest.mark.parametrize("name", [name for name in SETTINGS if name not in ("tls", "member_san")])
+def test_every_source_sets_the_same_value_as_config(name: str, start: Start) -> None:
+    row = SETTINGS[name]
+    needed = {"learner": {"join": "127.0.0.1:1"}, "heartbeat_interval": {"election_timeout": 9}}.get(name, {})
+    Path("secret").write_text("secret")
+    expected = getattr(Config(**BASE | needed | {name: SAMPLES[row.kind]}), name)
+
+    assert start()[name] != expected
+    for source in SOURCES:
+        assert start(**{source: needed | {row.option or name: SAMPLES[row.kind]}})[name] == expected, source
+
+
+def test_defaults_differ_only_for_the_client_ports(start: Start) -> None:
+    config = Config(**BASE)
+
+    assert {name for name, value in start().items() if value != getattr(config, name)} == {
+        "resp",
+        "http",
+        "request_timeout",
+    }
+
+
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize("name", NUMBERS)
+def test_every_source_has_the_same_bounds_as_config(name: str, source: str, start: Start) -> None:
+    row = SETTINGS[name]
+    edges = [edge + step for edge in (row.minimum, row.maximum, row.cap) if edge is not None for step in (-1, 0, 1)]
+    for value in (*edges, 0.5, 1 << 70, 1 << 2000, 1e300, math.inf, math.nan):
+        try:
+            expected = getattr(Config(**BASE | {name: value}), name)
+        except ConfigError:
+            expected = None
+        assert (start(**{source: {name: value}}) or {}).get(name) == expected, value
+
+
+def test_durations_and_sizes_may_have_units(start: Start) -> None:
+    found = start(
+        options={"election_timeout": "1500ms"}, variables={"map_size_bytes": "1.5GiB"}, file={"log_bytes_kept": "2 MB"}
+    )
+
+    assert (found["election_timeout"], found["map_size_bytes"], found["log_bytes_kept"]) == (1.5, 3 << 29, 2_000_000)
+
+
+@pytest.mark.parametrize(("higher", "lower"), [("options", "variables"), ("options", "file"), ("variables", "file")])
+def test_precedence_holds_between_an_option_and_its_alias(higher: str, lower: str, start: Start) -> None:
+    option, alias = {"map_size_bytes": "2MiB"}, {"quota_mib": 3}
+
+    assert start(**{higher: option, lower: alias})["map_size_bytes"] == 2 << 20
+    assert start(**{higher: alias, lower: option})["map_size_bytes"] == 3 << 20
+    assert "sets both --map-size-bytes and its alias --quota-mib" in run(**{higher: option | alias}).stderr
+
+
+def test_check_prints_the_values_in_effect() -> None:
+    result = run("--check", "--json", options={"value_mib": 32, "election_timeout": 0.4}, file={"max_value_bytes": 1})
+    found = {row["setting"]: row["value"] for row in map(json.loads, result.stdout.splitlines())}
+
+    assert (found["value-mib"], found["heartbeat-interval"], found["quota-mib"]) == (16, 0.1, 65536)
+    assert "max-value-bytes" not in found
+
+
+@pytest.mark.parametrize("name", settings_of_kind(Kind.SECONDS))
+def test_every_duration_accepts_a_timedelta(name: str) -> None:
+    config = Config(**BASE | {"election_timeout": 9, name: timedelta(milliseconds=1500)})
+
+    assert getattr(config, name) == 1.5
+    assert "timedelta" in str(Settings.__annotations__[name])
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("name", "cap"),
+    [("max_value_bytes", COMMAND_BYTES_MAX), ("checkpoint_bytes", 2 << 20), ("log_bytes_kept", 4 << 20)],
+)
+def test_a_node_starts_with_one_warning_for_a_capped_size(
+    name: str, cap: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The quota also lowers the defaults of the other sizes, which deserves no warning."""
+    with huton.sync.open("data", shared=False, map_size_bytes=64 << 20, **{name: 32 << 20}) as node:
+        node.bucket("b").set("k", b"v")
+
+    warnings = [message.split(",")[0] for message in caplog.messages if "capped" in message]
+    assert warnings == [f"{name}: {32 << 20} is capped at {cap}"]
