@@ -191,7 +191,7 @@ def connect(
     *,
     token: str | None = None,
     tls: Tls | None = None,
-    request_timeout: float = 5.0,
+    request_timeout: Seconds = 5.0,
 ) -> AsyncNodeContext[Node]:
     """Connect to a cluster as a client, without joining it. The result has the same methods as a ``Node``.
 
@@ -206,7 +206,7 @@ def connect(
         addresses: the peer addresses of one or more members. The client discovers the other members from them.
         token: the members' ``Config.client_token``.
         tls: the TLS settings from ``huton.config.load_tls``, if the members use TLS.
-        request_timeout: seconds after which a call without a reply fails.
+        request_timeout: how long a call waits for a reply, in seconds or as a ``timedelta``.
 
     Raises:
         ConfigError: an address or another argument is invalid.
@@ -1294,7 +1294,7 @@ class Bucket:
         name: str | None = None,
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 
@@ -2017,7 +2017,7 @@ class Lock:
         """
         return self._inner.check()
 
-    async def acquire(self, *, timeout: float | None = None) -> bool:
+    async def acquire(self, *, timeout: Seconds | None = None) -> bool:
         """Acquire the lock, and keep renewing it until ``release`` is called. ``async with`` calls both methods.
 
         Returns True; a failure always raises.
@@ -2379,7 +2379,7 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    async def take(self, *, timeout: float | None = None) -> Job[V] | None:
+    async def take(self, *, timeout: Seconds | None = None) -> Job[V] | None:
         """Wait for a ready job, lease it and return it. The call keeps waiting while the cluster has no leader.
 
         If the caller stops waiting while a job is being taken for it, the job is released.
@@ -2397,7 +2397,7 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def jobs(self, *, timeout: float | None = None) -> AsyncIterator[Job[V]]:
+    def jobs(self, *, timeout: Seconds | None = None) -> AsyncIterator[Job[V]]:
         """Return an iterator that calls ``take`` for each job. It ends if no job is ready for *timeout* seconds."""
         try:
             return inner_queue.JobIterator(partial(self.take, timeout=arguments.check_timeout(timeout)))
@@ -3102,7 +3102,7 @@ class CodedBucket(Generic[V, K]):
         name: str | None = None,
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:

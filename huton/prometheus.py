@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from huton.base.durations import Seconds, to_seconds
 from huton.base.text import clean_path
 from huton.errors import ConfigError
 from huton.kv.limits import describe_value
@@ -44,9 +45,10 @@ class Collector:
         ConfigError: an argument is invalid.
     """
 
-    def __init__(self, *data_dirs: str | os.PathLike[str], timeout: float = 2.0) -> None:
+    def __init__(self, *data_dirs: str | os.PathLike[str], timeout: Seconds = 2.0) -> None:
         if not data_dirs:
             raise ConfigError("data_dirs: expected at least one data directory, got none")
+        timeout = to_seconds(timeout)
         if type(timeout) not in (int, float) or not 0 < timeout <= 3600:
             raise ConfigError(f"timeout: expected more than 0 and at most 3600 seconds, got {describe_value(timeout)}")
         self._timeout = timeout

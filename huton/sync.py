@@ -6,8 +6,8 @@
         node.bucket("users").set("ada", b"1815")
 
 Nodes run in a background thread. The objects that this module returns can be used from any thread of the process.
-Blocking calls take a *timeout* in seconds, and raise ``TimeoutError`` when it expires. A write that timed out may have
-happened, or may still happen.
+Blocking calls take a *timeout* in seconds or as a ``timedelta``, and raise ``TimeoutError`` when it expires. A write
+that timed out may have happened, or may still happen.
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ Ts = TypeVarTuple("Ts")
 D = TypeVar("D")
 
 
-def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settings: Unpack[Settings]) -> Node:
+def open(path: str | os.PathLike[str], *, timeout: Seconds | None = None, **settings: Unpack[Settings]) -> Node:
     """Open the database in the directory *path*, and create it if the directory is missing or empty.
 
     The node is ready when you receive it. Any number of processes on one machine may open the same directory: the node
@@ -173,7 +173,7 @@ def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settin
     return NodeContext(Node, lambda: make_directory_config(path, settings), timeout).__enter__()
 
 
-def open_node(config: Config, *, timeout: float | None = None) -> AbstractContextManager[Node]:
+def open_node(config: Config, *, timeout: Seconds | None = None) -> AbstractContextManager[Node]:
     """Start the node that *config* describes, and close it at the end of the block.
 
     Most programs use ``open`` instead. Use this function to do work before the cluster has a leader.
@@ -205,8 +205,8 @@ def connect(
     *,
     token: str | None = None,
     tls: Tls | None = None,
-    request_timeout: float = 5.0,
-    timeout: float | None = None,
+    request_timeout: Seconds = 5.0,
+    timeout: Seconds | None = None,
 ) -> Node:
     """Connect to a cluster as a client, without joining it. The result has the same methods as a ``Node``.
 
@@ -221,7 +221,7 @@ def connect(
         addresses: the peer addresses of one or more members. The client discovers the other members from them.
         token: the members' ``Config.client_token``.
         tls: the TLS settings from ``huton.config.load_tls``, if the members use TLS.
-        request_timeout: seconds after which a call without a reply fails.
+        request_timeout: how long a call waits for a reply, in seconds or as a ``timedelta``.
 
     Raises:
         ConfigError: an address or another argument is invalid.
@@ -317,7 +317,7 @@ class Node(Closable):
             invalid.__traceback__ = None
             raise
 
-    def buckets(self, *, timeout: float | None = None) -> list[bytes]:
+    def buckets(self, *, timeout: Seconds | None = None) -> list[bytes]:
         """Return the names of all buckets, in byte order. This is a linearizable read.
 
         Raises:
@@ -428,7 +428,7 @@ class Node(Closable):
         per: Seconds = 1.0,
         burst: int | None = None,
         cost: int = 1,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> RateLimitResult:
         """Count a hit against the cluster-wide rate limit *name*, and return whether it is allowed and when to retry.
 
@@ -462,7 +462,7 @@ class Node(Closable):
         *,
         codec: CodecName | Codec[Any] | None = None,
         type: type[Any] | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Send *value* to the current subscribers of *channel* on all nodes, and return the revision of the message.
 
@@ -617,7 +617,7 @@ class Node(Closable):
             invalid.__traceback__ = None
             raise
 
-    def queues(self, *, timeout: float | None = None) -> dict[str, QueueCounts]:
+    def queues(self, *, timeout: Seconds | None = None) -> dict[str, QueueCounts]:
         """Return the counts of every queue, by name.
 
         A queue exists from its first job until it is purged. While there are more than 100 queues, a queue that has
@@ -651,7 +651,7 @@ class Node(Closable):
         *args: *Ts,
         holding: FencingToken | None = None,
         finishing: Job[Any] | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> V:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
@@ -682,7 +682,7 @@ class Node(Closable):
         finally:
             retry_policy.finish(self._loop.call_soon)
 
-    def wait_ready(self, *, timeout: float | None = None) -> None:
+    def wait_ready(self, *, timeout: Seconds | None = None) -> None:
         """Wait until the node belongs to a cluster that has a leader, and has caught up with that leader.
 
         This completes one linearizable read. It waits indefinitely unless you pass a *timeout*. The node logs what it
@@ -697,7 +697,7 @@ class Node(Closable):
         """Return all members of the cluster, sorted by name; empty until the cluster is bootstrapped."""
         return self._inner.members()
 
-    def behind(self, *, timeout: float | None = None) -> dict[str, int]:
+    def behind(self, *, timeout: Seconds | None = None) -> dict[str, int]:
         """Return each member's replication lag, by member name.
 
         The lag is the number of committed entries that the member lacks, according to the leader.
@@ -708,7 +708,7 @@ class Node(Closable):
         """
         return call(self._loop, timeout, self._inner.behind)
 
-    def report(self, *, timeout: float | None = None) -> dict[str, MemberReport]:
+    def report(self, *, timeout: Seconds | None = None) -> dict[str, MemberReport]:
         """Return each member's replication progress and health as the leader sees them, by member name.
 
         Raises:
@@ -717,7 +717,7 @@ class Node(Closable):
         """
         return call(self._loop, timeout, self._inner.report)
 
-    def add_member(self, address: str | Address, *, learner: bool = False, timeout: float | None = None) -> str:
+    def add_member(self, address: str | Address, *, learner: bool = False, timeout: Seconds | None = None) -> str:
         """Add the node at the peer address *address* to the cluster, and return the new member's name.
 
         The new node must have been started with ``Config.join``. It becomes a voter once it has caught up. A node with
@@ -738,7 +738,7 @@ class Node(Closable):
             invalid.__traceback__ = None
             raise
 
-    def remove_member(self, name: str, *, timeout: float | None = None) -> None:
+    def remove_member(self, name: str, *, timeout: Seconds | None = None) -> None:
         """Remove the member *name*. Its node stops, and its data directory cannot be used again.
 
         Raises:
@@ -751,7 +751,7 @@ class Node(Closable):
             invalid.__traceback__ = None
             raise
 
-    def replace_member(self, name: str, by: str, *, timeout: float | None = None) -> None:
+    def replace_member(self, name: str, by: str, *, timeout: Seconds | None = None) -> None:
         """Remove the member *name* and make the member *by* a voter in its place, atomically.
 
         Raises:
@@ -764,7 +764,7 @@ class Node(Closable):
             invalid.__traceback__ = None
             raise
 
-    def promote_member(self, name: str, *, timeout: float | None = None) -> None:
+    def promote_member(self, name: str, *, timeout: Seconds | None = None) -> None:
         """Make the learner *name* a voter as soon as it has caught up.
 
         Raises:
@@ -777,7 +777,7 @@ class Node(Closable):
             invalid.__traceback__ = None
             raise
 
-    def transfer_leadership(self, to: str | None = None, *, timeout: float | None = None) -> None:
+    def transfer_leadership(self, to: str | None = None, *, timeout: Seconds | None = None) -> None:
         """Transfer leadership to the member *to* (default: the most up-to-date member), and wait until it leads.
 
         Raises:
@@ -794,7 +794,7 @@ class Node(Closable):
         """Return this node's current status."""
         return self._inner.status()
 
-    def metrics(self, *, timeout: float | None = None) -> Metrics:
+    def metrics(self, *, timeout: Seconds | None = None) -> Metrics:
         """Return this node's counters since it started, and its disk usage.
 
         This reads no values and contacts no other member.
@@ -856,7 +856,7 @@ class Bucket:
         ttl: Ttl | None = None,
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Set *key* to *value*, and return the revision, which is the key's new ``mod_revision``.
 
@@ -885,7 +885,7 @@ class Bucket:
         ttl: Ttl | None = None,
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Set up to 10,000 *items* atomically, and return their common revision.
 
@@ -908,7 +908,7 @@ class Bucket:
         expected_revision: int,
         ttl: Ttl | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Set *key* only if its ``mod_revision`` equals *expected_revision*.
 
@@ -939,7 +939,7 @@ class Bucket:
             raise
 
     def compare_and_delete(
-        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None, timeout: float | None = None
+        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> None:
         """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
 
@@ -960,7 +960,7 @@ class Bucket:
             invalid.__traceback__ = None
             raise
 
-    def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+    def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: Seconds | None = None) -> int:
         """Delete up to 10,000 *keys* atomically, and return how many of them existed."""
         try:
             return call(self._loop, timeout, self._inner.delete, *keys, holding=holding)
@@ -968,7 +968,7 @@ class Bucket:
             invalid.__traceback__ = None
             raise
 
-    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+    def clear(self, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> int:
         """Delete all keys in the bucket atomically, and return how many there were.
 
         Raises:
@@ -988,7 +988,7 @@ class Bucket:
         ttl: Seconds | None = None,
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Add *amount* to the decimal integer stored at *key*, and return the result. A missing key counts as 0.
 
@@ -1020,7 +1020,7 @@ class Bucket:
         when: ExpireWhen | None = None,
         expected_revision: int | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """Set the time to live of *key*. Return False if the key does not exist or a condition is not met.
 
@@ -1059,7 +1059,7 @@ class Bucket:
         *,
         expected_revision: int | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """Remove the time to live of *key*, and return whether it had one.
 
@@ -1075,15 +1075,15 @@ class Bucket:
             raise
 
     @overload
-    def get(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> bytes | None: ...
+    def get(self, key: Key, *, min_revision: int | None = None, timeout: Seconds | None = None) -> bytes | None: ...
 
     @overload
     def get(
-        self, key: Key, default: D, *, min_revision: int | None = None, timeout: float | None = None
+        self, key: Key, default: D, *, min_revision: int | None = None, timeout: Seconds | None = None
     ) -> bytes | D: ...
 
     def get(
-        self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: float | None = None
+        self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: Seconds | None = None
     ) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
         try:
@@ -1097,7 +1097,7 @@ class Bucket:
             invalid.__traceback__ = None
             raise
 
-    def ttl(self, key: Key, *, timeout: float | None = None) -> float | None:
+    def ttl(self, key: Key, *, timeout: Seconds | None = None) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
         try:
             return call(self._loop, timeout, self._inner.ttl, key)
@@ -1105,7 +1105,9 @@ class Bucket:
             invalid.__traceback__ = None
             raise
 
-    def get_entry(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> KeyValue | None:
+    def get_entry(
+        self, key: Key, *, min_revision: int | None = None, timeout: Seconds | None = None
+    ) -> KeyValue | None:
         """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
         try:
             return call(self._loop, timeout, self._inner.get_entry, key, min_revision=min_revision)
@@ -1114,7 +1116,7 @@ class Bucket:
             raise
 
     def get_many(
-        self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: float | None = None
+        self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: Seconds | None = None
     ) -> list[KeyValue | None]:
         """Read up to 10,000 *keys* atomically, and return their entries in order, with None for missing keys.
 
@@ -1135,7 +1137,7 @@ class Bucket:
         limit: int | None = None,
         reverse: bool = False,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> list[KeyValue]:
         """Return the entries whose keys start with *prefix* and satisfy ``start <= key < stop``, in byte order.
 
@@ -1165,7 +1167,7 @@ class Bucket:
             invalid.__traceback__ = None
             raise
 
-    def count(self, *, min_revision: int | None = None, timeout: float | None = None) -> int:
+    def count(self, *, min_revision: int | None = None, timeout: Seconds | None = None) -> int:
         """Return the number of keys in the bucket."""
         try:
             return call(self._loop, timeout, self._inner.count, min_revision=min_revision)
@@ -1173,7 +1175,7 @@ class Bucket:
             invalid.__traceback__ = None
             raise
 
-    def set_size_limit(self, n_bytes: int | None, *, timeout: float | None = None) -> None:
+    def set_size_limit(self, n_bytes: int | None, *, timeout: Seconds | None = None) -> None:
         """Limit the bucket's size to *n_bytes*, which makes it a cache. None removes the limit.
 
         The size is the bytes of all keys and values, plus 128 for each key. A write that takes the bucket above its
@@ -1192,7 +1194,7 @@ class Bucket:
             invalid.__traceback__ = None
             raise
 
-    def usage(self, *, timeout: float | None = None) -> BucketUsage:
+    def usage(self, *, timeout: Seconds | None = None) -> BucketUsage:
         """Return the bucket's number of keys, its size and its size limit.
 
         Raises:
@@ -1207,7 +1209,7 @@ class Bucket:
         start: Key | None = None,
         stop: Key | None = None,
         reverse: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Iterator[bytes]:
         """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``.
 
@@ -1229,7 +1231,7 @@ class Bucket:
         start: Key | None = None,
         stop: Key | None = None,
         reverse: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Iterator[bytes]:
         """Return a lazy iterator over the values in a key range; see ``keys``."""
         try:
@@ -1246,7 +1248,7 @@ class Bucket:
         start: Key | None = None,
         stop: Key | None = None,
         reverse: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
         """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
         try:
@@ -1331,7 +1333,7 @@ class Bucket:
             raise
 
     def mirror(
-        self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX, timeout: float | None = None
+        self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX, timeout: Seconds | None = None
     ) -> Mirror[bytes, bytes]:
         """Return a ``Mirror``: a read-only mapping of the keys with *prefix*, which a watch keeps current.
 
@@ -1365,7 +1367,7 @@ class Bucket:
         name: str | None = None,
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 
@@ -2132,7 +2134,7 @@ class Lock:
         """
         return self._inner.check()
 
-    def acquire(self, *, timeout: float | None = None) -> bool:
+    def acquire(self, *, timeout: Seconds | None = None) -> bool:
         """Acquire the lock, and keep renewing it until ``release`` is called. ``with`` calls both methods.
 
         Returns True; a failure always raises.
@@ -2160,7 +2162,7 @@ class Lock:
             invalid.__traceback__ = None
             raise
 
-    def release(self, *, timeout: float | None = None) -> None:
+    def release(self, *, timeout: Seconds | None = None) -> None:
         """Release the lock, if it is held.
 
         If the calling thread or task failed in its last ``acquire``, this call does nothing to a lock that another
@@ -2220,7 +2222,7 @@ class Watch:
         """
         return self._inner.cluster_id
 
-    def next(self, *, timeout: float | None = None) -> Batch[bytes]:
+    def next(self, *, timeout: Seconds | None = None) -> Batch[bytes]:
         """Wait for the next batch of changes, and return it. If the call times out, no batch is lost.
 
         Raises:
@@ -2351,7 +2353,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
             invalid.__traceback__ = None
             raise
 
-    def wait(self, revision: int, *, timeout: float | None = None) -> None:
+    def wait(self, revision: int, *, timeout: Seconds | None = None) -> None:
         """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
 
         If that write changed no key of the mirror, this can take a few seconds.
@@ -2398,7 +2400,7 @@ class Subscription(Generic[V]):
         """Whether the member that serves this subscription is in contact with its cluster; see ``Watch.in_contact``."""
         return self._inner.in_contact
 
-    def next(self, *, timeout: float | None = None) -> Message[V]:
+    def next(self, *, timeout: Seconds | None = None) -> Message[V]:
         """Wait for the next message, and return it. If the call times out, no message is lost.
 
         Raises:
@@ -2466,7 +2468,7 @@ class Queue(Generic[V]):
         delay: Seconds = 0,
         priority: int = 0,
         key: str | bytes | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Add a job, and return its id. Ids increase, and never repeat in the cluster.
 
@@ -2495,7 +2497,7 @@ class Queue(Generic[V]):
             raise
 
     def put_many(
-        self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0, timeout: float | None = None
+        self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0, timeout: Seconds | None = None
     ) -> list[int]:
         """Add a job for each of up to 10,000 *values* atomically, and return their ids. See ``put``."""
         try:
@@ -2509,7 +2511,7 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def take(self, *, timeout: float | None = None) -> Job[V] | None:
+    def take(self, *, timeout: Seconds | None = None) -> Job[V] | None:
         """Wait for a ready job, lease it and return it. The call keeps waiting while the cluster has no leader.
 
         If the caller stops waiting while a job is being taken for it, the job is released.
@@ -2527,7 +2529,7 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def jobs(self, *, timeout: float | None = None) -> Iterator[Job[V]]:
+    def jobs(self, *, timeout: Seconds | None = None) -> Iterator[Job[V]]:
         """Return an iterator that calls ``take`` for each job. It ends if no job is ready for *timeout* seconds."""
         try:
             return iter(partial(self.take, timeout=arguments.check_timeout(timeout)), None)
@@ -2624,11 +2626,11 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def counts(self, *, timeout: float | None = None) -> QueueCounts:
+    def counts(self, *, timeout: Seconds | None = None) -> QueueCounts:
         """Return the number of jobs in each state. This is a linearizable read."""
         return call(self._loop, timeout, self._inner.counts)
 
-    def get(self, job_id: int, *, timeout: float | None = None) -> JobStatus[V] | None:
+    def get(self, job_id: int, *, timeout: Seconds | None = None) -> JobStatus[V] | None:
         """Return the job *job_id* without taking it, or None if it was acknowledged or deleted."""
         try:
             return call(self._loop, timeout, self._inner.get, job_id)
@@ -2636,7 +2638,7 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def dead(self, *, after: int = 0, limit: int = 100, timeout: float | None = None) -> list[JobStatus[V]]:
+    def dead(self, *, after: int = 0, limit: int = 100, timeout: Seconds | None = None) -> list[JobStatus[V]]:
         """Return the first *limit* dead jobs whose ids are above *after*, in the order of their ids.
 
         For the next page, pass the last job's id as *after*. Only the last page has fewer than *limit* jobs.
@@ -2647,7 +2649,7 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def revive(self, job_id: int, *, timeout: float | None = None) -> bool:
+    def revive(self, job_id: int, *, timeout: Seconds | None = None) -> bool:
         """Make the dead job *job_id* ready again with all its tries. Return False if there is no such dead job."""
         try:
             return call(self._loop, timeout, self._inner.revive, job_id)
@@ -2655,11 +2657,11 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def revive_all(self, *, timeout: float | None = None) -> int:
+    def revive_all(self, *, timeout: Seconds | None = None) -> int:
         """Revive all dead jobs, and return their number. Each batch of 1,000 jobs is one write."""
         return call(self._loop, timeout, self._inner.revive_all)
 
-    def delete(self, job_id: int, *, timeout: float | None = None) -> bool:
+    def delete(self, job_id: int, *, timeout: Seconds | None = None) -> bool:
         """Delete the job *job_id* in any state, and return whether it existed. Its worker loses the lease."""
         try:
             return call(self._loop, timeout, self._inner.delete, job_id)
@@ -2667,7 +2669,7 @@ class Queue(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def purge(self, *, dead_only: bool = False, timeout: float | None = None) -> int:
+    def purge(self, *, dead_only: bool = False, timeout: Seconds | None = None) -> int:
         """Delete all jobs atomically, including leased and dead ones, and return their number.
 
         Args:
@@ -2755,7 +2757,7 @@ class Job(Generic[V]):
         """
         return self._inner.check()
 
-    def ack(self, *, timeout: float | None = None) -> None:
+    def ack(self, *, timeout: Seconds | None = None) -> None:
         """Acknowledge the job, which deletes it.
 
         Like ``retry``, ``fail`` and ``release``, this call waits through a leader change while the lease lasts.
@@ -2767,7 +2769,7 @@ class Job(Generic[V]):
         """
         return call(self._loop, timeout, self._inner.ack)
 
-    def retry(self, delay: Seconds | None = None, *, reason: str = "", timeout: float | None = None) -> None:
+    def retry(self, delay: Seconds | None = None, *, reason: str = "", timeout: Seconds | None = None) -> None:
         """Count this try as failed. The job is delivered again later, or is dead if this was its last try.
 
         Args:
@@ -2780,7 +2782,7 @@ class Job(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def fail(self, reason: str = "", *, timeout: float | None = None) -> None:
+    def fail(self, reason: str = "", *, timeout: Seconds | None = None) -> None:
         """Move the job to the dead-letter list, without using its remaining tries. See ``retry`` for *reason*."""
         try:
             return call(self._loop, timeout, self._inner.fail, reason)
@@ -2788,7 +2790,7 @@ class Job(Generic[V]):
             invalid.__traceback__ = None
             raise
 
-    def release(self, *, timeout: float | None = None) -> None:
+    def release(self, *, timeout: Seconds | None = None) -> None:
         """Return the job to its old position in the queue, without counting a try."""
         return call(self._loop, timeout, self._inner.release)
 
@@ -2822,7 +2824,7 @@ class PeriodicJob:
     def __repr__(self) -> str:
         return repr(self._inner)
 
-    def reset(self, *, timeout: float | None = None) -> bool:
+    def reset(self, *, timeout: Seconds | None = None) -> bool:
         """Make the cluster forget the last slot that was enqueued, and return whether there was one.
 
         Call this after a host whose clock was far ahead has enqueued a future slot, which blocks all earlier slots.
@@ -2904,7 +2906,7 @@ class CodedBucket(Generic[V, K]):
         ttl: Ttl | None = None,
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """See ``Bucket.set``."""
         try:
@@ -2927,7 +2929,7 @@ class CodedBucket(Generic[V, K]):
         ttl: Ttl | None = None,
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """See ``Bucket.set_many``."""
         try:
@@ -2946,7 +2948,7 @@ class CodedBucket(Generic[V, K]):
         expected_revision: int,
         ttl: Ttl | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """See ``Bucket.compare_and_set``."""
         try:
@@ -2963,7 +2965,7 @@ class CodedBucket(Generic[V, K]):
             raise
 
     def compare_and_delete(
-        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None, timeout: float | None = None
+        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> None:
         """See ``Bucket.compare_and_delete``."""
         try:
@@ -2974,7 +2976,7 @@ class CodedBucket(Generic[V, K]):
             invalid.__traceback__ = None
             raise
 
-    def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+    def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: Seconds | None = None) -> int:
         """See ``Bucket.delete``."""
         try:
             return self._raw.delete(*[self._coder.encode_key(each) for each in keys], holding=holding, timeout=timeout)
@@ -2982,7 +2984,7 @@ class CodedBucket(Generic[V, K]):
             invalid.__traceback__ = None
             raise
 
-    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+    def clear(self, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> int:
         """See ``Bucket.clear``."""
         try:
             return self._raw.clear(holding=holding, timeout=timeout)
@@ -2998,7 +3000,7 @@ class CodedBucket(Generic[V, K]):
         ttl: Seconds | None = None,
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """See ``Bucket.increment``."""
         try:
@@ -3017,7 +3019,7 @@ class CodedBucket(Generic[V, K]):
         when: ExpireWhen | None = None,
         expected_revision: int | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """See ``Bucket.expire``."""
         try:
@@ -3039,7 +3041,7 @@ class CodedBucket(Generic[V, K]):
         *,
         expected_revision: int | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """See ``Bucket.persist``."""
         try:
@@ -3051,13 +3053,15 @@ class CodedBucket(Generic[V, K]):
             raise
 
     @overload
-    def get(self, key: Key, *, min_revision: int | None = None, timeout: float | None = None) -> V | None: ...
+    def get(self, key: Key, *, min_revision: int | None = None, timeout: Seconds | None = None) -> V | None: ...
 
     @overload
-    def get(self, key: Key, default: D, *, min_revision: int | None = None, timeout: float | None = None) -> V | D: ...
+    def get(
+        self, key: Key, default: D, *, min_revision: int | None = None, timeout: Seconds | None = None
+    ) -> V | D: ...
 
     def get(
-        self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: float | None = None
+        self, key: Key, default: D | None = None, *, min_revision: int | None = None, timeout: Seconds | None = None
     ) -> V | D | None:
         """See ``Bucket.get``."""
         try:
@@ -3068,7 +3072,7 @@ class CodedBucket(Generic[V, K]):
             invalid.__traceback__ = None
             raise
 
-    def ttl(self, key: Key, *, timeout: float | None = None) -> float | None:
+    def ttl(self, key: Key, *, timeout: Seconds | None = None) -> float | None:
         """See ``Bucket.ttl``."""
         try:
             return self._raw.ttl(self._coder.encode_key(key), timeout=timeout)
@@ -3077,7 +3081,7 @@ class CodedBucket(Generic[V, K]):
             raise
 
     def get_entry(
-        self, key: Key, *, min_revision: int | None = None, timeout: float | None = None
+        self, key: Key, *, min_revision: int | None = None, timeout: Seconds | None = None
     ) -> Entry[V, K] | None:
         """See ``Bucket.get_entry``."""
         try:
@@ -3089,7 +3093,7 @@ class CodedBucket(Generic[V, K]):
             raise
 
     def get_many(
-        self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: float | None = None
+        self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: Seconds | None = None
     ) -> list[Entry[V, K] | None]:
         """See ``Bucket.get_many``."""
         try:
@@ -3114,7 +3118,7 @@ class CodedBucket(Generic[V, K]):
         limit: int | None = None,
         reverse: bool = False,
         min_revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> list[Entry[V, K]]:
         """See ``Bucket.scan``."""
         try:
@@ -3133,7 +3137,7 @@ class CodedBucket(Generic[V, K]):
             invalid.__traceback__ = None
             raise
 
-    def count(self, *, min_revision: int | None = None, timeout: float | None = None) -> int:
+    def count(self, *, min_revision: int | None = None, timeout: Seconds | None = None) -> int:
         """See ``Bucket.count``."""
         try:
             return self._raw.count(min_revision=min_revision, timeout=timeout)
@@ -3141,7 +3145,7 @@ class CodedBucket(Generic[V, K]):
             invalid.__traceback__ = None
             raise
 
-    def set_size_limit(self, n_bytes: int | None, *, timeout: float | None = None) -> None:
+    def set_size_limit(self, n_bytes: int | None, *, timeout: Seconds | None = None) -> None:
         """See ``Bucket.set_size_limit``."""
         try:
             self._raw.set_size_limit(n_bytes, timeout=timeout)
@@ -3149,7 +3153,7 @@ class CodedBucket(Generic[V, K]):
             invalid.__traceback__ = None
             raise
 
-    def usage(self, *, timeout: float | None = None) -> BucketUsage:
+    def usage(self, *, timeout: Seconds | None = None) -> BucketUsage:
         """See ``Bucket.usage``."""
         try:
             return self._raw.usage(timeout=timeout)
@@ -3164,7 +3168,7 @@ class CodedBucket(Generic[V, K]):
         start: Key | None = None,
         stop: Key | None = None,
         reverse: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Iterator[K]:
         """See ``Bucket.keys``."""
         try:
@@ -3189,7 +3193,7 @@ class CodedBucket(Generic[V, K]):
         start: Key | None = None,
         stop: Key | None = None,
         reverse: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Iterator[V]:
         """See ``Bucket.values``."""
         try:
@@ -3214,7 +3218,7 @@ class CodedBucket(Generic[V, K]):
         start: Key | None = None,
         stop: Key | None = None,
         reverse: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Iterator[tuple[K, V]]:
         """See ``Bucket.items``."""
         try:
@@ -3283,7 +3287,7 @@ class CodedBucket(Generic[V, K]):
             raise
 
     def mirror(
-        self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX, timeout: float | None = None
+        self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX, timeout: Seconds | None = None
     ) -> Mirror[K, V]:
         """See ``Bucket.mirror``."""
         try:
@@ -3301,7 +3305,7 @@ class CodedBucket(Generic[V, K]):
         name: str | None = None,
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:
@@ -3932,7 +3936,7 @@ class CodedWatch(Generic[V, K]):
         """See ``Watch.cluster_id``."""
         return self._raw.cluster_id
 
-    def next(self, *, timeout: float | None = None) -> Batch[V, K]:
+    def next(self, *, timeout: Seconds | None = None) -> Batch[V, K]:
         """See ``Watch.next``."""
         try:
             return self._coder.decode_batch(self._raw.next(timeout=timeout))
@@ -3976,32 +3980,32 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         self._access: BlockingAccess = access
 
     @overload
-    def get(self, field: Key, *, timeout: float | None = None) -> V | None: ...
+    def get(self, field: Key, *, timeout: Seconds | None = None) -> V | None: ...
 
     @overload
-    def get(self, field: Key, default: D, *, timeout: float | None = None) -> V | D: ...
+    def get(self, field: Key, default: D, *, timeout: Seconds | None = None) -> V | D: ...
 
-    def get(self, field: Key, default: D | None = None, *, timeout: float | None = None) -> V | D | None:
+    def get(self, field: Key, default: D | None = None, *, timeout: Seconds | None = None) -> V | D | None:
         """Return the value of *field*, or *default* if there is no such field."""
         encoded = self._coder.encode_key(field)
         data = self._access.read((b"HGET", encoded), timeout=timeout)
         return default if data is None else self._coder.decode(encoded, data)
 
-    def get_many(self, fields: Iterable[Key], *, timeout: float | None = None) -> dict[K, V]:
+    def get_many(self, fields: Iterable[Key], *, timeout: Seconds | None = None) -> dict[K, V]:
         """Return those of up to 10,000 *fields* that exist, with their values."""
         encoded = element_words(fields, self._coder.encode_key)
         found = self._access.read((b"HMGET", *encoded), timeout=timeout) if encoded else []
         return dict([self._coder.decode_item(item) for item in zip(encoded, found, strict=True) if item[1] is not None])
 
-    def contains(self, field: Key, *, timeout: float | None = None) -> bool:
+    def contains(self, field: Key, *, timeout: Seconds | None = None) -> bool:
         """Return whether *field* exists."""
         return bool(self._access.read((b"HEXISTS", self._coder.encode_key(field)), timeout=timeout))
 
-    def count(self, *, timeout: float | None = None) -> int:
+    def count(self, *, timeout: Seconds | None = None) -> int:
         """Return the number of fields."""
         return int(self._access.read((b"HLEN",), timeout=timeout))
 
-    def copy(self, *, timeout: float | None = None) -> dict[K, V]:
+    def copy(self, *, timeout: Seconds | None = None) -> dict[K, V]:
         """Return all fields and values as a ``dict``.
 
         Raises:
@@ -4009,7 +4013,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         """
         return dict(map(self._coder.decode_item, (self._access.read((b"HGETALL",), timeout=timeout)).items()))
 
-    def keys(self, *, timeout: float | None = None) -> Iterator[K]:
+    def keys(self, *, timeout: Seconds | None = None) -> Iterator[K]:
         """Return a lazy iterator over the fields, in byte order.
 
         The iterator reads one page at a time, and is not a snapshot. A field that exists throughout appears exactly
@@ -4017,18 +4021,18 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         """
         return self._access.iterate(ScanPager(b"HSCAN"), lambda item: self._coder.decode_key(item[0]), timeout=timeout)
 
-    def values(self, *, timeout: float | None = None) -> Iterator[V]:
+    def values(self, *, timeout: Seconds | None = None) -> Iterator[V]:
         """Return a lazy iterator over the values; see ``keys``."""
         return self._access.iterate(ScanPager(b"HSCAN"), self._coder.decode_value, timeout=timeout)
 
-    def items(self, *, timeout: float | None = None) -> Iterator[tuple[K, V]]:
+    def items(self, *, timeout: Seconds | None = None) -> Iterator[tuple[K, V]]:
         """Return a lazy iterator over the ``(field, value)`` pairs; see ``keys``."""
         return self._access.iterate(ScanPager(b"HSCAN"), self._coder.decode_item, timeout=timeout)
 
     def __iter__(self) -> Iterator[K]:
         return self.keys()
 
-    def set(self, field: Key, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+    def set(self, field: Key, value: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> bool:
         """Set *field* to *value*, and return whether the field is new."""
         command = (b"HSET", self._coder.encode_key(field), self._encode(value))
         return bool(self._access.send(command, holding=holding, timeout=timeout))
@@ -4039,7 +4043,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         /,
         *,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         **fields: V,
     ) -> None:
         """Set up to 10,000 fields, which are given as a mapping, as pairs or as keyword arguments.
@@ -4052,7 +4056,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         self._access.send(*batch(b"HSET", words), holding=holding, timeout=timeout)
 
     def setdefault(
-        self, field: Key, default: V, *, holding: FencingToken | None = None, timeout: float | None = None
+        self, field: Key, default: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> V:
         """Set *field* to *default* unless it exists, and return the field's value."""
         encoded = self._coder.encode_key(field)
@@ -4060,7 +4064,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         return self._coder.decode(encoded, (self._access.write(*commands, holding=holding, timeout=timeout))[1])
 
     def increment(
-        self, field: Key, amount: int = 1, *, holding: FencingToken | None = None, timeout: float | None = None
+        self, field: Key, amount: int = 1, *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> int:
         """Add *amount* to the decimal integer in *field*, and return the result. A missing field counts as 0.
 
@@ -4073,15 +4077,15 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         return int((self._access.write(command, holding=holding, timeout=timeout))[0])
 
     @overload
-    def pop(self, field: Key, *, holding: FencingToken | None = None, timeout: float | None = None) -> V: ...
+    def pop(self, field: Key, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> V: ...
 
     @overload
     def pop(
-        self, field: Key, default: D, *, holding: FencingToken | None = None, timeout: float | None = None
+        self, field: Key, default: D, *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> V | D: ...
 
     def pop(
-        self, field: Key, default: D = MISSING, *, holding: FencingToken | None = None, timeout: float | None = None
+        self, field: Key, default: D = MISSING, *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> V | D:
         """Delete *field* and return its value, or return *default* if there is no such field.
 
@@ -4094,12 +4098,12 @@ class StoredDict(Handle[V, K], Generic[V, K]):
             raise KeyError(field)
         return default if data is None else self._coder.decode(encoded, data)
 
-    def delete(self, *fields: Key, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+    def delete(self, *fields: Key, holding: FencingToken | None = None, timeout: Seconds | None = None) -> int:
         """Delete up to 10,000 *fields*, and return how many of them existed."""
         commands = batch(b"HDEL", element_words(fields, self._coder.encode_key))
         return int(self._access.send(*commands, holding=holding, timeout=timeout))
 
-    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def clear(self, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Delete all fields, however many there are."""
         self._access.send((b"HLEN",), (b"DEL",), holding=holding, timeout=timeout)
 
@@ -4138,42 +4142,44 @@ class StoredSet(Handle[V, Any]):
         super().__init__(access.target, coder)
         self._access: BlockingAccess = access
 
-    def contains(self, member: V, *, timeout: float | None = None) -> bool:
+    def contains(self, member: V, *, timeout: Seconds | None = None) -> bool:
         """Return whether *member* is in the set."""
         return bool(self._access.read((b"SISMEMBER", self._encode_member(member)), timeout=timeout))
 
-    def count(self, *, timeout: float | None = None) -> int:
+    def count(self, *, timeout: Seconds | None = None) -> int:
         """Return the number of members."""
         return int(self._access.read((b"SCARD",), timeout=timeout))
 
-    def members(self, *, timeout: float | None = None) -> Iterator[V]:
+    def members(self, *, timeout: Seconds | None = None) -> Iterator[V]:
         """Return a lazy iterator over the members, in the byte order of their encodings; see ``StoredDict.keys``."""
         return self._access.iterate(ScanPager(b"SSCAN"), self._decode, timeout=timeout)
 
     def __iter__(self) -> Iterator[V]:
         return self.members()
 
-    def add(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+    def add(self, member: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> bool:
         """Add *member*, and return whether it is new."""
         return bool(self._access.send((b"SADD", self._encode_member(member)), holding=holding, timeout=timeout))
 
-    def update(self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None) -> int:
+    def update(
+        self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
+    ) -> int:
         """Add up to 10,000 *members*, and return how many are new."""
         commands = batch(b"SADD", element_words(members, self._encode_member))
         return int(self._access.send(*commands, holding=holding, timeout=timeout))
 
-    def discard(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+    def discard(self, member: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> bool:
         """Remove *member* if it is in the set, and return whether it was."""
         return bool(self._access.send((b"SREM", self._encode_member(member)), holding=holding, timeout=timeout))
 
     def difference_update(
-        self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None
+        self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> int:
         """Remove up to 10,000 *members*, and return how many were in the set."""
         commands = batch(b"SREM", element_words(members, self._encode_member))
         return int(self._access.send(*commands, holding=holding, timeout=timeout))
 
-    def remove(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def remove(self, member: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Remove *member*.
 
         Raises:
@@ -4182,7 +4188,7 @@ class StoredSet(Handle[V, Any]):
         if not (self._access.write((b"SREM", self._encode_member(member)), holding=holding, timeout=timeout))[0]:
             raise KeyError(member)
 
-    def pop(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> V:
+    def pop(self, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> V:
         """Remove and return a random member.
 
         Raises:
@@ -4193,7 +4199,7 @@ class StoredSet(Handle[V, Any]):
             raise KeyError("pop from an empty set")
         return self._decode(data)
 
-    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def clear(self, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Remove all members, however many there are."""
         self._access.send((b"SCARD",), (b"DEL",), holding=holding, timeout=timeout)
 
@@ -4221,11 +4227,11 @@ class StoredDeque(Handle[V, Any]):
         """The length to which this handle trims the deque when it adds elements, or None."""
         return self._target.maxlen
 
-    def count(self, *, timeout: float | None = None) -> int:
+    def count(self, *, timeout: Seconds | None = None) -> int:
         """Return the number of elements."""
         return int(self._access.read((b"LLEN",), timeout=timeout))
 
-    def get(self, index: int, *, timeout: float | None = None) -> V:
+    def get(self, index: int, *, timeout: Seconds | None = None) -> V:
         """Return the element at *index*.
 
         Raises:
@@ -4236,7 +4242,7 @@ class StoredDeque(Handle[V, Any]):
             raise IndexError("deque index out of range")
         return self._decode(data)
 
-    def slice(self, start: int | None = None, stop: int | None = None, *, timeout: float | None = None) -> list[V]:
+    def slice(self, start: int | None = None, stop: int | None = None, *, timeout: Seconds | None = None) -> list[V]:
         """Return the elements that ``[start:stop]`` would select in a Python list.
 
         Raises:
@@ -4244,11 +4250,11 @@ class StoredDeque(Handle[V, Any]):
         """
         return list(map(self._decode, self._access.read((b"LRANGE", *range_words(start, stop)), timeout=timeout)))
 
-    def contains(self, value: V, *, timeout: float | None = None) -> bool:
+    def contains(self, value: V, *, timeout: Seconds | None = None) -> bool:
         """Return whether *value* is in the deque."""
         return self._access.read((b"LPOS", self._encode(value)), timeout=timeout) is not None
 
-    def index(self, value: V, *, timeout: float | None = None) -> int:
+    def index(self, value: V, *, timeout: Seconds | None = None) -> int:
         """Return the index of the first occurrence of *value*.
 
         Raises:
@@ -4259,7 +4265,7 @@ class StoredDeque(Handle[V, Any]):
             raise ValueError("the value is not in the deque")
         return int(position)
 
-    def values(self, *, timeout: float | None = None) -> Iterator[V]:
+    def values(self, *, timeout: Seconds | None = None) -> Iterator[V]:
         """Return a lazy iterator over the elements, from left to right.
 
         The iterator reads one page at a time, and is not a snapshot. It raises ``RuntimeError`` if it finds that the
@@ -4270,35 +4276,37 @@ class StoredDeque(Handle[V, Any]):
     def __iter__(self) -> Iterator[V]:
         return self.values()
 
-    def append(self, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def append(self, value: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Add *value* on the right. Elements beyond ``maxlen`` are removed from the left."""
         self._access.send(*self._target.push([self._encode(value)], left=False), holding=holding, timeout=timeout)
 
-    def appendleft(self, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def appendleft(self, value: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Add *value* on the left. Elements beyond ``maxlen`` are removed from the right."""
         self._access.send(*self._target.push([self._encode(value)], left=True), holding=holding, timeout=timeout)
 
-    def extend(self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def extend(
+        self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
+    ) -> None:
         """Add up to 10,000 *values* on the right, like ``append``."""
         self._access.send(
             *self._target.push(element_words(values, self._encode), left=False), holding=holding, timeout=timeout
         )
 
     def extendleft(
-        self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: float | None = None
+        self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> None:
         """Add up to 10,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
         self._access.send(
             *self._target.push(element_words(values, self._encode), left=True), holding=holding, timeout=timeout
         )
 
-    def pop(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> V:
+    def pop(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the rightmost element; see ``popleft``."""
         if not (popped := (self._access.pop(b"RPOP", timeout=timeout, holding=holding))):
             raise IndexError("pop from an empty deque")
         return self._decode(popped[0])
 
-    def popleft(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> V:
+    def popleft(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the leftmost element.
 
         Args:
@@ -4312,7 +4320,7 @@ class StoredDeque(Handle[V, Any]):
             raise IndexError("pop from an empty deque")
         return self._decode(popped[0])
 
-    def set(self, index: int, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def set(self, index: int, value: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Replace the element at *index*.
 
         Raises:
@@ -4325,7 +4333,7 @@ class StoredDeque(Handle[V, Any]):
                 raise
             raise IndexError("deque index out of range") from None
 
-    def remove(self, value: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def remove(self, value: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Remove the first occurrence of *value*.
 
         Raises:
@@ -4334,13 +4342,13 @@ class StoredDeque(Handle[V, Any]):
         if not (self._access.write((b"LREM", b"1", self._encode(value)), holding=holding, timeout=timeout))[0]:
             raise ValueError("the value is not in the deque")
 
-    def rotate(self, n: int = 1, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def rotate(self, n: int = 1, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Move up to 1,000 elements from the right end to the left end, or the other way if *n* is negative."""
         steps = check_integer("n", n, -1000, 1000)
         ends = (b"RIGHT", b"LEFT") if steps > 0 else (b"LEFT", b"RIGHT")
         self._access.send(*[(b"LMOVE", self.key, *ends)] * abs(steps), holding=holding, timeout=timeout)
 
-    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def clear(self, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Remove all elements, however many there are."""
         self._access.send((b"LLEN",), (b"DEL",), holding=holding, timeout=timeout)
 
@@ -4379,12 +4387,12 @@ class StoredRanking(Handle[V, Any]):
         super().__init__(access.target, coder)
         self._access: BlockingAccess = access
 
-    def score(self, member: V, *, timeout: float | None = None) -> float | None:
+    def score(self, member: V, *, timeout: Seconds | None = None) -> float | None:
         """Return the score of *member*, or None if there is no such member."""
         score: float | None = self._access.read((b"ZSCORE", self._encode_member(member)), timeout=timeout)
         return score
 
-    def rank(self, member: V, *, reverse: bool = False, timeout: float | None = None) -> int | None:
+    def rank(self, member: V, *, reverse: bool = False, timeout: Seconds | None = None) -> int | None:
         """Return the number of members before *member*, or None if there is no such member.
 
         The member with the lowest score has the rank 0, or the one with the highest score if *reverse* is true.
@@ -4393,20 +4401,25 @@ class StoredRanking(Handle[V, Any]):
         rank: int | None = self._access.read((name, self._encode_member(member)), timeout=timeout)
         return rank
 
-    def contains(self, member: V, *, timeout: float | None = None) -> bool:
+    def contains(self, member: V, *, timeout: Seconds | None = None) -> bool:
         """Return whether *member* is in the ranking."""
         return self.score(member, timeout=timeout) is not None
 
-    def count(self, low: float = -inf, high: float = inf, *, timeout: float | None = None) -> int:
+    def count(self, low: float = -inf, high: float = inf, *, timeout: Seconds | None = None) -> int:
         """Return the number of members with scores from *low* to *high*; by default, of all members."""
         return int(self._access.read((b"ZCOUNT", score_word(low, "low"), score_word(high, "high")), timeout=timeout))
 
-    def top(self, n: int, *, timeout: float | None = None) -> list[tuple[V, float]]:
+    def top(self, n: int, *, timeout: Seconds | None = None) -> list[tuple[V, float]]:
         """Return the *n* members with the highest scores as ``(member, score)``, highest first; see ``slice``."""
         return self.slice(0, check_integer("n", n, 0, INTEGER_MAX), reverse=True, timeout=timeout)
 
     def slice(
-        self, start: int | None = None, stop: int | None = None, *, reverse: bool = False, timeout: float | None = None
+        self,
+        start: int | None = None,
+        stop: int | None = None,
+        *,
+        reverse: bool = False,
+        timeout: Seconds | None = None,
     ) -> list[tuple[V, float]]:
         """Return ``(member, score)`` for the ranks ``[start:stop]``. *reverse* is as for ``rank``.
 
@@ -4424,7 +4437,7 @@ class StoredRanking(Handle[V, Any]):
         *,
         limit: int | None = None,
         reverse: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> list[tuple[V, float]]:
         """Return ``(member, score)`` for the first *limit* members with scores from *low* to *high*; see ``slice``.
 
@@ -4437,7 +4450,7 @@ class StoredRanking(Handle[V, Any]):
         return list(map(self._decode_scored, reply.value))
 
     def items(
-        self, low: float = -inf, high: float = inf, *, reverse: bool = False, timeout: float | None = None
+        self, low: float = -inf, high: float = inf, *, reverse: bool = False, timeout: Seconds | None = None
     ) -> Iterator[tuple[V, float]]:
         """Return a lazy iterator over ``(member, score)``. The arguments are those of ``between``.
 
@@ -4447,7 +4460,7 @@ class StoredRanking(Handle[V, Any]):
         return self._access.iterate(score_pager(low, high, reverse=reverse), self._decode_scored, timeout=timeout)
 
     def members(
-        self, low: float = -inf, high: float = inf, *, reverse: bool = False, timeout: float | None = None
+        self, low: float = -inf, high: float = inf, *, reverse: bool = False, timeout: Seconds | None = None
     ) -> Iterator[V]:
         """Return a lazy iterator over the members; see ``items``."""
         return self._access.iterate(
@@ -4464,7 +4477,7 @@ class StoredRanking(Handle[V, Any]):
         *,
         only_if: ScoreCondition | None = None,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """Give *member* the *score*, and return whether that added the member or changed its score.
 
@@ -4480,7 +4493,7 @@ class StoredRanking(Handle[V, Any]):
         scores: Mapping[V, float] | Iterable[tuple[V, float]],
         *,
         holding: FencingToken | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Set up to 10,000 *scores*, given as a mapping or as pairs, and return how many members are new."""
         pairs = pair_list(scores)
@@ -4488,7 +4501,7 @@ class StoredRanking(Handle[V, Any]):
         return int(self._access.send(*batch(b"ZADD", words), holding=holding, timeout=timeout))
 
     def increment(
-        self, member: V, amount: float = 1, *, holding: FencingToken | None = None, timeout: float | None = None
+        self, member: V, amount: float = 1, *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> float:
         """Add *amount* to the score of *member*, and return the result. A missing member starts at 0.
 
@@ -4498,11 +4511,11 @@ class StoredRanking(Handle[V, Any]):
         command = (b"ZINCRBY", score_word(amount, "amount"), self._encode_member(member))
         return float((self._access.write(command, holding=holding, timeout=timeout))[0])
 
-    def discard(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> bool:
+    def discard(self, member: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> bool:
         """Remove *member* if it is in the ranking, and return whether it was."""
         return bool(self._access.send((b"ZREM", self._encode_member(member)), holding=holding, timeout=timeout))
 
-    def remove(self, member: V, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def remove(self, member: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Remove *member*.
 
         Raises:
@@ -4512,13 +4525,13 @@ class StoredRanking(Handle[V, Any]):
             raise KeyError(member)
 
     def remove_between(
-        self, low: float, high: float, *, holding: FencingToken | None = None, timeout: float | None = None
+        self, low: float, high: float, *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> int:
         """Remove all members with scores from *low* to *high*, and return their number."""
         command = (b"ZREMRANGEBYSCORE", score_word(low, "low"), score_word(high, "high"))
         return int(self._access.send(command, holding=holding, timeout=timeout))
 
-    def pop_min(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
+    def pop_min(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
         """Remove the member with the lowest score, and return ``(member, score)``; see ``StoredDeque.popleft``.
 
         Raises:
@@ -4528,13 +4541,13 @@ class StoredRanking(Handle[V, Any]):
             raise IndexError("pop from an empty ranking")
         return self._decode_scored(popped)
 
-    def pop_max(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
+    def pop_max(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
         """Remove the member with the highest score, and return ``(member, score)``; see ``pop_min``."""
         if not (popped := (self._access.pop(b"ZPOPMAX", timeout=timeout, holding=holding))):
             raise IndexError("pop from an empty ranking")
         return self._decode_scored(popped)
 
-    def clear(self, *, holding: FencingToken | None = None, timeout: float | None = None) -> None:
+    def clear(self, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Remove all members, however many there are."""
         self._access.send((b"ZCARD",), (b"DEL",), holding=holding, timeout=timeout)
 

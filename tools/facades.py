@@ -107,8 +107,8 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, 
         node.bucket("users").set("ada", b"1815")
 
 Nodes run in a background thread. The objects that this module returns can be used from any thread of the process.
-Blocking calls take a *timeout* in seconds, and raise ``TimeoutError`` when it expires. A write that timed out may have
-happened, or may still happen.
+Blocking calls take a *timeout* in seconds or as a ``timedelta``, and raise ``TimeoutError`` when it expires. A write
+that timed out may have happened, or may still happen.
 """
 
 from __future__ import annotations

@@ -70,5 +70,5 @@ def _traceback_wrapper() -> str:
 def add_timeout(method: Function) -> None:
     """Give *method* the keyword parameter *timeout*, unless it has one."""
     if "timeout" not in [argument.arg for argument in method.args.kwonlyargs]:
-        method.args.kwonlyargs.append(ast.arg("timeout", ast.parse("float | None", mode="eval").body))
+        method.args.kwonlyargs.append(ast.arg("timeout", ast.parse("Seconds | None", mode="eval").body))
         method.args.kw_defaults.append(ast.Constant(None))

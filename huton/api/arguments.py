@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final, Literal, SupportsFloat, TypeVar
 
 from huton.base.address import Address
+from huton.base.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
 from huton.kv.limits import (
     KEYS_MAX,
@@ -54,8 +55,6 @@ Key = str | bytes
 
 Items = Mapping[str, V] | Mapping[bytes, V] | Mapping[Key, V]
 """A mapping of keys to values. It is a union because ``Mapping`` is invariant in its key type."""
-
-Seconds = float | timedelta
 
 Ttl = Seconds | Literal["keep"]
 """A key's time to live; "keep" preserves its current expiry."""
@@ -210,18 +209,18 @@ def item_bytes(items: Items[V], convert: Callable[[Key], bytes] = key_bytes) -> 
     return checked
 
 
-def check_timeout(timeout: float | None) -> float | None:
+def check_timeout(timeout: Seconds | None) -> float | None:
     """Return *timeout* in seconds as a plain ``float`` (never a subclass). None means no timeout.
 
     Raises:
-        InvalidRequest: *timeout* is negative or not a number.
+        InvalidRequest: *timeout* is negative, or is neither a number nor a ``timedelta``.
     """
     if timeout is None:
         return None
-    argument = to_builtin(timeout)
+    argument = to_builtin(to_seconds(timeout))
     if type(argument) not in (int, float, bool) or not argument >= 0:
         raise InvalidRequest(
-            f"timeout is {describe_value(argument)}: expected a non-negative number of seconds, or None"
+            f"timeout is {describe_value(argument)}: expected a non-negative number of seconds, a timedelta or None"
         )
     return float(min(argument, TIMEOUT_S_MAX))
 

@@ -482,7 +482,7 @@ class Bucket:
         name: str | None = None,
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 

@@ -402,7 +402,7 @@ class CodedBucket(Generic[V, K]):
         name: str | None = None,
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:

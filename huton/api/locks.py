@@ -14,7 +14,7 @@ from weakref import WeakSet, ref
 import attrs
 import trio
 
-from huton.api.arguments import check_timeout
+from huton.api.arguments import Seconds, check_timeout
 from huton.api.backend import WatchBackend
 from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import current_guard, guard_exit
@@ -187,7 +187,7 @@ class Lock:
             )
             raise LockLost(f"{self._description} is not held: {reason}")
 
-    async def acquire(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109  # the timeout raises LockTaken
+    async def acquire(self, *, timeout: Seconds | None = None) -> bool:  # noqa: ASYNC109  # the timeout raises LockTaken
         """Acquire the lock, and keep renewing it until ``release`` is called. ``async with`` calls both methods.
 
         Returns True; a failure always raises.
@@ -241,7 +241,7 @@ class Lock:
 
     # ------------------------------------------------------------------ in the caller's thread
 
-    def _new_acquisition(self, caller: object, timeout: float | None = None) -> LockAcquisition:
+    def _new_acquisition(self, caller: object, timeout: Seconds | None = None) -> LockAcquisition:
         """Return an attempt for *caller* that has not started yet.
 
         Raises:

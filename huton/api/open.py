@@ -20,6 +20,7 @@ from huton.api.node import Node
 from huton.api.pickling import allow_pickling
 from huton.api.simulation_hook import simulated_process
 from huton.api.unopened import explains_misuse
+from huton.base.durations import Seconds, to_seconds
 from huton.config import (
     Address,
     Config,
@@ -183,7 +184,7 @@ async def connect(
     *,
     token: str | None = None,
     tls: Tls | None = None,
-    request_timeout: float = 5.0,
+    request_timeout: Seconds = 5.0,
 ) -> AsyncIterator[Node]:
     """Connect to a cluster as a client, without joining it. The result has the same methods as a ``Node``.
 
@@ -198,7 +199,7 @@ async def connect(
         addresses: the peer addresses of one or more members. The client discovers the other members from them.
         token: the members' ``Config.client_token``.
         tls: the TLS settings from ``huton.config.load_tls``, if the members use TLS.
-        request_timeout: seconds after which a call without a reply fails.
+        request_timeout: how long a call waits for a reply, in seconds or as a ``timedelta``.
 
     Raises:
         ConfigError: an address or another argument is invalid.
@@ -225,7 +226,7 @@ async def _connect(config: ClientConfig) -> AsyncIterator[Node]:
 
 
 def make_client_config(
-    addresses: str | Address | Iterable[str | Address], token: str | None, tls: Tls | None, request_timeout: float
+    addresses: str | Address | Iterable[str | Address], token: str | None, tls: Tls | None, request_timeout: Seconds
 ) -> ClientConfig:
     """Validate the arguments of ``connect``, and return them as a ``ClientConfig``.
 
@@ -235,7 +236,7 @@ def make_client_config(
     parsed, token, request_timeout = (
         parse_addresses(addresses, "addresses"),
         to_builtin(token),
-        to_builtin(request_timeout),
+        to_builtin(to_seconds(request_timeout)),
     )
     if not parsed:
         raise ConfigError("addresses: expected at least one address, got none")

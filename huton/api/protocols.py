@@ -193,5 +193,5 @@ class LocksProtocol(NodeProtocol, Protocol):
     def bucket(self, name: str | bytes) -> FencedBucketProtocol: ...
 
     def lock(
-        self, name: str | bytes, *, ttl: Seconds = 10.0, timeout: float | None = None
+        self, name: str | bytes, *, ttl: Seconds = 10.0, timeout: Seconds | None = None
     ) -> AbstractAsyncContextManager[LockProtocol]: ...

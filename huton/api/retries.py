@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import trio
 
-from huton.api.arguments import check_timeout
+from huton.api.arguments import Seconds, check_timeout
 from huton.api.fencing import Fence, FencingToken
 from huton.api.interface import NodeBackend, TransactionBackend
 from huton.api.transact import call_async
@@ -82,7 +82,7 @@ class RetryPolicy:
         timeout: seconds after which no further attempt is made.
     """
 
-    def __init__(self, backend: NodeBackend, timeout: float | None = None) -> None:
+    def __init__(self, backend: NodeBackend, timeout: Seconds | None = None) -> None:
         self._backend = backend
         timeout = check_timeout(timeout)
         self._deadline = inf if timeout is None else backend.clock.now() + timeout * 1e9

@@ -18,6 +18,7 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Generic, Self, TypeVar
 
+from huton.api.arguments import Seconds, check_timeout
 from huton.api.node import Node
 from huton.api.simulation_hook import simulated_process
 from huton.api.unopened import Unopened
@@ -77,14 +78,17 @@ class NodeContext(BaseContext[N]):
     _usage = "write `with ... as node`"
 
     def __init__(
-        self, facade: Callable[[Node, NodeLoop], N], config: Callable[[], Config | ClientConfig], timeout: float | None
+        self,
+        facade: Callable[[Node, NodeLoop], N],
+        config: Callable[[], Config | ClientConfig],
+        timeout: Seconds | None,
     ) -> None:
         super().__init__(facade, config)
         self._timeout: Final = timeout
 
     def __enter__(self) -> N:
         self._check_unused()
-        config, timeout = self._config(), self._timeout
+        config, timeout = self._config(), check_timeout(self._timeout)
         runner = NodeRunner(config, TrioLoop.enter())
         try:
             try:
@@ -130,7 +134,7 @@ class Closable:
         self.close()
 
 
-def connect_client(facade: Callable[[Node, NodeLoop], C], config: ClientConfig, timeout: float | None) -> C:
+def connect_client(facade: Callable[[Node, NodeLoop], C], config: ClientConfig, timeout: Seconds | None) -> C:
     """Return a connected client. A program may enter it in several ``with`` blocks in turn: each one reconnects."""
     client = NodeContext(facade, lambda: config, timeout).__enter__()
     assert isinstance(client._loop.attachment, NodeAttachment)

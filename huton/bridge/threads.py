@@ -10,7 +10,7 @@ from threading import Lock as Waiter
 from threading import current_thread
 from typing import Final, ParamSpec, Protocol, TypeVar
 
-from huton.api.arguments import Key, check_timeout, key_bytes
+from huton.api.arguments import Key, Seconds, check_timeout, key_bytes
 from huton.api.bucket import Bucket
 from huton.api.locks import Lock, LockBlock
 from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
@@ -35,7 +35,7 @@ CANCEL_NOTES_TIMEOUT_S: Final = 0.1
 
 
 def call(
-    loop: Loop, timeout: float | None, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
+    loop: Loop, timeout: Seconds | None, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
 ) -> T:
     """Run *function* in the trio thread *loop*, and return its result. A timeout or interrupt cancels *function*.
 

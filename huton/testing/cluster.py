@@ -12,7 +12,6 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast
 
 from huton import aio, sync
-from huton.api.arguments import Seconds
 from huton.api.bucket import Bucket
 from huton.api.codecs import Codec, CodecName
 from huton.api.interface import NodeBackend
@@ -20,6 +19,7 @@ from huton.api.open import open_node
 from huton.api.queues.arguments import Backoff, QueueOptions
 from huton.api.queues.queue import Queue
 from huton.api.replica_backend import ReplicaBackend
+from huton.base.durations import Seconds, to_seconds
 from huton.config import Config
 from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
@@ -116,8 +116,8 @@ class BaseCluster(ABC, Generic[H]):
     ) -> H:
         """Like ``start``, but run ``main(*args)``, a complete program that opens its own node.
 
-        ``open_node`` then returns the simulated member on which the program runs, whatever ``huton.Config`` it is
-        given.
+        ``open`` and ``connect`` then return the simulated member on which the program runs, whatever directory or
+        addresses they are given.
         """
         _check_call(main, args, str(len(args)))
         return self._start_programs(main, on, self._loop_kind_for(main, loop), partial(_call, main, args))
@@ -191,7 +191,7 @@ class BaseCluster(ABC, Generic[H]):
 
     # ------------------------------------------------------------------ faults
 
-    def kill(self, where: MemberSelector, *, back_after: float | None = None) -> None:
+    def kill(self, where: MemberSelector, *, back_after: Seconds | None = None) -> None:
         """Kill members and their programs immediately, like ``kill -9``.
 
         Args:
@@ -202,7 +202,7 @@ class BaseCluster(ABC, Generic[H]):
             member.crash(surviving_fraction=1.0)
             member.lost_reason = "" if back_after is not None else "killed by the test"
             if back_after is not None:
-                self._simulation.world.call_later(round(back_after * 1e9), partial(self._restart, member))
+                self._simulation.world.call_later(round(to_seconds(back_after) * 1e9), partial(self._restart, member))
 
     def restart(self, where: MemberSelector) -> None:
         """Restart members that were killed."""
@@ -213,12 +213,12 @@ class BaseCluster(ABC, Generic[H]):
     def _restart(self, member: SimMember) -> None:
         self._simulation.world.restart(member)
 
-    def pause(self, where: MemberSelector, seconds: float) -> None:
+    def pause(self, where: MemberSelector, seconds: Seconds) -> None:
         """Pause members and their programs for *seconds*."""
         for member in self._members(where):
-            self._simulation.fault_plan.inject_fault("pause", seconds, node=member.name)
+            self._simulation.fault_plan.inject_fault("pause", to_seconds(seconds), node=member.name)
 
-    def partition(self, *groups: MemberSelector, seconds: float = FAULT_DURATION_DEFAULT_S) -> None:
+    def partition(self, *groups: MemberSelector, seconds: Seconds = FAULT_DURATION_DEFAULT_S) -> None:
         """Block all messages between the *groups* of members for *seconds*, or until ``heal``.
 
         If you pass only one group, that group is isolated from all other members.
@@ -226,12 +226,12 @@ class BaseCluster(ABC, Generic[H]):
         named = [[member.name for member in self._members(group)] for group in groups]
         if len(named) == 1:
             named.append([name for name in self.names if name not in named[0]])
-        self._simulation.fault_plan.inject_fault("partition", seconds, groups=named)
+        self._simulation.fault_plan.inject_fault("partition", to_seconds(seconds), groups=named)
 
-    def fill_disk(self, where: MemberSelector, seconds: float = FAULT_DURATION_DEFAULT_S) -> None:
+    def fill_disk(self, where: MemberSelector, seconds: Seconds = FAULT_DURATION_DEFAULT_S) -> None:
         """Make the members' disks full for *seconds*, or until ``heal``."""
         for member in self._members(where):
-            self._simulation.fault_plan.inject_fault("fill_disk", seconds, node=member.name)
+            self._simulation.fault_plan.inject_fault("fill_disk", to_seconds(seconds), node=member.name)
 
     def heal(self) -> None:
         """End all active faults, cancel the random faults that are still to come, and restart members that are down."""
@@ -300,11 +300,11 @@ class Cluster(BaseCluster[Programs]):
         """
         return start_app(self._process, app, self._members(on), shared, loop).async_client()
 
-    async def sleep(self, seconds: float) -> None:
+    async def sleep(self, seconds: Seconds) -> None:
         """Sleep for *seconds* of virtual time."""
-        await LOOP_ADAPTERS[self._loop_kind].sleep(seconds)
+        await LOOP_ADAPTERS[self._loop_kind].sleep(to_seconds(seconds))
 
-    async def finished(self, within: float = 60) -> None:
+    async def finished(self, within: Seconds = 60) -> None:
         """Wait until all programs have returned.
 
         Raises:
@@ -350,11 +350,11 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         """Like ``Cluster.serve``, but return a blocking client. Send concurrent requests from several threads."""
         return start_app(self._process, app, self._members(on), shared, loop).client()
 
-    def sleep(self, seconds: float) -> None:
+    def sleep(self, seconds: Seconds) -> None:
         """Sleep for *seconds* of virtual time."""
-        self._process.main.sleep(seconds)
+        self._process.main.sleep(to_seconds(seconds))
 
-    def finished(self, within: float = 60) -> None:
+    def finished(self, within: Seconds = 60) -> None:
         """Wait until all programs have returned, or raise ``TestFailed`` after *within* virtual seconds."""
         for seconds in poll_until_ended(self._simulation, self._unfinished_programs, within):
             self.sleep(seconds)
@@ -421,12 +421,13 @@ async def _call(function: Callable[..., object], args: tuple[object, ...]) -> ob
 
 
 @contextmanager
-def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: float = 10) -> Iterator[SyncCluster]:
+def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Seconds = 10) -> Iterator[SyncCluster]:
     """Simulate a cluster inside a ``with`` block.
 
     The simulation advances only during calls to the ``SyncCluster`` and its buckets. Programs see virtual time; the
     code in the block sees real time. The arguments are the same as for ``simulate``.
     """
+    lasting = to_seconds(lasting)
     drawn = generate_faults(seed, nodes, parse_fault_kinds(faults), lasting)
     with patch_stdlib(), record_calls():
         simulation = Simulation(seed, nodes=nodes, faults=drawn, fault_window_s=lasting)

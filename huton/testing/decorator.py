@@ -12,6 +12,7 @@ from traceback import walk_tb
 from types import TracebackType
 from typing import Any, Final, Literal, overload
 
+from huton.base.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
 from huton.testing.failure_report import explain_failure
 from huton.testing.faults import parse_fault_kinds
@@ -44,10 +45,10 @@ def simulate(
     *,
     seeds: int | Iterable[int] = 100,
     faults: str = "",
-    lasting: float = 10,
+    lasting: Seconds = 10,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
-    limit: float = 600,
+    limit: Seconds = 600,
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]: ...
 
 
@@ -57,10 +58,10 @@ def simulate(
     *,
     seeds: int | Iterable[int] = 100,
     faults: str = "",
-    lasting: float = 10,
+    lasting: Seconds = 10,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
-    limit: float = 600,
+    limit: Seconds = 600,
 ) -> Callable[..., Any]:
     """Return a decorator that runs a test once per seed, on virtual time, and passes it a simulated ``cluster``.
 
@@ -92,6 +93,7 @@ def simulate(
         InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
     """
     chosen = _check_seeds(seeds)
+    lasting, limit = to_seconds(lasting), to_seconds(limit)
     _check("faults", faults, isinstance(faults, str), 'a string such as "crash partition"')
     _check("lasting", lasting, _is_number(lasting) and 0 <= lasting < inf, "a number of seconds")
     _check("nodes", nodes, type(nodes) is int and nodes >= 1, "a positive integer")

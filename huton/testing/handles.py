@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from typing import Any, Final
 
+from huton.base.durations import Seconds, to_seconds
 from huton.testing.simulation import Simulation, TestFailed, UserProgram
 
 __all__ = ["Programs", "SyncPrograms", "poll_until_ended"]
@@ -14,7 +15,7 @@ POLL_INTERVAL_S: Final = 0.1
 
 
 def poll_until_ended(
-    simulation: Simulation, programs: Callable[[], Sequence[UserProgram]], within: float
+    simulation: Simulation, programs: Callable[[], Sequence[UserProgram]], within: Seconds
 ) -> Iterator[float]:
     """Yield the seconds to sleep before each further check, until all of ``programs()`` have returned.
 
@@ -23,6 +24,7 @@ def poll_until_ended(
     Raises:
         TestFailed: a program has not returned after *within* virtual seconds.
     """
+    within = to_seconds(within)
     deadline_ns = simulation.world.now + within * 1e9
     while not all(program.ended for program in programs()):
         if simulation.world.now >= deadline_ns + simulation.fault_plan.aimed_faults.extension_ns:
@@ -43,7 +45,7 @@ class BasePrograms:
         """Whether all of the programs have returned."""
         return all(program.ended for program in self._programs)
 
-    def _poll(self, within: float) -> Iterator[float]:
+    def _poll(self, within: Seconds) -> Iterator[float]:
         return poll_until_ended(self._simulation, lambda: self._programs, within)
 
     def _ordered_results(self) -> dict[str, Any]:
@@ -64,7 +66,7 @@ class Programs(BasePrograms):
         super().__init__(simulation, programs, results)
         self._sleep = sleep
 
-    async def wait(self, within: float = 60) -> dict[str, Any]:
+    async def wait(self, within: Seconds = 60) -> dict[str, Any]:
         """Wait until these programs have returned, and return their return values by member name.
 
         Raises:
@@ -91,7 +93,7 @@ class SyncPrograms(BasePrograms):
         super().__init__(simulation, programs, results)
         self._sleep = sleep
 
-    def wait(self, within: float = 60) -> dict[str, Any]:
+    def wait(self, within: Seconds = 60) -> dict[str, Any]:
         """Like ``Programs.wait``, but blocking."""
         for seconds in self._poll(within):
             self._sleep(seconds)

@@ -25,6 +25,7 @@ from typing import ClassVar
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
+from huton.base.durations import Seconds
 from huton.testing.cluster import SyncCluster, open_cluster
 
 __all__ = ["ClusterMachine"]
@@ -69,17 +70,17 @@ class ClusterMachine(RuleBasedStateMachine):
         return self.cluster.names[number % len(self.cluster.names)]
 
     @rule(seconds=SECONDS)
-    def time_passes(self, seconds: float) -> None:
+    def time_passes(self, seconds: Seconds) -> None:
         self.cluster.sleep(seconds)
 
     @rule(number=MEMBER_INDEXES, back_after=SECONDS)
-    def a_member_dies(self, number: int, back_after: float) -> None:
+    def a_member_dies(self, number: int, back_after: Seconds) -> None:
         self.cluster.kill(self._member_name(number), back_after=back_after)
 
     @rule(number=MEMBER_INDEXES, seconds=SECONDS)
-    def a_member_stands_still(self, number: int, seconds: float) -> None:
+    def a_member_stands_still(self, number: int, seconds: Seconds) -> None:
         self.cluster.pause(self._member_name(number), seconds)
 
     @rule(number=MEMBER_INDEXES, seconds=SECONDS)
-    def a_member_is_cut_off(self, number: int, seconds: float) -> None:
+    def a_member_is_cut_off(self, number: int, seconds: Seconds) -> None:
         self.cluster.partition(self._member_name(number), seconds=seconds)

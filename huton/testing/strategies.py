@@ -17,6 +17,7 @@ from typing import Any, Final, Literal
 import attrs
 from hypothesis import strategies as st
 
+from huton.base.durations import Seconds, to_seconds
 from huton.sim.faults.kinds import Fault
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.seed_search import SeedSearch
@@ -59,9 +60,10 @@ class Run:
 
 
 def runs(
-    *, faults: str = "", lasting: float = 10, nodes: int = 3, loop: Literal["trio", "asyncio"] = "trio"
+    *, faults: str = "", lasting: Seconds = 10, nodes: int = 3, loop: Literal["trio", "asyncio"] = "trio"
 ) -> st.SearchStrategy[Run]:
     """Return a strategy for runs, which shrinks toward fewer faults. The arguments are as for ``simulate``."""
+    lasting = to_seconds(lasting)
     kinds = parse_fault_kinds(faults)
     search = SeedSearch(_noop, kinds, lasting, nodes, loop, 600)
 

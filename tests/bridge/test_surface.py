@@ -138,5 +138,5 @@ def parameters(function: Any, *, timeout: bool = False) -> dict[str, tuple[Any, 
         for name, parameter in inspect.signature(function).parameters.items()
     }
     if timeout:
-        assert found.pop("timeout") == (inspect.Parameter.KEYWORD_ONLY, None, "float | None")
+        assert found.pop("timeout") == (inspect.Parameter.KEYWORD_ONLY, None, "Seconds | None")
     return found

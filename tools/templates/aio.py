@@ -83,7 +83,7 @@ def connect(
     *,
     token: str | None = None,
     tls: Tls | None = None,
-    request_timeout: float = 5.0,
+    request_timeout: Seconds = 5.0,
 ) -> AsyncNodeContext[Node]:
     return AsyncNodeContext(Node, lambda: make_client_config(addresses, token, tls, request_timeout))
 
@@ -153,8 +153,8 @@ class Node(SameRepr):
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
         return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
 
-    def lock(self, name: str | bytes, *, ttl: Seconds, label: str, timeout: float | None) -> Lock:
-        return Lock(self._inner.lock(name, ttl=ttl, label=label, timeout=timeout), self._loop)
+    def lock(self, **forwarded: Any) -> Lock:
+        return Lock(self._inner.lock(**forwarded), self._loop)
 
     def lead(self, name: str | bytes, *, ttl: Seconds, label: str) -> AsyncGenerator[Lock, None]:
         return leadership_terms(
@@ -380,7 +380,7 @@ class TransactionBucket:
 
 
 class Lock(SameRepr):
-    async def acquire(self, *, timeout: float | None) -> bool:
+    async def acquire(self, *, timeout: Seconds | None) -> bool:
         acquisition = self._inner._new_acquisition(current_task(), timeout)
         try:
             return await call(self._loop, self._inner._acquire, acquisition)
@@ -449,11 +449,11 @@ class Queue(SameRepr, Generic[V]):
     async def put_many(self, **forwarded: Any) -> list[int]:
         return await call(self._loop, self._inner._put_many, self._inner._put_many_command(**forwarded))
 
-    async def take(self, *, timeout: float | None) -> Job[V] | None:
+    async def take(self, *, timeout: Seconds | None) -> Job[V] | None:
         job = await call(self._loop, partial(self._inner.take, timeout=timeout))
         return None if job is None else Job(job, self._loop)
 
-    def jobs(self, *, timeout: float | None) -> AsyncIterator[Job[V]]:
+    def jobs(self, *, timeout: Seconds | None) -> AsyncIterator[Job[V]]:
         return inner_queue.JobIterator(partial(self.take, timeout=arguments.check_timeout(timeout)))
 
     async def work(self, function: Callable[[Job[V]], object], **forwarded: Any) -> None:

@@ -11,7 +11,7 @@ from typing import Any, Generic, Unpack, cast
 
 from huton.api import arguments
 from huton.api import mirror as inner_mirror
-from huton.api.arguments import Key, Ttl
+from huton.api.arguments import Key, Seconds, Ttl
 from huton.api.collections.access import BlockingAccess
 from huton.api.collections.handle import NO_CODEC
 from huton.api.fencing import FencingToken
@@ -31,11 +31,11 @@ from huton.kv.commands import OnlyIf
 from huton.sync import D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Transaction, Ts, V
 
 
-def open(path: str | os.PathLike[str], *, timeout: float | None = None, **settings: Unpack[Settings]) -> Node:
+def open(path: str | os.PathLike[str], *, timeout: Seconds | None = None, **settings: Unpack[Settings]) -> Node:
     return NodeContext(Node, lambda: make_directory_config(path, settings), timeout).__enter__()
 
 
-def open_node(config: Config, *, timeout: float | None = None) -> AbstractContextManager[Node]:
+def open_node(config: Config, *, timeout: Seconds | None = None) -> AbstractContextManager[Node]:
     return NodeContext(Node, lambda: config, timeout)
 
 
@@ -44,8 +44,8 @@ def connect(
     *,
     token: str | None = None,
     tls: Tls | None = None,
-    request_timeout: float = 5.0,
-    timeout: float | None = None,
+    request_timeout: Seconds = 5.0,
+    timeout: Seconds | None = None,
 ) -> Node:
     return connect_client(Node, make_client_config(addresses, token, tls, request_timeout), timeout)
 
@@ -57,7 +57,7 @@ class Node:
         *args: *Ts,
         holding: FencingToken | None,
         finishing: Job[Any] | None,
-        timeout: float | None,
+        timeout: Seconds | None,
     ) -> V:
         retry_policy = self._inner.tries(timeout)
         try:
@@ -73,7 +73,9 @@ class Node:
 
 
 class Bucket:
-    def get(self, key: Key, default: D | None, *, min_revision: int | None, timeout: float | None) -> bytes | D | None:
+    def get(
+        self, key: Key, default: D | None, *, min_revision: int | None, timeout: Seconds | None
+    ) -> bytes | D | None:
         value = self._inner._try_get(key, min_revision)
         if value is DECLINED:
             return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
@@ -89,13 +91,13 @@ class Bucket:
         ttl: Ttl | None,
         only_if: OnlyIf | None,
         holding: FencingToken | None,
-        timeout: float | None,
+        timeout: Seconds | None,
     ) -> int:
         if ttl is None and only_if is None and holding is None and timeout is None:
             return set_key(self._loop, self._inner, key, value)
         return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
 
-    def mirror(self, *, timeout: float | None, **forwarded: Any) -> Mirror[bytes, bytes]:
+    def mirror(self, *, timeout: Seconds | None, **forwarded: Any) -> Mirror[bytes, bytes]:
         loop = pin_to_process(self._loop)
         mirror = Mirror(self._inner.mirror(**forwarded), loop)
         close = partial(loop.call_soon, mirror._inner.close)
@@ -161,7 +163,7 @@ class Mirror(Generic[KeyT, V]):
 
 
 class Subscription(Generic[V]):
-    def next(self, *, timeout: float | None) -> Message[V]:
+    def next(self, *, timeout: Seconds | None) -> Message[V]:
         timeouts = self._inner._remaining(arguments.check_timeout(timeout))
         while (message := self._inner._take()) is None:
             call(self._loop, next(timeouts), self._inner._wait_until_ready)
@@ -169,7 +171,7 @@ class Subscription(Generic[V]):
 
 
 class Queue(Generic[V]):
-    def jobs(self, *, timeout: float | None) -> Iterator[Job[V]]:
+    def jobs(self, *, timeout: Seconds | None) -> Iterator[Job[V]]:
         return iter(partial(self.take, timeout=arguments.check_timeout(timeout)), None)
 
     def work(self, function: Callable[[Job[V]], object], **forwarded: Any) -> None:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import attrs
 
-from huton.api.arguments import check_timeout
+from huton.api.arguments import Seconds, check_timeout
 from huton.api.backend import require_version, submit, submit_transaction
 from huton.api.collections.arguments import Command
 from huton.api.collections.pages import AsyncElementIterator, ElementIterator, Pager
@@ -74,7 +74,7 @@ class AsyncAccess:
     async def send(self, *commands: Command, holding: FencingToken | None) -> Any:
         return _first(await self.write(*commands, holding=holding))
 
-    async def pop(self, name: bytes, *, timeout: float | None, holding: FencingToken | None) -> list[Any]:
+    async def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
         popped: list[Any] = await self.run(self._pop, name, check_timeout(timeout), holding)
         return popped
 
@@ -122,21 +122,21 @@ class BlockingAccess:
     def target(self) -> Target:
         return self.inner.target
 
-    def read(self, command: Command, *, timeout: float | None) -> Any:
+    def read(self, command: Command, *, timeout: Seconds | None) -> Any:
         return self.run(timeout, self.inner._read, command)
 
-    def write(self, *commands: Command, holding: FencingToken | None, timeout: float | None) -> list[Any]:
+    def write(self, *commands: Command, holding: FencingToken | None, timeout: Seconds | None) -> list[Any]:
         replies: list[Any] = self.run(timeout, self.inner._write, commands, holding)
         return replies
 
-    def send(self, *commands: Command, holding: FencingToken | None, timeout: float | None) -> Any:
+    def send(self, *commands: Command, holding: FencingToken | None, timeout: Seconds | None) -> Any:
         return _first(self.write(*commands, holding=holding, timeout=timeout))
 
-    def pop(self, name: bytes, *, timeout: float | None, holding: FencingToken | None) -> list[Any]:
+    def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
         popped: list[Any] = self.run(None, self.inner._pop, name, check_timeout(timeout), holding)
         return popped
 
-    def iterate(self, pager: Pager, decode: Callable[[Any], T], *, timeout: float | None) -> Iterator[T]:
+    def iterate(self, pager: Pager, decode: Callable[[Any], T], *, timeout: Seconds | None) -> Iterator[T]:
         return ElementIterator(partial(self.read, timeout=timeout), pager, decode)
 
 

@@ -7,6 +7,7 @@ from itertools import islice
 from math import isnan
 from typing import Any, Final, Literal, SupportsFloat, TypeVar
 
+from huton.api.arguments import Seconds
 from huton.errors import InvalidRequest
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEYS_MAX, check_integer, describe_value, to_builtin
 
@@ -111,7 +112,7 @@ def score_options(only_if: ScoreCondition | None) -> tuple[bytes, ...]:
     return (SCORE_OPTIONS[argument],)
 
 
-def check_timeout_is_no_field(timeout: float | None, items: object, fields: Mapping[str, object]) -> None:
+def check_timeout_is_no_field(timeout: Seconds | None, items: object, fields: Mapping[str, object]) -> None:
     """Refuse a blocking ``update`` whose *timeout* may be meant as a field, because that field would be lost."""
     if timeout is not None and (fields or items is None):
         raise InvalidRequest(

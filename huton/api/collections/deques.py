@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable
 from typing import Any, TypeVar
 
+from huton.api.arguments import Seconds
 from huton.api.codecs import Coder
 from huton.api.collections.access import AsyncAccess
 from huton.api.collections.arguments import element_words, index_word, range_words
@@ -104,13 +105,13 @@ class StoredDeque(Handle[V, Any]):
         """Add up to 10,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
         await self._access.send(*self._target.push(element_words(values, self._encode), left=True), holding=holding)
 
-    async def pop(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> V:
+    async def pop(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the rightmost element; see ``popleft``."""
         if not (popped := await self._access.pop(b"RPOP", timeout=timeout, holding=holding)):
             raise IndexError("pop from an empty deque")
         return self._decode(popped[0])
 
-    async def popleft(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> V:
+    async def popleft(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the leftmost element.
 
         Args:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from math import inf
 from typing import Any, TypeVar
 
-from huton.api.arguments import check_flag
+from huton.api.arguments import Seconds, check_flag
 from huton.api.codecs import Coder
 from huton.api.collections.access import AsyncAccess
 from huton.api.collections.arguments import ScoreCondition, batch, pair_list, range_words, score_options, score_word
@@ -145,7 +145,7 @@ class StoredRanking(Handle[V, Any]):
         command = (b"ZREMRANGEBYSCORE", score_word(low, "low"), score_word(high, "high"))
         return int(await self._access.send(command, holding=holding))
 
-    async def pop_min(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
+    async def pop_min(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
         """Remove the member with the lowest score, and return ``(member, score)``; see ``StoredDeque.popleft``.
 
         Raises:
@@ -155,7 +155,7 @@ class StoredRanking(Handle[V, Any]):
             raise IndexError("pop from an empty ranking")
         return self._decode_scored(popped)
 
-    async def pop_max(self, *, timeout: float | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
+    async def pop_max(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
         """Remove the member with the highest score, and return ``(member, score)``; see ``pop_min``."""
         if not (popped := await self._access.pop(b"ZPOPMAX", timeout=timeout, holding=holding)):
             raise IndexError("pop from an empty ranking")

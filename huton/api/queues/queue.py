@@ -82,7 +82,7 @@ class Queue(Generic[V]):
         """Add a job for each of up to 10,000 *values* atomically, and return their ids. See ``put``."""
         return await self._put_many(self._put_many_command(values, delay=delay, priority=priority))
 
-    async def take(self, *, timeout: float | None = None) -> Job[V] | None:  # noqa: ASYNC109  # the timeout returns None
+    async def take(self, *, timeout: Seconds | None = None) -> Job[V] | None:  # noqa: ASYNC109  # the timeout returns None
         """Wait for a ready job, lease it and return it. The call keeps waiting while the cluster has no leader.
 
         If the caller stops waiting while a job is being taken for it, the job is released.
@@ -102,7 +102,7 @@ class Queue(Generic[V]):
             register(lease.release)
         return Job(lease, self._options.coder, consumer.guard)
 
-    def jobs(self, *, timeout: float | None = None) -> AsyncIterator[Job[V]]:
+    def jobs(self, *, timeout: Seconds | None = None) -> AsyncIterator[Job[V]]:
         """Return an iterator that calls ``take`` for each job. It ends if no job is ready for *timeout* seconds."""
         return JobIterator(partial(self.take, timeout=check_timeout(timeout)))
 
