@@ -32,6 +32,7 @@ from django.utils import timezone
 import huton
 from huton.cli.agent_process import free_addresses, wait_for
 from huton.contrib.django import HutonTaskBackend, get_node
+from huton.contrib.django.task_backend.options import parse_task_options
 from huton.contrib.django.task_backend.worker import WorkerLost
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block
@@ -369,6 +370,15 @@ def test_the_checks_explain_wrong_settings(shop, entry, expected):
         found = [f"{message.id} {message.msg}" for message in checks.run_checks()]
 
     assert [text[: len(expected) + 6] for text in found] == [f"huton.{expected}"] * bool(expected)
+
+
+def test_durations_may_be_timedeltas():
+    minute = timedelta(minutes=1)
+    given = {"lease": minute, "result_ttl": 2 * minute, "backoff": (minute, 3 * minute)}
+
+    options = parse_task_options({"LOCATION": "unused", "OPTIONS": given})
+
+    assert (options.lease, options.result_ttl, options.backoff) == (60, 120, (60, 180))
 
 
 def test_a_check_warns_if_the_application_is_not_installed(shop):

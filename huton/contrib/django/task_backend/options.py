@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Final
 
 import attrs
@@ -93,6 +94,8 @@ def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
 
 
 def _parse_seconds(name: str, value: object, lowest: int, highest: int) -> float:
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, int | float) or not lowest <= value <= highest:
         raise ImproperlyConfigured(f"OPTIONS: {name}: expected {lowest} to {highest:,} seconds, got {value!r}")
     return value
