@@ -6,7 +6,6 @@ import logging
 import os
 import re
 from collections.abc import Iterable, Mapping
-from datetime import timedelta  # noqa: TID251  # a duration type, not a clock
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final, TypedDict
@@ -14,6 +13,7 @@ from typing import Any, Final, TypedDict
 import attrs
 
 from huton.base.address import Address, parse_address
+from huton.base.durations import Seconds, to_seconds
 from huton.base.settings_table import BACKUP_INTERVAL_S_MAX, MAP_SIZE_BYTES_MIN, SETTINGS, Kind, settings_of_kind
 from huton.base.text import clean_path, clean_setting
 from huton.base.tls import Tls, load_client_tls, load_server_tls, load_tls
@@ -73,10 +73,6 @@ def expand_home(path: str | os.PathLike[str]) -> Path:
 def _convert_name(value: str) -> str:
     given: object = to_builtin(value)
     return clean_setting(given) if isinstance(given, str) else value
-
-
-def _convert_seconds(value: float | timedelta) -> float:
-    return value.total_seconds() if isinstance(value, timedelta) else value
 
 
 def _convert_path(value: str | bytes | os.PathLike[str], setting: str) -> Path:
@@ -318,12 +314,12 @@ class Config:
     plain: tuple[str, ...] = attrs.field(default=(), converter=_convert_plain)
     insecure: bool = False
     backup_dir: Path | None = attrs.field(default=None, converter=_convert_backup_dir)
-    backup_interval: float = attrs.field(default=3600.0, converter=_convert_seconds)
+    backup_interval: float = attrs.field(default=3600.0, converter=to_seconds)
     backup_keep: int = 24
-    election_timeout: float = attrs.field(default=1.0, converter=_convert_seconds)
-    heartbeat_interval: float = attrs.field(default=0.25, converter=_convert_seconds)
-    request_timeout: float = attrs.field(default=5.0, converter=_convert_seconds)
-    view_age_max: float = attrs.field(default=10.0, converter=_convert_seconds)
+    election_timeout: float = attrs.field(default=1.0, converter=to_seconds)
+    heartbeat_interval: float = attrs.field(default=0.25, converter=to_seconds)
+    request_timeout: float = attrs.field(default=5.0, converter=to_seconds)
+    view_age_max: float = attrs.field(default=10.0, converter=to_seconds)
     max_value_bytes: int = 1 << 20
     map_size_bytes: int = 64 << 30
     disk_reserve_bytes: int = 64 << 20
@@ -422,12 +418,12 @@ class Settings(TypedDict, total=False):
     plain: str | Iterable[str] | None
     insecure: bool
     backup_dir: str | os.PathLike[str] | None
-    backup_interval: float | timedelta
+    backup_interval: Seconds
     backup_keep: int
-    election_timeout: float | timedelta
-    heartbeat_interval: float | timedelta
-    request_timeout: float | timedelta
-    view_age_max: float | timedelta
+    election_timeout: Seconds
+    heartbeat_interval: Seconds
+    request_timeout: Seconds
+    view_age_max: Seconds
     max_value_bytes: int
     map_size_bytes: int
     disk_reserve_bytes: int

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, get_type_hints
 
 import attrs
 import pytest
@@ -159,7 +159,7 @@ def test_every_duration_accepts_a_timedelta(name: str) -> None:
     config = Config(**BASE | {"election_timeout": 9, name: timedelta(milliseconds=1500)})
 
     assert getattr(config, name) == 1.5
-    assert "timedelta" in str(Settings.__annotations__[name])
+    assert get_type_hints(Settings)[name] == float | timedelta
 
 
 @pytest.mark.real_time
