@@ -167,7 +167,8 @@ async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> Non
         return  # The node is an older version or is busy. The client is usable either way.
     for name, value in describe_settings(config).items():
         is_given = not isinstance(config, DirectoryConfig) or name in config.given
-        if is_given and node_settings.get(name, value) != value:
+        # A duration of 3 equals one of 3.0, which comes from a timedelta or from an agent's option.
+        if is_given and node_settings.get(name, value).removesuffix(".0") != value.removesuffix(".0"):
             log.warning(
                 "%s: ignoring %s, because the shared node in %s was already started with %s",
                 *(name, value, config.data_dir, node_settings[name]),
