@@ -235,7 +235,7 @@ def connect(
 class Node(Closable):
     """A cluster member, which runs in this process or in another one. Any thread may use it.
 
-    ``open_node`` and ``connect`` return this class.
+    ``open`` and ``connect`` return this class.
 
     In a forked child process, all calls raise ``WrongProcess``.
     """
@@ -362,7 +362,7 @@ class Node(Closable):
             invalid.__traceback__ = None
             raise
 
-    def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None) -> Lock:
+    def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None) -> Lock:
         """Return the lock *name*, for use as a context manager. Only one caller in the cluster holds it at a time.
 
         Args:
@@ -398,7 +398,7 @@ class Node(Closable):
             raise
 
     def semaphore(
-        self, name: str | bytes, n: int, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None
+        self, name: str | bytes, n: int, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None
     ) -> Lock:
         """Return a permit of the semaphore *name*, for use as a context manager. At most *n* are held at a time.
 

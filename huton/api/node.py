@@ -1,4 +1,4 @@
-"""``Node``: the public object that ``open_node`` and ``connect`` return."""
+"""``Node``: the public object that ``open`` and ``connect`` return."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ Ts = TypeVarTuple("Ts")
 class Node:
     """A cluster member, which runs in this process or in another one. It belongs to one trio run.
 
-    ``open_node`` and ``connect`` return this class.
+    ``open`` and ``connect`` return this class.
 
     Other threads may use ``name``, ``address``, ``status()``, ``members()`` and some local reads (see ``Bucket``).
     Their other calls raise ``WrongThread`` and do not affect the node. In a forked child process, all calls raise
@@ -175,7 +175,7 @@ class Node:
         """
         return self._backend.backup(local=check_flag("local", local))
 
-    def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None) -> Lock:
+    def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None) -> Lock:
         """Return the lock *name*, for use as a context manager. Only one caller in the cluster holds it at a time.
 
         Args:
@@ -207,7 +207,7 @@ class Node:
         return leadership_terms(lambda: as_leadership_term(self.lock(name, ttl=ttl, label=label)))
 
     def semaphore(
-        self, name: str | bytes, n: int, *, ttl: Seconds = 10.0, label: str = "", timeout: float | None = None
+        self, name: str | bytes, n: int, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None
     ) -> Lock:
         """Return a permit of the semaphore *name*, for use as a context manager. At most *n* are held at a time.
 
@@ -470,7 +470,7 @@ class Node:
         """
         return await run_with_retries(self.tries(), holding, finishing, function, *args)
 
-    def tries(self, timeout: float | None = None) -> RetryPolicy:
+    def tries(self, timeout: Seconds | None = None) -> RetryPolicy:
         """Return the retry policy for ``transact``. It gives up after *timeout* seconds."""
         return RetryPolicy(self._backend, timeout)
 
