@@ -210,6 +210,7 @@ def test_different_settings_are_logged_as_warnings(
 ) -> None:
     """They are not refused, because old and new settings coexist during a rolling deployment."""
     config = attrs.evolve(make_config(path), checkpoint_bytes=1 << 20, client_token="secret")
+    config = attrs.evolve(config, election_timeout=1)  # This equals the default, 1.0.
     with caplog.at_level("WARNING"), huton.sync.open_node(config) as another:
         assert another.name == node.name
 
