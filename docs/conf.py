@@ -7,38 +7,46 @@ the repository and on the site. The table of contents is kept here, so the pages
 from __future__ import annotations
 
 import shutil
+import sys
 from pathlib import Path
 
 from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
+sys.path.insert(0, str(Path(__file__).parents[1]))  # For the extension in tools/.
+
 SECTIONS = {
     "Tutorials": "tutorial tutorial-cluster tutorial-queue testing ../examples/README",
-    "Store data": "buckets collections expiry caching memoize import-export",
-    "Coordinate processes": "transactions locks rate-limits watch queues periodic-jobs pubsub",
-    "Use huton in your program": (
-        "project runtimes workers processes remote-clients django django-tasks fastapi flask diskcache"
-    ),
-    "Use Redis clients": "redis-libraries task-queues celery rq dramatiq huey blocking-pops scripting",
-    "Test your code": "testing-web-apps testing-elsewhere",
+    "Store data": "buckets collections caching memoize import-export",
+    "Coordinate processes": "transactions locks watch queues pubsub",
+    "Use huton in your program": "runtimes workers processes remote-clients django django-tasks testing-web-apps",
+    "Use Redis clients": "redis-libraries task-queues blocking-pops scripting",
     "Operations": "operating deploying command-line security monitoring membership backup disaster-recovery upgrading"
-    " scaling troubleshooting",
-    "Reference": "reference reference-testing cli redis http metrics limits formats raft-reference glossary"
-    " ../CHANGELOG README",
-    "Explanation": "guarantees architecture decisions raft direct-reads disk driver members verification"
-    " exhaustive-search performance ../specs/README",
+    " troubleshooting",
+    "Python API": "reference/README reference/nodes reference/buckets reference/collections reference/transactions"
+    " reference/coordination reference/queues reference/errors reference/testing",
+    "Reference": "cli redis http metrics limits formats glossary ../CHANGELOG README",
+    "Explanation": "guarantees architecture decisions raft direct-reads disk driver verification exhaustive-search"
+    " performance ../specs/README",
     "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-workloads simulator-inside ../SECURITY",
 }
 """The table of contents: the pages of each section, relative to ``docs/``. A page that is not listed is an error."""
 
 project = "huton"
-extensions = ["myst_parser"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "tools.reference_api"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/*.md", "examples/README.md", "specs/README.md"]
+include_patterns = ["*.md", "docs/*.md", "docs/reference/*.md", "examples/README.md", "specs/README.md"]
 myst_heading_anchors = 4
 nitpicky = True
 highlight_language = "text"
 smartquotes = False  # It would turn --option into a dash.
+
+autodoc_member_order = "bysource"
+napoleon_use_ivar = True
+napoleon_use_rtype = False
+python_maximum_signature_line_length = 100
+python_use_unqualified_type_names = True
+toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_title = "huton"

@@ -66,8 +66,8 @@ class Application:
         self.requested = 0
         self._directory = directory
         self._worker_exits = 0
-        page = (DOCS / f"{library}.md").read_text()
-        tasks, command, enqueue = re.findall(r"(?ms)^```\w+\n(.*?)^```$", page)
+        (section,) = re.findall(rf"(?ims)^## {library}$(.*?)^## ", (DOCS / "task-queues.md").read_text())
+        tasks, command, enqueue = re.findall(r"(?ms)^```\w+\n(.*?)^```$", section)
         # Any other port could belong to a server that this run has not started.
         assert tasks.count(DOCUMENTED_PORT) == 1
         # RQ's default worker forks for each job, which would take most of the CPU time.

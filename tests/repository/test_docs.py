@@ -39,6 +39,7 @@ from huton.config import load_client_tls, parse_address
 from huton.errors import HutonError
 from huton.raft.core import HANDLERS
 from huton.server.redis.command_table import listed_commands
+from huton.sim.exhaust.scopes import SCOPES
 from tools import command_tables
 
 ROOT: Final = Path(__file__).parents[2]
@@ -48,7 +49,9 @@ PAGES: Final = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROO
 QUICK: Final = {"README.md", "docs/adding-a-command.md", "docs/buckets.md", "docs/collections.md"}
 """The pages whose examples run with the default tests. The others start so many processes that they count as slow."""
 
-LINKED: Final = [*PAGES, "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "examples/README.md"]
+REFERENCE: Final = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/reference/*.md"))
+
+LINKED: Final = [*PAGES, *REFERENCE, "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "examples/README.md"]
 """The pages whose links are followed."""
 
 DEMO: Final = "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/huton demo"
@@ -77,7 +80,7 @@ NOT_RUN: Final = {
     ("docs/backup.md", "set -o pipefail"): "it needs an object store; tests/cli/test_backup.py covers the pipes",
     ("docs/monitoring.md", "$ huton ui --data-dir data/web"): "it runs until Ctrl-C; tests/cli/test_ui.py starts it",
     ("docs/security.md", "[prometheus]"): "a configuration file; tests/access/test_credentials.py loads it",
-    ("docs/project.md", "[project]"): "a fragment of the reader's pyproject.toml",
+    ("docs/runtimes.md", "[project]"): "a fragment of the reader's pyproject.toml",
     ("docs/deploying.md", "[Unit]"): "tests/deploying/test_systemd.py starts agents from it",
     ("docs/deploying.md", "python3 -m venv /opt/huton && /opt/huton/bin/pip install ."): "it changes the machine",
     ("docs/deploying.md", "apiVersion: v1"): "tests/deploying/test_kubernetes.py starts agents from it",
@@ -92,18 +95,16 @@ NOT_RUN: Final = {
     ("docs/django-tasks.md", "$ ENQUEUE='from mysite.tasks import add; print(add.enqueue(2, 3).id)'"): NEEDS_DJANGO_6,
     **dict.fromkeys(
         (
-            ("docs/celery.md", "from celery import Celery"),
-            ("docs/celery.md", "celery --app tasks worker --concurrency 2"),
-            ("docs/celery.md", "from tasks import greet"),
-            ("docs/rq.md", "import redis"),
-            ("docs/rq.md", "python tasks.py"),
-            ("docs/rq.md", "import rq"),
-            ("docs/dramatiq.md", "import uuid"),
-            ("docs/dramatiq.md", "dramatiq tasks --processes 1 --threads 2"),
-            ("docs/dramatiq.md", "from tasks import greet"),
-            ("docs/huey.md", "from huey import RedisHuey"),
-            ("docs/huey.md", "huey_consumer tasks.huey --workers 2"),
-            ("docs/huey.md", "from tasks import greet"),
+            ("docs/task-queues.md", "from celery import Celery"),
+            ("docs/task-queues.md", "celery --app tasks worker --concurrency 2"),
+            ("docs/task-queues.md", "from tasks import greet"),
+            ("docs/task-queues.md", "import redis"),
+            ("docs/task-queues.md", "python tasks.py"),
+            ("docs/task-queues.md", "import rq"),
+            ("docs/task-queues.md", "import uuid"),
+            ("docs/task-queues.md", "dramatiq tasks --processes 1 --threads 2"),
+            ("docs/task-queues.md", "from huey import RedisHuey"),
+            ("docs/task-queues.md", "huey_consumer tasks.huey --workers 2"),
         ),
         "it needs a task queue library; tests/queues reads these blocks from the page and runs them",
     ),
@@ -446,6 +447,11 @@ def test_different_output_is_noticed(tmp_path: Path) -> None:
                 run_block(shell, block, Block("page.md", 5, "text", "It prints:", other))
 
 
+def test_the_examples_use_open_or_connect() -> None:
+    """``open_node`` is only in the reference."""
+    assert [str(block) for page in PAGES for block in blocks_of(page) if "open_node" in block.text] == []
+
+
 def test_the_readme_has_the_demo_and_test_commands() -> None:
     """Each is a single line in its own block, and CI runs the same test command."""
     for command in (DEMO, CHECKS):
@@ -520,12 +526,19 @@ def test_the_source_layout_matches_the_package() -> None:
 
 
 def test_the_handler_table_matches_the_code() -> None:
-    """docs/raft-reference.md shows every cell of ``HANDLERS``, in order, by the name of its handler."""
-    page = (ROOT / "docs/raft-reference.md").read_text()
+    """docs/raft.md shows every cell of ``HANDLERS``, in order, by the name of its handler."""
+    page = (ROOT / "docs/raft.md").read_text()
     lines = page[page.index("| event | follower |") :].split("\n\n", 1)[0].splitlines()[2:]
     shown = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
 
     assert shown == [[event.__name__, *(cell.__name__ for cell in row)] for event, row in HANDLERS.items()]
+
+
+def test_the_scopes_with_late_messages_are_named() -> None:
+    """docs/exhaustive-search.md says exactly which scopes deliver messages from earlier terms."""
+    section = (ROOT / "docs/exhaustive-search.md").read_text().partition("## Message order")[2].partition("##")[0]
+
+    assert re.findall(r"`(.+?)`", section) == [name for name, scope in SCOPES.items() if scope.late_messages]
 
 
 def test_the_page_has_each_redis_command() -> None:
