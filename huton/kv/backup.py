@@ -31,6 +31,7 @@ from huton.kv.backup_records import (
     ReceiptRecord,
     SizeLimitRecord,
     TaggedRecord,
+    iter_live_keys,
 )
 from huton.kv.keyspace import (
     BUCKET_COUNT,
@@ -45,11 +46,10 @@ from huton.kv.keyspace import (
 )
 from huton.kv.queues.backup import QueueBackupRecord, QueueRecordCheck, QueueRestore
 from huton.kv.queues.due_index import NEXT_DUE_KEY
-from huton.kv.queues.state import LAST_JOB_ID_KEY
 from huton.kv.receipts import RECEIPT_ID_BYTES, RECEIPT_PREFIX, encode_receipt
 from huton.kv.record_families import RECORD_FAMILIES, NotNeeded
 from huton.kv.scratch import ScratchState
-from huton.kv.size_limit import HAS_BACKLOG_KEY, limited_buckets, restored_account
+from huton.kv.size_limit import HAS_BACKLOG_KEY, restored_account
 from huton.kv.trees.bulk import CollectionBuilder, Element
 from huton.kv.trees.collection import COLLECTION_TYPES
 from huton.kv.trees.pages import LAST_NUMBER_KEY
@@ -113,9 +113,7 @@ def backup_blocks(
         cluster_id: the id of the cluster.
         written_ns: the wall-clock time of the backup, in nanoseconds since 1970.
     """
-    has_limits = next(limited_buckets(state), None) is not None
-    needs_records = has_limits or any(state.get(key) is not None for key in (LAST_NUMBER_KEY, LAST_JOB_ID_KEY))
-    first_line = FIRST_LINE % (FORMAT_VERSION if needs_records else 1)
+    first_line = FIRST_LINE % (FORMAT_VERSION if _needs_tagged_records(state, cluster_time) else 1)
     checksum, count = crc32(first_line), 0
     block, checksum = _encode_block(checksum, HEADER_BLOCK, (revision, cluster_id, written_ns))
     yield first_line + block
@@ -135,6 +133,15 @@ def backup_blocks(
         block, checksum = _encode_blocks(checksum, pending)
         yield block
     yield _encode_block(checksum, END_BLOCK, (count,))[0]
+
+
+def _needs_tagged_records(state: StateReader, cluster_time: int) -> bool:
+    # The counter of collections saves a scan of all keys.
+    return state.get(LAST_NUMBER_KEY) is not None or any(
+        next(family.backup(state, cluster_time, 1), None) is not None
+        for family in RECORD_FAMILIES
+        if not isinstance(family.backup, NotNeeded) and family.backup is not iter_live_keys
+    )
 
 
 def count_keys_in(record: BackupRecord) -> int:

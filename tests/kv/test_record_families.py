@@ -126,6 +126,17 @@ def test_repair_of_a_sound_state_loses_nothing(records: Records) -> None:
     assert list(iter_backup_records(world.state)) == list(iter_backup_records(DictState(records)))
 
 
+@pytest.mark.parametrize("family", [one for one in RECORD_FAMILIES if callable(one.backup)], ids=lambda one: one.name)
+def test_backup_is_restored(records: Records, family: RecordFamily) -> None:
+    """The backup's format version must not depend on the records of other families."""
+    world, prefixes = CallHarness(), family.prefixes + (b"ch" if b"k" in family.prefixes else b"")
+    world.state = Overlay(without(records, [key for key in records if key[0] not in prefixes]))
+
+    restored = restore(read(blocks_of(world))).state
+
+    assert any(key[0] in family.prefixes for key, _ in restored.scan(b"", None))
+
+
 @pytest.mark.parametrize("family", [one for one in RECORD_FAMILIES if callable(one.audit)], ids=lambda one: one.name)
 def test_audit_notices_a_lost_record(records: Records, family: RecordFamily) -> None:
     assert any(list(family.audit(without(records, [key]))) for key in records if key[0] in family.prefixes + b"e")
