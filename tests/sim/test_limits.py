@@ -23,7 +23,7 @@ NOT_LOWERED: Final = {
     # Limits on arguments and on decoded input. App clients exceed most of them with invalid calls.
     *("BUCKET_NAME_BYTES_MAX", "KEY_BYTES_MAX", "LOCK_NAME_BYTES_MAX", "LABEL_CHARACTERS_MAX", "VALUE_BYTES_MAX"),
     *("KEYS_MAX", "COMMAND_BYTES_MAX", "INTEGER_MAX", "FLOAT_BYTES_MAX", "EXPONENT_MAX", "PERMITS_MAX"),
-    *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX"),
+    *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX", "REDIS_STRING_BYTES_MAX"),
     *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     *("REASON_CHARACTERS_MAX", "PART_MAX", "ID_MAX", "SCRIPT_BYTES_MAX", "REPLY_NESTING_MAX", "MESSAGE_BYTES_MAX"),
     *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
@@ -37,6 +37,8 @@ NOT_LOWERED: Final = {
     *("INLINE_BYTES_MAX", "RELEASE_RECORDS_MAX"),
     # Limits on plausible numbers in messages, which the fault "corrupt" exceeds.
     *("COUNTER_STEP_MAX", "ENTRIES_MISSED_MAX", "CLUSTER_TIME_MAX", "CLUSTER_TIME_STEP_MAX"),
+    # The simulator does not test these limits, and docs/simulator-workloads.md lists them.
+    *("QUERY_NAMES_MAX", "RUNNING_COUNTS_MAX", "TAKE_SKIPPED_MAX"),
     # Runs reach this limit without lowering it.
     "SHORT_RESULT_BYTES_MAX",
     # A leader refuses further processes until its term ends, which the checks of liveness would report.
@@ -79,6 +81,6 @@ def test_profile_lowers_every_limit() -> None:
     """An option that no profile sets tests nothing."""
     [feature] = load_profile("tiny-limits").features
     queue_options = [option for each in load_profile("jobs").features for option in each.options]
-    options = [*feature.options, *load_profile("scripts").options, *queue_options]
+    options = [*feature.options, *load_profile("scripts").options, *load_profile("messages").options, *queue_options]
 
     assert [field.name for field in attrs.fields(LimitOptions) if ("limits", field.name) not in options] == []
