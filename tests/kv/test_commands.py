@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
+from pkgutil import walk_packages
+from typing import get_args
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from huton import kv
 from huton.errors import CommandFailed, InvalidRequest, RemoteError
+from huton.kv import results
 from huton.kv import values as value_modules
 from huton.kv.commands import (
     BAD_COMMAND,
@@ -50,6 +55,7 @@ from huton.kv.commands import (
     encode_result,
 )
 from huton.kv.conditions import AtRevision, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
+from huton.kv.declarations import LogCommand, declared
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
 from huton.kv.results import FailureResult, FoundKey, GetResult, LengthResult, LockResult, SumResult, TransactionResult
 from huton.raft.types import DATA_VERSION
@@ -255,3 +261,18 @@ def test_every_module_with_operations_is_loaded() -> None:
 
     declaring = [path.stem for path in paths if "(Operation, " in path.read_text() or "@command(" in path.read_text()]
     assert sorted(declaring) == value_modules.__all__
+
+
+def test_every_command_is_in_the_union() -> None:
+    """The decoder knows only the commands that ``huton.kv.commands`` imports."""
+    for module in walk_packages(kv.__path__, "huton.kv."):
+        import_module(module.name)
+
+    assert [kind for kind in declared(LogCommand) if kind not in COMMAND_SINCE or not issubclass(kind, Command)] == []
+
+
+def test_every_result_is_in_the_union() -> None:
+    """Any result can be encoded, but a caller can decode only those of ``CommandResult``."""
+    structs = [kind for kind in vars(results).values() if isinstance(kind, type) and issubclass(kind, msgspec.Struct)]
+
+    assert {kind for kind in structs if kind.__struct_config__.tag is not None} == set(get_args(results.CommandResult))
