@@ -355,7 +355,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
 define("lowest", "The lowest supported versions of the dependencies.", "uv", {
     "pytest": Check(lowest_versions, gate=f"{QUICK} {VERSION_SENSITIVE}", release=VERSION_SENSITIVE),
 })
-define("docs", "Build the documentation site into build/docs.", groups("docs"), {
+define("docs", "Build the documentation site into build/docs.", f"-e . {groups('docs')}", {
     "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=""),
 })
 define("build", "Build the sdist and the pure Python wheel into dist/.", f"build[uv] {groups('examples', 'dask')}", {

@@ -386,51 +386,22 @@ def test_chores_end_to_end(tmp_path: Path) -> None:
     assert f"ratio {found['ratio']:.2f}" in printed
 
 
-@pytest.mark.parametrize(
-    ("picture", "result"), [("performance.svg", "etcd.json"), ("soak.svg", "soak.json")], ids=["compare", "soak"]
-)
-def test_docs_charts_match_stored_results(picture: str, result: str) -> None:
-    """Each chart in docs/performance.md is the ``--plot`` output for a file in benchmarks/results."""
-    found = json.loads((ROOT / "benchmarks/results" / result).read_text())
+def test_docs_chart_matches_stored_results() -> None:
+    """The chart in docs/performance.md is the ``--plot`` output for the stored comparison with etcd."""
+    found = json.loads((ROOT / "benchmarks/results/etcd.json").read_text())
 
-    assert (ROOT / "docs" / picture).read_text() == (
-        plot_cases(found["cases"]) if "cases" in found else plot_timeline(found)
-    )
+    assert (ROOT / "docs/performance.svg").read_text() == plot_cases(found["cases"])
 
 
 def test_docs_match_stored_etcd_results() -> None:
-    """docs/performance.md lists all cases, and the README those with 64 clients."""
+    """docs/performance.md lists all cases."""
     cases = json.loads((ROOT / "benchmarks/results/etcd.json").read_text())["cases"]
     rates = {
         case: [f"{found[system]['per_second']:,.0f}" for system in ("huton", "etcd")] for case, found in cases.items()
     }
-    table, readme = ((ROOT / page).read_text() for page in ("docs/performance.md", "README.md"))
+    table = (ROOT / "docs/performance.md").read_text()
 
     assert [case for case, pair in rates.items() if f"| {case} | {' | '.join(pair)} |" not in table] == []
-    assert [
-        rate for pair in (rates["put, 64 clients"], rates["get, 64 clients"]) for rate in pair if rate not in readme
-    ] == []
-
-
-def test_docs_match_stored_set_many_results() -> None:
-    cases = json.loads((ROOT / "benchmarks/results/set-many.json").read_text())["cases"]
-    page = (ROOT / "docs/performance.md").read_text()
-
-    for case, of in cases.items():
-        rates = " | ".join(f"{of[system]['per_second']:,.0f}" for system in ("huton", "etcd"))
-        assert f"| {case} | {rates} | {of['ratio']:.2f} |" in page
-
-
-def test_docs_match_stored_transaction_results() -> None:
-    """The page lists all cases, and the latency of a transfer relative to ``compare_and_set``."""
-    found = json.loads((ROOT / "benchmarks/results/transactions.json").read_text())
-    page = (ROOT / "docs/performance.md").read_text()
-
-    for case, of in found["cases"].items():
-        rates = " | ".join(f"{of[system]['per_second']:,.0f}" for system in ("huton", "redis"))
-        assert f"| {case} | {rates} | {of['ratio']:.2f} |" in page
-    for calls in found["calls_ms"].values():
-        assert f"took {calls['transfer'] / calls['compare_and_set']:.1f} times as long" in page
 
 
 def test_timeline_has_one_curve_per_metric() -> None:

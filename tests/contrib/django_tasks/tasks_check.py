@@ -1,4 +1,4 @@
-"""The task backend, in a real project with real workers. It needs Django 6, so ``nox -s django-tasks`` runs it."""
+"""The task backend, in a real project with real workers. It needs Django 6, so ``nox -s django -- tasks`` runs it."""
 
 from __future__ import annotations
 
