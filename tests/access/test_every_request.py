@@ -95,6 +95,7 @@ ROUTES = {
 """What each route needs, apart from the routes of a bucket."""
 
 
+@pytest.mark.slow
 async def test_every_route(tmp_path: Path) -> None:
     """A route answers 403 exactly if the credential lacks the role or the bucket, and 401 without a credential."""
     async with open_secured(tmp_path) as servers:
@@ -271,6 +272,7 @@ async def try_every_call(servers: Servers, user: str, bucket: str) -> None:
             assert was_denied != is_allowed(needs, user, bucket), (name, user, bucket)
 
 
+@pytest.mark.slow
 async def test_every_client_call(tmp_path: Path) -> None:
     """A call raises ``PermissionDenied`` exactly if the credential lacks the role or the bucket."""
     async with open_secured(tmp_path) as servers:

@@ -153,6 +153,7 @@ async def test_the_key_browser_shows_only_the_credentials_buckets(tmp_path: Path
                 await node.bucket(OWN).as_set("k").count()
 
 
+@pytest.mark.slow
 async def test_contended_transactions_work(tmp_path: Path) -> None:
     """Limited clients that update one key lose no update."""
 

@@ -276,6 +276,7 @@ def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         yield node
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize(("kind", "method"), METHODS)
 def test_each_parameter_accepts_or_rejects_each_unusual_value(node: huton.sync.Node, kind: str, method: str) -> None:
@@ -312,6 +313,7 @@ leaves = st.one_of(
 values = leaves | st.lists(leaves, max_size=2) | st.dictionaries(st.sampled_from(("k", Bytes(b"k"), 1)), leaves)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(data=st.data())
 def test_no_combination_of_arguments_stops_the_node(node: huton.sync.Node, data: st.DataObject) -> None:

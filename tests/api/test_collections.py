@@ -192,6 +192,7 @@ def outcome(function: Callable[..., Any], *args: Any) -> Any:
         return type(error)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(programs, st.sampled_from((None, 0, 1, 4)), st.booleans())
 @example(("ranking", [("set", 1, 1.0), ("set", 2, 2.0), ("pop_min",), ("set", 3, 0.0), ("score", 2)]), None, True)

@@ -460,6 +460,7 @@ def test_a_call_without_a_quorum_raises_and_does_not_compute(huton_cluster: Sync
     huton_cluster.finished()
 
 
+@pytest.mark.slow
 @simulate(seeds=5, faults="all", lasting=3)
 async def test_no_call_returns_a_result_from_before_a_finished_invalidation(cluster) -> None:
     source, invalidated = [0], [0]

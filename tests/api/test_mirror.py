@@ -199,6 +199,7 @@ async def test_an_error_of_the_watch_reaches_the_readers() -> None:
             mirror.get("old")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 def test_mirrors_stay_consistent_and_converge_under_faults(loop: Any) -> None:
     """Every member mirrors two keys that are always written together."""

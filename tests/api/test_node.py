@@ -277,6 +277,7 @@ async def test_one_seed_is_enough(tmp_path: Path) -> None:
         await cluster.ready()
 
 
+@pytest.mark.slow
 async def test_restarted_node_catches_up(tmp_path: Path) -> None:
     """The node reconnects, and receives the entries that it missed."""
     async with local_cluster(tmp_path) as cluster:
@@ -294,6 +295,7 @@ async def test_restarted_node_catches_up(tmp_path: Path) -> None:
         assert cluster.node(away).bucket("b").count_local() == 200
 
 
+@pytest.mark.slow
 async def test_leader_failover_loses_no_acknowledged_write(tmp_path: Path) -> None:
     """The two remaining nodes elect a new leader."""
     async with local_cluster(tmp_path) as cluster:
@@ -365,6 +367,7 @@ async def test_full_cluster_restart_keeps_all_data(tmp_path: Path) -> None:
             assert found == {b"%d" % number: revision for number, revision in enumerate(revisions)}
 
 
+@pytest.mark.slow
 async def test_many_writers_at_once(tmp_path: Path) -> None:
     """Concurrent requests share messages and syncs, but each gets its own result."""
     async with local_cluster(tmp_path) as cluster:

@@ -75,6 +75,7 @@ def test_search_ends_if_the_clock_skips_every_match():
     assert (slots.next_after(now), slots.latest(now - HOUR, now, 1)) == (None, [])
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(
     arguments=st.sampled_from(

@@ -78,6 +78,7 @@ def expected_scan(
     ][: wanted.get("limit")]
 
 
+@pytest.mark.slow
 @given(before=st.dictionaries(st.tuples(names, keys), st.integers(1, 9) | st.none()), doing=steps)
 def test_reads_are_consistent_and_still_valid_at_commit(
     before: dict[tuple[str, str], int | None], doing: list[tuple[Any, ...]]
@@ -193,6 +194,7 @@ def test_invalid_arguments_raise_at_the_call() -> None:
 # ------------------------------------------------------------------------- on a cluster
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.anyio
 async def test_transfers_between_buckets_lose_nothing(tmp_path: Path) -> None:

@@ -125,6 +125,7 @@ def test_one_follower_keeps_its_share_against_the_leader() -> None:
     assert min(Counter(commits.callers[50:]).values()) >= 50
 
 
+@pytest.mark.slow
 def test_shares_are_per_caller_and_not_per_process() -> None:
     commits = Commits(100)
     with simulated() as (cluster, leader, first, second):
@@ -193,6 +194,7 @@ def test_other_shapes_of_transaction_do_not_starve(functions: tuple[Callable[[An
             own.total = 0
 
 
+@pytest.mark.slow
 def test_slow_function_gets_a_turn_that_is_long_enough() -> None:
     commits = Commits(float("inf"))
 
@@ -227,6 +229,7 @@ async def hang_in_turn(node: Any, has_turn: list[bool]) -> None:
             await node.transact(function)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "hanging"])
 def test_caller_that_stops_in_its_turn_delays_the_others_by_about_a_second(is_killed: bool) -> None:
     commits, has_turn = Commits(30), list[bool]()
@@ -243,6 +246,7 @@ def test_caller_that_stops_in_its_turn_delays_the_others_by_about_a_second(is_ki
     assert 0.8 < commits.longest_pause < 1 + LATENCY_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [1.0, 1.07, 1.14])
 def test_process_that_dies_at_any_point_delays_the_others_by_about_a_second(delay: float) -> None:
     commits = Commits(70)
@@ -254,6 +258,7 @@ def test_process_that_dies_at_any_point_delays_the_others_by_about_a_second(dela
     assert commits.longest_pause < 1 + LATENCY_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runtime", ["trio", "asyncio", "threads"])
 def test_caller_that_gives_up_does_not_delay_the_others(runtime: Any) -> None:
     """Calls are cancelled or time out at random points, or their function raises an error during the turn."""
@@ -355,6 +360,7 @@ def test_plain_writes_and_other_keys_do_not_wait_for_a_turn() -> None:
         cluster.start(bystander, on=leader)
 
 
+@pytest.mark.slow
 def test_turns_are_invisible_and_end_with_the_contention() -> None:
     commits, attempts = Commits(30), list[None]()
 
@@ -400,6 +406,7 @@ def test_no_turns_are_taken_through_an_older_node(monkeypatch: pytest.MonkeyPatc
         assert (cluster.bucket("b").get("n"), seen) == (b"18", [])
 
 
+@pytest.mark.slow
 def test_conflict_says_how_often_the_transaction_was_tried() -> None:
     """A turn does not protect against plain writes: the commit's conditions decide."""
     calls: list[None] = []

@@ -55,6 +55,7 @@ async def test_view_is_unaffected_by_later_writes(tmp_path: Path) -> None:
         assert bucket.get_local(b"k1") == b"new"
 
 
+@pytest.mark.slow
 async def test_view_survives_checkpoints(tmp_path: Path) -> None:
     """The view's data is in memory when it opens, and later checkpoints write newer data to disk."""
     async with open_node(single_node_config(tmp_path, checkpoint_bytes=50_000, **AGES)) as node:
@@ -70,6 +71,7 @@ async def test_view_survives_checkpoints(tmp_path: Path) -> None:
             view.close()
 
 
+@pytest.mark.slow
 async def test_view_survives_snapshot_installation(tmp_path: Path) -> None:
     """The replaced state is deleted only after the view is closed."""
     tiny: dict[str, Any] = {"checkpoint_bytes": 50_000, "log_entries_kept": 10, "log_bytes_kept": 0}

@@ -229,6 +229,7 @@ def test_threads_that_share_a_watch_get_each_batch_once(tmp_path: Path) -> None:
         assert [sorted(received) for received in seen] == seen
 
 
+@pytest.mark.slow
 def test_asyncio_tasks_that_share_a_watch_get_each_batch_once(tmp_path: Path) -> None:
     """Each task gets its batches in order, although some tasks keep being cancelled."""
     seen: list[list[int]] = [[] for _ in range(4)]
@@ -332,6 +333,7 @@ def test_undecodable_change_behaves_like_a_value() -> None:
     assert len({change, copy.copy(change)}) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_iterating_over_a_backlog_yields_to_other_tasks(tmp_path: Path) -> None:
     """Otherwise a loop over thousands of ready batches would starve other tasks."""

@@ -215,6 +215,7 @@ def make_world(size: int, *, seed: int = 1, expect: int | None = None) -> World:
     return World(size, Random(seed), expect=expect)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(size=st.integers(1, 5), seed=st.integers(0, 2**32), steps=st.integers(0, 800))
 def test_cluster_bootstraps_exactly_once(size: int, seed: int, steps: int) -> None:

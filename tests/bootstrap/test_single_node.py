@@ -457,6 +457,7 @@ class World:
         return True
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(size=st.integers(1, 5), seed=st.integers(0, 2**32), crashes=st.integers(0, 5))
 def test_only_one_of_many_nodes_bootstraps(size: int, seed: int, crashes: int) -> None:

@@ -127,6 +127,7 @@ async def run_async(trial: Trial) -> None:
             trial.body(entered)
 
 
+@pytest.mark.slow
 def test_threads(config: huton.Config, server: Any, kind: str) -> None:
     with open_subject(huton.sync, config, server) as node:
         node.wait_ready()
@@ -178,6 +179,7 @@ async def sweep(
     assert await node.lock("job").acquire(timeout=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cancel", [False, True], ids=["exception", "cancellation"])
 def test_asyncio(config: huton.Config, server: Any, kind: str, cancel: bool) -> None:
     async def run(trial: Trial, number: int) -> Injection:
@@ -201,6 +203,7 @@ def test_asyncio(config: huton.Config, server: Any, kind: str, cancel: bool) -> 
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cancel", [False, True], ids=["exception", "cancellation"])
 def test_trio(config: huton.Config, server: Any, kind: str, cancel: bool) -> None:
     """The node shares the caller's thread here. Its internals get cancellations, but no exceptions."""

@@ -46,6 +46,7 @@ def count_resources() -> tuple[int, int, Counter[str]]:
     return len(list(FILES.iterdir())), threading.active_count(), ours
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not FILES.exists(), reason="needs /proc")
 @pytest.mark.parametrize("use", [in_threads, on_asyncio])
 def test_repeated_opening_leaks_nothing(use: Callable[[Config, int], None], tmp_path: Path) -> None:

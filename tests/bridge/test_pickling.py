@@ -66,6 +66,7 @@ def use_everything(node: huton.sync.Node, users: Any) -> tuple[int, User]:
     return os.getpid(), users.get("ada")
 
 
+@pytest.mark.slow
 def test_embedded_node_and_typed_bucket_reach_a_worker_process(node: huton.sync.Node) -> None:
     users = node.bucket("users", type=User)
     users.set("ada", User(1815))

@@ -124,6 +124,7 @@ ALONE = 'config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1
 """The config of a two-node cluster that never bootstraps, so that the program would wait forever."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", INTERRUPTED.values(), ids=INTERRUPTED)
 def test_ctrl_c_ends_a_wait(program: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", f"{HEAD}\n{ALONE}\n{program}", str(tmp_path / "one")]
@@ -140,6 +141,7 @@ def test_ctrl_c_ends_a_wait(program: str, tmp_path: Path) -> None:
     assert errors.endswith("KeyboardInterrupt\n")
 
 
+@pytest.mark.slow
 def test_a_signal_that_does_not_interrupt_a_wait_still_ends_it(tmp_path: Path) -> None:
     """The waiting thread must poll for a signal that arrived in another thread, or just before the wait."""
     program = """
@@ -158,6 +160,7 @@ with huton.sync.open_node(config) as node:
     assert result.stderr.endswith("KeyboardInterrupt\n")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_forked_child_can_open_its_own_node(tmp_path: Path) -> None:
     """The child cannot use its parent's node, which keeps working in the parent."""
@@ -190,6 +193,7 @@ with huton.sync.open_node(config) as node:
     assert parent == "0 b'parent'"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_child_forked_from_c_gets_wrong_process(tmp_path: Path) -> None:
     """uWSGI forks this way. The worker must not read the parent's stale data, and must exit promptly and silently."""

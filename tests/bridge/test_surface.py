@@ -23,6 +23,7 @@ CLASSES = [*facades.CLASSES, *(f"Coded{name}" for name in CODED_CLASSES)]
 FACADES = pytest.mark.parametrize("facade", [huton.aio, huton.sync], ids=["aio", "sync"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flavour", ["aio", "sync"])
 def test_generated_modules_are_up_to_date(flavour: str) -> None:
     """If this fails, run ``nox -s generate``."""

@@ -19,6 +19,7 @@ from tests.node.cluster import DEADLINE_S, single_node_config
 pytestmark = pytest.mark.real_time
 
 
+@pytest.mark.slow
 def test_opening_fails_without_file_descriptors_and_recovers(tmp_path: Path) -> None:
     """Opening raises 'Too many open files' instead of hanging, and does not block later attempts."""
     program = """

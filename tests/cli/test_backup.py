@@ -66,6 +66,7 @@ def test_backup_and_verify_work_through_pipes(agent: AgentProcess) -> None:
     assert f"truncated at byte {len(backup.stdout) - 9}".encode() in cut.stderr
 
 
+@pytest.mark.slow
 def test_unwritable_target_exits_with_code_2(agent: AgentProcess, tmp_path: Path) -> None:
     """The message names the file and the reason."""
     done = run_huton(agent, "backup", str(tmp_path / "nowhere" / "file"))
@@ -107,6 +108,7 @@ def test_sigterm_leaves_no_partial_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to_file", [True, False])
 @pytest.mark.parametrize("chunked", [True, False])
 def test_truncated_transfer_is_reported(agent: AgentProcess, tmp_path: Path, to_file: bool, chunked: bool) -> None:

@@ -25,6 +25,7 @@ def test_terminal_output_and_logs_are_escaped() -> None:
     assert escape_controls("\u05d0\u200d\u0628") == "\u05d0\u200d\u0628"
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.anyio
 @pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")

@@ -133,6 +133,7 @@ def test_a_change_between_pages_is_reported(agent: AgentProcess) -> None:
     assert (len(list(rows)), len(warnings)) == (999, 1)
 
 
+@pytest.mark.slow
 def test_an_export_of_strings_has_no_columns_for_collections(agent: AgentProcess) -> None:
     client = connect(agent, 14)
     client.hset("hash", "field", "value")

@@ -35,6 +35,7 @@ def run_huton(agent: AgentProcess, *arguments: str, stdin: bytes = b"") -> subpr
     return huton(*arguments, stdin=stdin, environment={"HUTON_HTTP": str(agent.http)})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [["--format", "csv"], ["--format", "tsv"], ["--format", "jsonl"]])
 def test_export_and_import_round_trip(options: list[str], agent: AgentProcess) -> None:
     """Keys and values survive byte for byte, across several pages, and keep their TTLs."""
@@ -56,6 +57,7 @@ def test_export_and_import_round_trip(options: list[str], agent: AgentProcess) -
     assert wait_for(lambda: agent.client.get(options[-1], b"brief") is None, TIMEOUT)
 
 
+@pytest.mark.slow
 def test_bad_row_stops_import_after_writing_earlier_rows(agent: AgentProcess, tmp_path: Path) -> None:
     """The reader or the agent rejects the row. The message gives its line and the number of rows written."""
     rows = [f"k{number:04},v" for number in range(1_500)]
@@ -71,6 +73,7 @@ def test_bad_row_stops_import_after_writing_earlier_rows(agent: AgentProcess, tm
         assert len(list(agent.client.scan(bucket))) == 1_500
 
 
+@pytest.mark.slow
 def test_import_reports_unusable_input_or_agent(agent: AgentProcess, tmp_path: Path) -> None:
     """Covers a missing file, a directory, empty input and an unreachable agent."""
     assert b"nowhere: No such file" in run_huton(agent, "import", "nowhere").stderr

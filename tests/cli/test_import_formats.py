@@ -233,6 +233,7 @@ documents = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(min_size=1, max_size=5), documents, max_size=4))
 def test_json_values_survive_any_chunking(mapping: dict[str, Any]) -> None:
     table = ShortReads(json.dumps(mapping, indent=1))

@@ -96,6 +96,7 @@ def test_every_agent_option_has_env_variable() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -126,6 +127,7 @@ def test_invalid_config_exits_with_code_2(arguments: list[str], message: str, tm
     assert b"Traceback" not in result.stderr
 
 
+@pytest.mark.slow
 def test_data_directory_in_use_exits_with_code_1(agent: AgentProcess) -> None:
     """Only one process can lock a data directory. The error names the directory."""
     data = agent.directory / agent.name
@@ -153,6 +155,7 @@ def test_duplicate_name_exits_with_code_1(tmp_path: Path) -> None:
     assert b"Traceback" not in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["bind", "resp", "http"])
 def test_address_in_use_error_names_option(option: str, agent: AgentProcess, tmp_path: Path) -> None:
     """The user needs to know which address to change."""
@@ -216,6 +219,7 @@ def test_stopped_agent_remains_member(number: signal.Signals, tmp_path: Path) ->
         assert child.client.status()["cluster_id"] == before["cluster_id"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "missing"),
     [
@@ -235,6 +239,7 @@ def test_public_address_requires_tls_and_credentials(option: str, missing: str, 
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/limits").exists(), reason="needs /proc")
 def test_agent_raises_open_file_limit(tmp_path: Path) -> None:
     """Shells often allow only 1,024 open files, which client connections alone can use up."""
@@ -254,6 +259,7 @@ def test_agent_raises_open_file_limit(tmp_path: Path) -> None:
     assert int(files) > 512
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [[], ["--http-host", "kv.local"]])
 def test_insecure_agent_logs_warnings(tmp_path: Path, names: list[str]) -> None:
     """``--insecure`` works on a trusted network, and ``--http-host`` still rejects other host names."""
@@ -279,6 +285,7 @@ def test_insecure_agent_logs_warnings(tmp_path: Path, names: list[str]) -> None:
     assert status == (421 if names else 200)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -332,6 +339,7 @@ def test_set_with_ttl_expires_key(agent: AgentProcess) -> None:
     assert run_huton(agent, "set", "--ttl", "0", "long", "hello").returncode == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [b"", b"\n", bytes(range(256)), b"-", "grüße".encode(), b"x" * 100_000])
 def test_value_from_stdin_round_trips(value: bytes, agent: AgentProcess) -> None:
     """No byte is added or lost, and an empty value is valid."""
@@ -342,6 +350,7 @@ def test_value_from_stdin_round_trips(value: bytes, agent: AgentProcess) -> None
     assert (read.returncode, read.stdout) == (0, value)
 
 
+@pytest.mark.slow
 def test_get_escapes_control_characters_on_terminal(agent: AgentProcess) -> None:
     """An untrusted value must not be able to control the reader's terminal."""
     value = "grüße \x1b[2J\x07\r\n\ttab \\ 👩‍🚀\u202e\r".encode() + b"\xff"
@@ -359,6 +368,7 @@ def test_get_escapes_control_characters_on_terminal(agent: AgentProcess) -> None
     assert shown == "grüße \\x1b[2J\\x07\r\n\ttab \\ 👩‍🚀\\xe2\\x80\\xae\\x0d\\xff\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["a/b", "a b", "%41", "?x=1#y", "..", "grüße", os.fsdecode(b"\xff\x01")])
 def test_keys_and_buckets_may_contain_any_bytes(key: str, agent: AgentProcess) -> None:
     """No character of a key or bucket name is interpreted as URL syntax."""
@@ -430,6 +440,7 @@ def test_ctrl_c_exits_with_code_130(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (result.exit_code, result.stderr) == (130, "Error: interrupted\n")
 
 
+@pytest.mark.slow
 def test_status_shows_leader_and_members(agent: AgentProcess) -> None:
     """The status shows the node's name, role, leader, members and log indexes."""
     lines = run_huton(agent, "status").stdout.decode().splitlines()

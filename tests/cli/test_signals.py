@@ -31,6 +31,7 @@ huton.server.agent.run_agent(Config(name="a", data_dir="unused"), addresses)
 """An agent that cannot shut down, as if its disk were hung."""
 
 
+@pytest.mark.slow
 def test_two_simultaneous_signals_stop_cleanly(tmp_path: Path) -> None:
     """A service manager may signal both a process and its group. That must not force an exit."""
     (child,) = make_agents(["solo"], tmp_path)
@@ -45,6 +46,7 @@ def test_two_simultaneous_signals_stop_cleanly(tmp_path: Path) -> None:
         assert child.wait() == 0
 
 
+@pytest.mark.slow
 def test_later_signal_terminates_hung_agent() -> None:
     """A user who presses Ctrl-C again does not want to wait."""
     with subprocess.Popen([sys.executable, "-c", HANGING_AGENT], stdout=subprocess.PIPE) as agent:

@@ -19,6 +19,7 @@ from tests.support.command import TIMEOUT, huton
 pytestmark = pytest.mark.real_time
 
 
+@pytest.mark.slow
 def test_status_wait_returns_when_cluster_is_ready(tmp_path: Path) -> None:
     """A script can start an agent, wait, and then write immediately."""
     (child,) = make_agents(["solo"], tmp_path)
@@ -95,6 +96,7 @@ def test_status_marks_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> No
     ]
 
 
+@pytest.mark.slow
 def test_invalid_wait_timeout_is_rejected() -> None:
     """The timeout must be a positive duration."""
     for seconds in ("0", "-1", "nan", "soon"):

@@ -52,6 +52,7 @@ def run(
     )
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not DEV_FULL.exists(), reason="needs /dev/full")
 @pytest.mark.parametrize("arguments", COMMANDS_WITH_OUTPUT)
 def test_output_to_full_disk_exits_with_code_5(arguments: list[str], environment: dict[str, str]) -> None:
@@ -65,6 +66,7 @@ def test_output_to_full_disk_exits_with_code_5(arguments: list[str], environment
     )
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not DEV_FULL.exists(), reason="needs /dev/full")
 @pytest.mark.parametrize("arguments", [["profiles"], ["run", "--seed", "1", "--time", "10ms"]])
 def test_simulator_output_to_full_disk_exits_with_code_7(arguments: list[str]) -> None:
@@ -78,6 +80,7 @@ def test_simulator_output_to_full_disk_exits_with_code_7(arguments: list[str]) -
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", COMMANDS_WITH_OUTPUT)
 def test_broken_pipe_exits_silently_with_code_5(arguments: list[str], environment: dict[str, str]) -> None:
     """``huton scan | head -1`` must not print an error."""
@@ -91,6 +94,7 @@ def test_broken_pipe_exits_silently_with_code_5(arguments: list[str], environmen
     assert (result.returncode, result.stderr) == (5, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code"), [("get k >&-", 0), ("get other 2>&-", 1), ("set k v >&-", 0), ("set k - <&-", 2)]
 )

@@ -33,6 +33,7 @@ octets = st.one_of(st.binary(max_size=20), st.text(max_size=20).map(lambda text:
 pairs = st.builds(KeyValuePair, octets.filter(bool), octets, st.none() | st.integers(1, 10**9).map(float))
 
 
+@pytest.mark.slow
 @given(
     st.lists(pairs, max_size=5),
     st.sampled_from([None, ",", ";", "\t", "|"]),

@@ -23,6 +23,7 @@ async def restart(cluster: LocalCluster) -> None:
     await wait_caught_up(cluster)
 
 
+@pytest.mark.slow
 async def test_data_survives_full_restart_after_log_compaction(tmp_path: Path) -> None:
     """The prototype lost data after several checkpoints, a compaction and a restart of all nodes."""
     async with local_cluster(tmp_path, checkpoint_bytes=50_000, log_entries_kept=10, log_bytes_kept=0) as cluster:
@@ -37,6 +38,7 @@ async def test_data_survives_full_restart_after_log_compaction(tmp_path: Path) -
         assert all(len(local_contents(node)) == 2100 for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
 async def test_write_without_leader_raises_no_leader(tmp_path: Path) -> None:
     """The write times out without effect, and writes succeed again once there is a leader."""
     async with local_cluster(tmp_path, request_timeout=0.5) as cluster:
@@ -70,6 +72,7 @@ async def fail_on_every_node(cluster: LocalCluster) -> None:
         await bucket.increment(b"sum")
 
 
+@pytest.mark.slow
 async def test_failing_command_changes_nothing(tmp_path: Path) -> None:
     """The caller gets a typed error, and every replica counts the command as applied.
 
@@ -145,6 +148,7 @@ async def test_incomplete_peer_lists_prevent_bootstrap(tmp_path: Path) -> None:
         await assert_bootstrapped(cluster, "n1", "n2", "n3")
 
 
+@pytest.mark.slow
 async def test_node_left_out_of_bootstrap_starts_no_second_cluster(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -142,6 +142,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 @pytest.mark.parametrize("fork", ["Python", "C"])
 def test_call_from_forked_process_raises_wrong_process(tmp_path: Path, fork: str) -> None:

@@ -101,6 +101,7 @@ def test_notes_survive_a_server_restart(name: str, tmp_path: Path) -> None:
         assert ask("GET", "/notes/ada") == (200, b'"10 December 1815"')
 
 
+@pytest.mark.slow
 def test_the_dict_version_behaves_the_same(tmp_path: Path) -> None:
     """Otherwise the comparison of line counts would be meaningless."""
     with served(WITH_A_DICT, "fastapi_asyncio", tmp_path) as ask:

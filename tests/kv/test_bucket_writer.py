@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -15,6 +16,7 @@ from tests.support.changes import all_changes
 ITEMS = st.dictionaries(st.sampled_from([b"a", b"b", b"c"]), st.binary(max_size=3), min_size=1)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(ITEMS, st.integers(0, 2))),
     st.integers(0, 3),

@@ -262,6 +262,7 @@ def test_releasing_waiter_leaves_the_queue(world: MachineHarness) -> None:
     assert acquire(world, "c").fence
 
 
+@pytest.mark.slow
 def test_queue_length_is_limited(world: MachineHarness) -> None:
     """Existing waiters can still retry when the queue is full."""
     acquire(world, "a")

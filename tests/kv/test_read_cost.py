@@ -164,6 +164,7 @@ def scan_pages(world: ReadCostHarness) -> None:
     wait_for(read)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "operation",
     [

@@ -112,6 +112,7 @@ STEPS = st.tuples(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, min_size=20, max_size=50), st.sampled_from([(1,), (2,), (3,), (2, 3), (1, 2, 4)]))
 def test_commands_match_the_model(steps: list[tuple[str, str, int, int]], permits: tuple[int, ...]) -> None:
     world, model, fences = MachineHarness(9), SemaphoreModel(), {}

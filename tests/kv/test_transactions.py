@@ -102,6 +102,7 @@ def change(world: MachineHarness, commands: Sequence[Command]) -> None:
             world.apply(command)
 
 
+@pytest.mark.slow
 @given(
     before=st.lists(operations, max_size=8), together=st.lists(operations, max_size=8), continue_on_error=st.booleans()
 )
@@ -271,6 +272,7 @@ def test_add_decimal_rejects_invalid_numbers(world: MachineHarness, amount: byte
 # ------------------------------------------------------------------------- conditions
 
 
+@pytest.mark.slow
 @given(
     before=st.lists(operations, max_size=8),
     after=st.lists(operations, max_size=3),

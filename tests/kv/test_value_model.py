@@ -51,6 +51,7 @@ def run_random_commands(seed: int, actions: int, elements: int) -> None:
     assert harness.collection_records() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_deep_trees_give_the_replies_of_the_model(seed: int) -> None:
     """With three entries in a page, a collection of 30 elements has four levels."""

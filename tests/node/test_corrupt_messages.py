@@ -218,6 +218,7 @@ async def send_all_corrupt_messages(cluster: LocalCluster, sender: NodeId) -> No
                 await send(node, hello_to(node, sender), frames)
 
 
+@pytest.mark.slow
 async def test_corrupt_numbers_from_a_member_crash_no_node(tmp_path: Path) -> None:
     """The nodes also restart, although the corrupt values may have been written to their disks."""
     async with members(tmp_path) as cluster:
@@ -233,6 +234,7 @@ async def test_corrupt_numbers_from_a_member_crash_no_node(tmp_path: Path) -> No
         assert [entry.value for entry in await cluster.node("n3").bucket("b").scan()] == [b"v", b"w"]
 
 
+@pytest.mark.slow
 async def test_messages_from_a_non_member_are_ignored(tmp_path: Path) -> None:
     """No node follows the sender or adopts its term, even with values that a member could use."""
     async with members(tmp_path) as cluster:

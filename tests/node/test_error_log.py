@@ -125,6 +125,7 @@ async def test_unexpected_error_closes_only_its_connection(
 # ------------------------------------------------------------------ other operations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["_send_chunks", "_receive_snapshot"])
 async def test_snapshot_is_resent_after_unexpected_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, side: str

@@ -54,6 +54,7 @@ async def assert_readable(node: Node, count: int) -> None:
     assert node.bucket("b").get_local(b"%06d" % (count - 1)) == VALUE
 
 
+@pytest.mark.slow
 async def test_full_quota_refuses_writes_but_serves_reads(tmp_path: Path) -> None:
     """The map size is the quota. After it is raised, the data is intact and writes work."""
     async with open_node(single_node_config(tmp_path, map_size_bytes=4 * MIB)) as node:
@@ -169,6 +170,7 @@ async def test_expiry_frees_space_on_full_disks(tmp_path: Path) -> None:
         await write_when_space_is_free(node)
 
 
+@pytest.mark.slow
 async def test_log_does_not_fill_the_quota(tmp_path: Path) -> None:
     """With default settings, repeatedly overwriting a few large values never fills the quota."""
     config = Config(name="n1", data_dir=tmp_path, bind=Address("127.0.0.1", 0), expect=1, map_size_bytes=16 * MIB)
@@ -196,6 +198,7 @@ class SlowCheckpoints:
         self._storage.checkpoint(*written)
 
 
+@pytest.mark.slow
 async def test_overwrites_during_slow_checkpoints_do_not_fill_the_quota(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

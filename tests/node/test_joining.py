@@ -126,6 +126,7 @@ async def test_name_of_running_member_is_refused(tmp_path: Path) -> None:
                 await trio.sleep_forever()
 
 
+@pytest.mark.slow
 async def test_learner_can_be_promoted_or_replace_a_voter(tmp_path: Path) -> None:
     """A learner replicates and serves requests, but does not vote until then."""
     async with local_cluster(tmp_path) as cluster:
@@ -228,6 +229,7 @@ async def test_node_can_be_added_by_address(tmp_path: Path) -> None:
             await cluster.node("n2").add_member("n4")
 
 
+@pytest.mark.slow
 async def test_leader_transfers_leadership_on_shutdown(tmp_path: Path) -> None:
     """Writes resume well before an election timeout."""
     async with local_cluster(tmp_path, election_timeout=4.0) as cluster:
@@ -285,6 +287,7 @@ async def replace_all_but_n3(cluster: LocalCluster) -> None:
     await cluster.stop("n1", "n2")
 
 
+@pytest.mark.slow
 async def test_member_needs_a_seed_after_all_its_peers_were_replaced(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -305,6 +308,7 @@ async def test_member_needs_a_seed_after_all_its_peers_were_replaced(
         assert await cluster.node("n3").bucket("b").get(b"k") == b"w"
 
 
+@pytest.mark.slow
 async def test_member_removed_after_all_its_peers_were_replaced_stops(tmp_path: Path) -> None:
     """It knows none of the current voters, and its seed is not the leader."""
     async with local_cluster(tmp_path) as cluster:

@@ -87,6 +87,7 @@ async def test_lagging_follower_gets_a_snapshot_during_writes(tmp_path: Path) ->
         assert all(len(local_contents(node)) == 2600 for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
 async def test_snapshot_transfer_resumes_after_broken_connections(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -104,6 +104,7 @@ async def test_joining_requires_a_trusted_certificate(tmp_path: Path) -> None:
             assert "n5" not in {member.name for member in cluster.node("n1").members()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("intruder", "warning"),
     [

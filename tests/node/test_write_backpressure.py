@@ -20,6 +20,7 @@ SMALL = {"checkpoint_bytes": 50_000}
 VALUE = bytes(20_000)
 
 
+@pytest.mark.slow
 async def test_sequential_writer_is_never_refused(tmp_path: Path) -> None:
     """This holds on every member, however much the client writes."""
     async with local_cluster(tmp_path, **SMALL) as cluster:

@@ -55,6 +55,7 @@ def hello(world: PeerWorld, member: str, name: str, cluster_id: bytes | None = N
     return encode_frame(FrameKind.HANDSHAKE, encode_handshake(value))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["nothing", "the beginning of a frame", "names of their own"])
 def test_restarted_member_connects_during_a_flood(words: str) -> None:
     """Non-members have separate limits, and the oldest of their connections is evicted first."""

@@ -15,6 +15,7 @@ MEMBERS = st.builds(Member, st.text(max_size=9).map(NodeId), st.text(max_size=9)
 CONFIGURATIONS = st.builds(Configuration, st.lists(MEMBERS, min_size=1, max_size=5).map(tuple), st.integers(1, 65535))
 
 
+@pytest.mark.slow
 @given(
     CONFIGURATIONS,
     st.lists(st.tuples(st.integers(1, 5), CONFIGURATIONS), max_size=5),
@@ -57,6 +58,7 @@ def test_are_majority_uses_the_newest_configuration() -> None:
     assert configurations.are_majority("a", "b")
 
 
+@pytest.mark.slow
 @given(CONFIGURATIONS)
 def test_configuration_round_trips_through_its_encoding(configuration: Configuration) -> None:
     """Truncated, extended or corrupt data is rejected."""

@@ -30,6 +30,7 @@ def test_figure_3_holds_whatever_happens(seed: int, size: int, steps: int) -> No
     random_run(seed, size, steps)
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(seed=SEEDS, size=SIZES, steps=st.integers(200, 2000))
 def test_cluster_recovers_once_faults_stop(seed: int, size: int, steps: int) -> None:
@@ -47,6 +48,7 @@ def test_cluster_recovers_once_faults_stop(seed: int, size: int, steps: int) -> 
     assert all(cluster.committed[index] == entry for index, entry in enumerate(leader.machine, start=1))
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(seed=SEEDS, size=SIZES, steps=st.integers(200, 2000))
 def test_every_request_ends_in_exactly_one_answer(seed: int, size: int, steps: int) -> None:

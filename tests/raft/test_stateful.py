@@ -97,6 +97,7 @@ def test_safety_holds_for_any_order_of_events() -> None:
     )
 
 
+@pytest.mark.slow
 def test_injected_bug_shrinks_to_a_short_script(monkeypatch: pytest.MonkeyPatch) -> None:
     """The injected bug makes the majority one vote too small."""
     monkeypatch.setattr("huton.raft.quorum.majority", lambda voters: max(1, majority(voters) - 1))

@@ -111,6 +111,7 @@ async def check_writable(node: Node, last_revision: int) -> None:
     assert await bucket.compare_and_set(b"k", b"2", expected_revision=first) > first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("released", "directory"), SINGLE_NODE_FORMATS)
 async def test_released_directory_keeps_its_data_and_accepts_writes(
     tmp_path: Path, released: Path, directory: str, monkeypatch: pytest.MonkeyPatch
@@ -141,6 +142,7 @@ async def test_released_directory_keeps_its_data_and_accepts_writes(
                 pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("released", "directory"), SINGLE_NODE_FORMATS)
 async def test_released_directory_can_force_a_new_cluster(tmp_path: Path, released: Path, directory: str) -> None:
     """A cluster may lose its quorum before it is upgraded."""
@@ -225,6 +227,7 @@ def test_a_released_schedule_replays(released: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("released", FORMATS, ids=lambda path: path.name)
 async def test_released_cluster_keeps_its_data_and_accepts_writes(tmp_path: Path, released: Path) -> None:
     """All members restart at new addresses, and each has all the data."""
@@ -253,6 +256,7 @@ async def test_released_cluster_keeps_its_data_and_accepts_writes(tmp_path: Path
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("released", "directory"), SINGLE_NODE_FORMATS)
 async def test_new_member_can_join_a_released_cluster(tmp_path: Path, released: Path, directory: str) -> None:
     """The new member receives the whole log or a snapshot, and has the same data."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from huton.raft.events import DiskSpaceChanged
 from huton.raft.log import RaftLog
 from huton.raft.types import Entry, EntryKind, Index, NodeId, RaftConfig, RequestId, Term
@@ -38,6 +40,7 @@ def test_checkpoint_size_is_limited_by_free_disk_space() -> None:
     assert max(sizes) <= 8
 
 
+@pytest.mark.slow
 def test_commands_to_replay_after_a_restart_are_limited() -> None:
     """This holds however small the commands are. A new process checkpoints sooner."""
     state = AppliedState(

@@ -111,6 +111,7 @@ def new_keys(size: int, ttl: int | None) -> Callable[[int], Command]:
     return lambda _: SetWithOptions(BUCKET, tuple((b"%d" % next(fresh), b"v") for _ in range(size)), ttl)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sync_ms", [1, 50])
 @pytest.mark.parametrize("keys_per_ms", [1, 10, 100])
 def test_expired_keys_do_not_pile_up_while_clients_write(keys_per_ms: int, sync_ms: int) -> None:
@@ -122,6 +123,7 @@ def test_expired_keys_do_not_pile_up_while_clients_write(keys_per_ms: int, sync_
         assert leader.keys <= keys_per_ms * (ttl_ms + 10 + 3 * sync_ms) + 512
 
 
+@pytest.mark.slow
 def test_sweeping_many_keys_leaves_capacity_for_clients() -> None:
     """The leader writes one sweep every 10 ms, or enough to match the changes that clients make."""
     leader, many = Leader(), new_keys(10_000, None)

@@ -131,6 +131,7 @@ def test_restored_snapshot_marks_all_watchers_as_compacted(feed: ChangeSource) -
     assert pop_all(watcher) == [11]
 
 
+@pytest.mark.slow
 def test_slow_watcher_misses_nothing_while_the_history_has_its_changes(feed: ChangeSource) -> None:
     watcher, rare = feed.watchers.add(b"users", b""), feed.watchers.add(b"users", b"rare")
     count = QUEUED_BATCHES_MAX + 2 * SCAN_CHANGES_MAX

@@ -288,12 +288,14 @@ Rule = Callable[[ast.AST], Iterator[str]]
 RULES: Final[Sequence[Rule]] = (nondeterministic_imports, identities, set_orders)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_simulated_code_is_deterministic(rule: Rule) -> None:
     """Simulated code uses no clock, randomness, set order, `id()` or `hash()`."""
     assert offences_in(SIMULATED, rule) == []
 
 
+@pytest.mark.slow
 def test_every_module_that_the_simulator_loads_is_checked() -> None:
     """The lists above must stay complete when modules are moved or added."""
     files = "(module.__file__ for name, module in sys.modules.items() if name.startswith('huton'))"
@@ -395,6 +397,7 @@ def module_name(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
+@pytest.mark.slow
 def test_there_are_no_import_cycles() -> None:
     """`lint-imports` compares only siblings; this test also covers packages, their contents and the simulator."""
     assert find_import_cycle({module_name(path): parse(path) for path in MODULES}) == []
@@ -477,6 +480,7 @@ def mypyc_pitfalls(tree: ast.AST) -> Iterator[str]:
             yield f"{position(node)}: {node.name}"
 
 
+@pytest.mark.slow
 def test_compiled_modules_avoid_mypyc_pitfalls() -> None:
     """See "Compiled" in CONTRIBUTING.md."""
     assert offences_in(COMPILED, mypyc_pitfalls) == []
@@ -557,6 +561,7 @@ def test_the_version_is_that_of_the_package() -> None:
 HEAVY_IMPORTS: Final = ("trio", "lmdb", "h11", "click", "msgspec", "hypothesis")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "loaded"),
     [
@@ -726,6 +731,7 @@ def find_leftovers(text: str) -> list[str]:
     return [match[0] for pattern in (WORK_MARKER, MACHINE_SPECIFIC_PATH) for match in pattern.finditer(text)]
 
 
+@pytest.mark.slow
 def test_no_file_has_work_markers_or_machine_specific_paths() -> None:
     """All tracked files are checked."""
     found = {}

@@ -12,6 +12,7 @@ from huton.cli.main import env_var_names, main
 from tools.reference import ROOT, pages
 
 
+@pytest.mark.slow
 def test_the_generated_pages_are_up_to_date() -> None:
     """If this fails, run ``nox -s generate``."""
     for path, text in pages().items():

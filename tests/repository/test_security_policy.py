@@ -178,6 +178,7 @@ def test_an_agent_listens_on_loopback() -> None:
         assert parse_address(str(options[name])).is_loopback
 
 
+@pytest.mark.slow
 def test_nothing_is_unpickled() -> None:
     """No module imports a deserializer that can execute its input, except for the opt-ins in SECURITY.md."""
     # The failure reports of ``huton.testing`` read pickles without importing what they name.

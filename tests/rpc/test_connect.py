@@ -23,6 +23,7 @@ from tests.rpc.contract import check_node
 pytestmark = pytest.mark.real_time
 
 
+@pytest.mark.slow
 def test_client_with_the_token_has_the_full_node_api(tmp_path: Path) -> None:
     """This holds in threads, on asyncio and on trio. A missing or wrong token is refused."""
     config = huton.Config(name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, client_token="secret")

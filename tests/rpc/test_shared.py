@@ -69,6 +69,7 @@ def test_shared_node_has_the_full_node_api(node: huton.sync.Node) -> None:
     assert bucket.count_local() == 2
 
 
+@pytest.mark.slow
 def test_shared_node_passes_the_public_store_checks(path: Path) -> None:
     """This includes the checks of local reads."""
 
@@ -89,6 +90,7 @@ with huton.sync.open_node(config) as node:
 """
 
 
+@pytest.mark.slow
 def test_nothing_is_lost_or_doubled_when_the_owner_is_killed(path: Path, node: huton.sync.Node) -> None:
     """Threads and another process keep incrementing a counter while the owner is killed."""
     counter = node.bucket("counted")
@@ -140,6 +142,7 @@ def test_only_views_end_when_the_owner_is_killed(path: Path, node: huton.sync.No
             pass
 
 
+@pytest.mark.slow
 def test_lock_of_a_dead_client_expires(path: Path, node: huton.sync.Node) -> None:
     """A forked child also cannot release its parent's lock."""
     program = """
@@ -163,6 +166,7 @@ with huton.sync.open_node(config) as node, node.lock("left", ttl=1) as lock, nod
         assert lock.fence > int(result.stdout)
 
 
+@pytest.mark.slow
 def test_forked_child_opens_its_own_connection(path: Path) -> None:
     """The child uses objects that its parent opened, as the workers of ``gunicorn --preload`` do."""
     program = """

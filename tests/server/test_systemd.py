@@ -24,6 +24,7 @@ def listen(name: str) -> socket.socket:
     return manager
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("abstract", [False, True])
 def test_agent_notifies_when_ready(abstract: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """``Type=notify`` waits for this message."""

@@ -84,6 +84,7 @@ def test_sighup_reloads_certificates(tmp_path: Path) -> None:
         assert process.wait(TIMEOUT) == 0
 
 
+@pytest.mark.slow
 def test_cli_accepts_the_agents_wildcard_address(tmp_path: Path) -> None:
     """``docker exec`` passes on the agent's settings, but no certificate is valid for 0.0.0.0."""
     files = write(tmp_path, trustme.CA())
@@ -97,6 +98,7 @@ def test_cli_accepts_the_agents_wildcard_address(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (0, b"")
 
 
+@pytest.mark.slow
 def test_sighup_stops_the_agent_only_if_its_terminal_closed(tmp_path: Path) -> None:
     """The shutdown is clean in that case."""
     ours, theirs = pty.openpty()

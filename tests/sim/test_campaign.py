@@ -55,6 +55,7 @@ def test_job_count_does_not_change_the_reports() -> None:
     assert len({report.digest for report in alone}) == len(alone)
 
 
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_those_before_it() -> None:
     """The reports are the same in reverse order or alone. Otherwise a failure could not be reproduced."""
     forwards = list(run_seeds(range(20, 26), CampaignConfig(duration_ns=SECOND), jobs=1))
@@ -64,6 +65,7 @@ def test_a_run_does_not_depend_on_those_before_it() -> None:
     assert forwards[3] == simulate(CampaignConfig(duration_ns=SECOND).schedule(23))
 
 
+@pytest.mark.slow
 def test_config_reaches_every_run() -> None:
     """The profiles, node count and duration also apply in worker processes."""
     runs = CampaignConfig(profiles=("disk", "clocks"), nodes=5, duration_ns=SECOND, beyond_model=True)
@@ -128,6 +130,7 @@ def test_expected_events_depend_on_the_profiles() -> None:
 # ------------------------------------------------------------------ resuming a campaign
 
 
+@pytest.mark.slow
 def test_journal_restores_complete_reports(tmp_path: Path) -> None:
     """Complete lines are read back unchanged, and a truncated last line is dropped."""
     path, runs = tmp_path / "journal", CampaignConfig(duration_ns=SECOND)
@@ -153,6 +156,7 @@ def test_a_journal_of_other_runs_is_refused(tmp_path: Path) -> None:
         CampaignJournal(tmp_path / "journal", CampaignConfig(duration_ns=SHORT, nodes=5))
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="needs /proc")
 def test_no_worker_outlives_a_campaign_that_is_killed(tmp_path: Path) -> None:
     """Orphaned workers would use the CPU for minutes, and hold their memory forever."""

@@ -65,6 +65,7 @@ def test_a_seed_gives_one_run_in_every_process() -> None:
     assert simulate(draw_schedule(11, nodes=5, duration_ns=5 * SECOND)).digest == trace[1]
 
 
+@pytest.mark.slow
 def test_seeds_give_different_runs() -> None:
     """A digest that is always the same would prove nothing."""
     digests = {simulate(draw_schedule(seed, duration_ns=2 * SECOND)).digest for seed in range(10)}

@@ -117,6 +117,7 @@ def test_verbose_run_prints_options_counters_and_checks() -> None:
     assert lines[-2:] == [f"trace {report.digest}", "ok"]
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_the_module_can_be_run() -> None:
     """``python -m huton.sim`` gives the same output in a subprocess as in this process."""
@@ -126,6 +127,7 @@ def test_the_module_can_be_run() -> None:
     assert done.stdout == run_cli("run", "--seed", "5", *SMALL_RUN_ARGS).output
 
 
+@pytest.mark.slow
 def test_a_saved_run_can_be_replayed(tmp_path: Path) -> None:
     """Replaying the saved schedule gives the same trace and the same verdict."""
     schedule, first, second = (tmp_path / name for name in ("5.jsonl", "first.txt", "second.txt"))
@@ -179,6 +181,7 @@ def test_a_directory_is_replayed_in_order(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ campaign
 
 
+@pytest.mark.slow
 def test_several_runs_share_a_trace_under_their_names(tmp_path: Path) -> None:
     """Each run's trace follows its file name. A directory without schedules is a usage error."""
     trace = tmp_path / "runs.txt"
@@ -212,6 +215,7 @@ def test_most_severe_failure_sets_the_exit_code() -> None:
     assert [worse_exit_code(one, other) for one, other in [(0, 0), (0, 6), (3, 0), (6, 3), (3, 1)]] == [0, 6, 3, 3, 1]
 
 
+@pytest.mark.slow
 def test_campaign_prints_totals() -> None:
     """A passing campaign prints its totals and "ok"."""
     result = run_cli("campaign", "--seeds", "5..8", "--jobs", "1", *SMALL_RUN_ARGS)
@@ -232,6 +236,7 @@ def test_seeds_are_a_number_or_a_range(seeds: str, runs: int) -> None:
 # ------------------------------------------------------------------ exit codes
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_safety_violation_exits_with_1(unsafe_package: Path) -> None:
     """The verdict has the time, the check and the evidence."""
@@ -334,6 +339,7 @@ def test_invalid_campaign_file_is_a_usage_error(line: str, message: str, tmp_pat
     assert message in " ".join(result.output.split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_files_may_have_a_bom_and_a_code_fence(encoding: str, tmp_path: Path) -> None:
     """Campaign files and schedules may have a byte order mark and a Markdown code fence."""
@@ -359,6 +365,7 @@ def test_paths_of_a_campaign_are_relative_to_its_file(tmp_path: Path) -> None:
     assert run_cli("campaign", definition, "--jobs", "1").exit_code == 2
 
 
+@pytest.mark.slow
 def test_the_campaigns_of_the_checkout_can_be_run() -> None:
     """A few runs of each campaign file in sim/ show that its options are valid."""
     files = sorted((PACKAGE.parent / "sim").glob("*.toml"))
@@ -398,6 +405,7 @@ def test_liveness_violation_exits_with_3(patch_package: PackagePatcher) -> None:
     assert "term 0" in done.stdout.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_missing_event_exits_with_5(monkeypatch: pytest.MonkeyPatch) -> None:
     """Single-member runs never produce the events that need a follower."""
     monkeypatch.setattr(campaign, "COVERAGE_TIME_MIN_NS", 10 * SECOND)
@@ -536,6 +544,7 @@ def test_replay_can_remove_and_change_faults(tmp_path: Path) -> None:
     assert (wrong.exit_code, "no fault has the id 'f9'" in wrong.output) == (2, True)
 
 
+@pytest.mark.slow
 def test_campaign_resumes_from_its_journal(tmp_path: Path) -> None:
     """Runs in the journal count towards the totals and are not repeated."""
     journal = tmp_path / "journal"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from huton.raft.events import Applied, Persisted
 from huton.raft.types import Role
 from huton.sim.recorder import StepRecorder
@@ -11,6 +13,7 @@ from huton.sim.world import World
 from tests.sim.worlds import calm_schedule, with_faults
 
 
+@pytest.mark.slow
 def test_a_recorded_run_is_the_same_run() -> None:
     schedule = calm_schedule(duration_ns=2 * SECOND)
 
@@ -38,6 +41,7 @@ def test_steps_within_a_step_are_recorded() -> None:
     assert times == sorted(times)
 
 
+@pytest.mark.slow
 def test_restarted_process_is_recorded_with_its_durable_state() -> None:
     """A restarted leader has its vote, term and log, but is a follower (R10)."""
     schedule = with_faults(

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from huton.raft.types import DATA_VERSION
 from huton.sim.options import SECOND, NetworkOptions, WorkloadOptions
 from huton.sim.runner import simulate
 from tests.sim.worlds import calm_schedule
 
 
+@pytest.mark.slow
 def test_reordering_causes_no_unknown_outcomes() -> None:
     """The leader drops a member's out-of-order attempts, and the member detects this from its own log."""
     reorders = calm_schedule(

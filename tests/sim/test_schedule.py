@@ -40,6 +40,7 @@ def test_duration_is_a_number_and_a_unit(text: str, ns: int) -> None:
     assert parse_duration(text) == ns
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10_000), st.sampled_from(PROFILE_NAMES), st.sampled_from([None, 1, 2, 3, 5]))
 def test_generated_schedule_round_trips(seed: int, profile: str, nodes: int | None) -> None:
     """Writing a generated schedule and reading it back gives an equal schedule."""

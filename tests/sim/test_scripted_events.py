@@ -53,6 +53,7 @@ def remote_run(seed: int) -> Schedule:
     return attrs.evolve(schedule, options=options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2])
 def test_redis_and_remote_clients_can_be_scripted(seed: int) -> None:
     """The full script reproduces the run. A partial script runs only its listed calls, and passes all checks."""

@@ -26,6 +26,7 @@ def schedule_healing_at(heal_at_ns: int = HEAL, **options: Any) -> Schedule:
     return calm_schedule(duration_ns=8 * SECOND, heal_at_ns=heal_at_ns, grace_ns=2 * SECOND, **options)
 
 
+@pytest.mark.slow
 def test_a_calm_run_serves() -> None:
     """Without faults, every operation gets a reply and the leader never changes."""
     report = simulate(schedule_healing_at())
@@ -47,6 +48,7 @@ def test_a_trace_changes_nothing() -> None:
     assert out.getvalue().count("\n") > 1000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seed"), [("clocks", 0), ("clocks", 1), ("everything", 5)])
 def test_unused_fault_does_not_change_the_run(profile: str, seed: int) -> None:
     """Shrinking depends on this. Likewise, a run that is stopped early is a prefix of the full run."""
@@ -65,6 +67,7 @@ def test_unused_fault_does_not_change_the_run(profile: str, seed: int) -> None:
 # ------------------------------------------------------------------ safety, at the end
 
 
+@pytest.mark.slow
 def test_states_that_differ_are_found() -> None:
     """The members' complete states are compared, so divergence is found even if no check saw it happen."""
     world = World(schedule_healing_at(), Trace(None))
@@ -90,6 +93,7 @@ def test_logs_that_do_not_match_are_found() -> None:
         world.run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", ["witness", "linearizability"])
 def test_a_wrong_answer_is_found(check: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A read of a value that was never written fails both history checks."""
@@ -118,6 +122,7 @@ def kill_permanently(world: World, name: str) -> None:
     world.call_later(5 * SECOND, world.members[name].crash)
 
 
+@pytest.mark.slow
 def test_a_cluster_without_a_majority_fails_its_clients() -> None:
     """From ``heal_at + grace_ns`` on, no request may fail. This detects an election that never ends."""
     world = World(schedule_healing_at(), Trace(None))
@@ -128,6 +133,7 @@ def test_a_cluster_without_a_majority_fails_its_clients() -> None:
         world.run()
 
 
+@pytest.mark.slow
 def test_a_member_that_is_left_behind_is_found() -> None:
     """The other members serve all clients, but the convergence check finds the missing replica."""
     world = World(schedule_healing_at(), Trace(None))
@@ -168,6 +174,7 @@ def test_livelock_is_found() -> None:
 # ------------------------------------------------------------------ reports
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "check", "failure"),
     [

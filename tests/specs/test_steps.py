@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from huton.sim.schedule import SECOND
 from specs.steps import SpecTrace
 from specs.tlc import SPECS_DIR
@@ -33,6 +35,7 @@ def test_a_fault_free_run_is_an_election_then_replication() -> None:
     assert trace.terms == 1
 
 
+@pytest.mark.slow
 def test_a_crash_is_a_new_state() -> None:
     schedule = with_faults(
         calm_schedule(duration_ns=4 * SECOND), '{"id": "f1", "do": "crash", "at": "1s", "node": "n1", "for": "20ms"}'

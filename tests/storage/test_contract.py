@@ -158,6 +158,7 @@ def test_cluster_id_must_have_16_bytes(disk: Disk) -> None:
 RECORDS = [(b"%05d" % (number * 7919 % 30_000), b"value %d" % number * 30) for number in range(30_000)]
 
 
+@pytest.mark.slow
 def test_cluster_can_be_bootstrapped_with_initial_data(disk: Disk) -> None:
     """The data counts as entry 1, which is not in the log, so joining nodes need a snapshot."""
     storage = disk.open()

@@ -59,6 +59,7 @@ def test_child_cannot_release_its_parents_lock(tmp_path: Path, storage: LmdbStor
         open_storage(tmp_path)
 
 
+@pytest.mark.slow
 def test_closed_directory_is_garbage_collected(tmp_path: Path, storage: LmdbStorage) -> None:
     """The fork registry must not keep closed nodes in memory for the life of the process."""
     storage.close()

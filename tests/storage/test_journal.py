@@ -217,6 +217,7 @@ def test_no_journal_is_used_before_data_version_4(disk: LmdbDisk) -> None:
     assert (disk.path / "format").read_text() == f"huton-data {JOURNAL_SINCE - 1}\n"
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(sizes=st.lists(st.integers(0, 600), min_size=1, max_size=5), data=st.data())
 def test_torn_write_loses_only_that_write(

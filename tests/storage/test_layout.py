@@ -102,6 +102,7 @@ def test_records_round_trip(form: RecordFormat, data: st.DataObject, key: bytes)
     assert form.decode(key, form.encode(key, value)) == value
 
 
+@pytest.mark.slow
 @every_form
 @given(data=st.data(), key=KEYS)
 def test_a_flipped_bit_in_any_byte_is_detected(form: RecordFormat, data: st.DataObject, key: bytes) -> None:

@@ -58,6 +58,7 @@ def write_at_random(environment: lmdb.Environment, rng: Random, count: int) -> N
                 transaction.put(key, rng.randbytes(rng.choice(SIZES)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [0, 1])
 @settings(max_examples=15, deadline=None)
 @given(seed=st.integers(0, 1 << 32), writes=st.lists(st.integers(1, 1500), max_size=6), start=st.integers(0, 3000))

@@ -157,6 +157,7 @@ CALLS: Final = (
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(CALLS), st.integers(0, 1 << 10)), min_size=5, max_size=25))
 def test_both_storages_behave_the_same(calls: list[tuple[str, int]]) -> None:

@@ -308,6 +308,7 @@ def test_sender_with_corrupt_page_raises_and_sends_nothing(
     reopened.close()
 
 
+@pytest.mark.slow
 def test_state_near_its_quota_can_be_transferred(storages: Callable[..., Storage]) -> None:
     """The snapshot file and the new state do not count against the current state's quota."""
     sender, receiver = storages(), storages()

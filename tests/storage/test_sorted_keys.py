@@ -33,6 +33,7 @@ def within(known: set[bytes], start: bytes, stop: bytes | None, reverse: bool) -
     return sorted((key for key in known if start <= key and (stop is None or key < stop)), reverse=reverse)
 
 
+@pytest.mark.slow
 @given(batches=BATCHES, start=KEYS, stop=KEYS | st.none(), reverse=st.booleans())
 def test_ranges_are_sorted(batches: list[list[bytes]], start: bytes, stop: bytes | None, reverse: bool) -> None:
     """This holds whether keys are added one at a time or in bulk."""
@@ -46,6 +47,7 @@ def test_ranges_are_sorted(batches: list[list[bytes]], start: bytes, stop: bytes
         assert len(keys) == len(known)
 
 
+@pytest.mark.slow
 @given(first=st.lists(KEYS, min_size=5), batches=BATCHES, start=KEYS, stop=KEYS | st.none(), reverse=st.booleans())
 def test_iteration_misses_no_key_during_insertions(
     first: list[bytes], batches: list[list[bytes]], start: bytes, stop: bytes | None, reverse: bool

@@ -134,6 +134,7 @@ def find_failure(example: Example, seeds: range, **settings: Any) -> FailedRun |
     return search_for(example, **settings).find_first_failure(seeds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("example", EXAMPLES)
 def test_bug_is_found_and_its_fix_passes(example: Example) -> None:
     failure = find_failure(example, range(1, 101))

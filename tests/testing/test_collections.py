@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 
+import pytest
+
 import huton
 from huton.testing import SyncCluster, simulate
 from tests.testing.test_report import record, report_of
@@ -26,6 +28,7 @@ def ship(transaction: huton.sync.Transaction) -> bool:
     return True
 
 
+@pytest.mark.slow
 @simulate(seeds=3, faults="all")
 def test_transactions_move_each_element_once(cluster: SyncCluster) -> None:
     def fill(transaction: huton.sync.Transaction) -> None:

@@ -20,6 +20,7 @@ async def check(node: huton.Node) -> None:
     await huton.testing.check_local_reads(node, node.bucket("contract"))
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_embedded_node_conforms_on_trio(tmp_path: Path) -> None:
     async def main() -> None:
@@ -53,6 +54,7 @@ def run_simulated(program: Callable[[Any], Awaitable[None]], *, nodes: int = 1) 
         cluster.finished(within=600)
 
 
+@pytest.mark.slow
 def test_simulated_follower_conforms() -> None:
     run_simulated(check, nodes=3)
 
@@ -70,6 +72,7 @@ def test_store_with_only_the_bucket_protocols_can_be_checked() -> None:
     run_simulated(program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WRONG_STORES)
 def test_wrong_store_fails_the_check_that_covers_its_mistake(name: str) -> None:
     wrap, failing_check, message = WRONG_STORES[name]
@@ -81,6 +84,7 @@ def test_wrong_store_fails_the_check_that_covers_its_mistake(name: str) -> None:
     run_simulated(program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["forget_ranges", "ignore_since", "ignore_holding"])
 def test_check_store_includes_transactions_watches_and_locks(name: str) -> None:
     wrap, _, message = WRONG_STORES[name]

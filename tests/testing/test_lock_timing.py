@@ -81,6 +81,7 @@ async def measure_waiter_writes(node: huton.Node, written: list[int]) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @simulate(seeds=1)
 async def test_lock_waiters_cause_no_writes(cluster: Cluster) -> None:
     """The only writes are the holder's renewals, three per TTL."""

@@ -15,6 +15,7 @@ from tests.testing.mistakes import MISTAKES, Mistake, find_failure
 PAGE = Path(__file__).parents[2] / "docs/testing.md"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", MISTAKES, ids=[mistake.name for mistake in MISTAKES])
 def test_buggy_program_fails_and_corrected_program_passes(mistake: Mistake) -> None:
     # The first seed is enough, unless the cluster's behaviour for that seed has changed.

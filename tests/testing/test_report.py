@@ -147,6 +147,7 @@ def test_rejected_write_without_a_reply_is_not_called_applied() -> None:
     assert re.search(r"raises TimeoutError.*\n *\(the write was NOT applied; the cluster rejected it at", report)
 
 
+@pytest.mark.slow
 def test_stale_local_read_is_pointed_out() -> None:
     report = report_of(record_failure(search_for(stale_local_read, kinds=("isolate",))))
 

@@ -81,6 +81,7 @@ async def add_all(cluster: Cluster, amounts: list[int]) -> None:
     assert int(await cluster.bucket("sums").get("sum", b"0")) == sum(amounts) != 7
 
 
+@pytest.mark.slow
 def test_hypothesis_shrinks_runs_and_their_arguments() -> None:
     found = []
 
@@ -117,6 +118,7 @@ class Sums(ClusterMachine):
         assert not (happened["write_answered"] and happened["crashed"])
 
 
+@pytest.mark.slow
 def test_cluster_machine_shrinks_failing_steps() -> None:
     few = settings(
         max_examples=20,

@@ -30,6 +30,7 @@ def outside(monkeypatch):
     del sys.modules["outside"]
 
 
+@pytest.mark.slow
 def test_each_instance_has_its_own_modules_until_it_crashes(outside, huton_cluster) -> None:
     client = huton_cluster.serve("flask_app:app")
     assert [client.get(f"http://{name}/visits").json() for name in ("n1", "n2", "n1")] == [

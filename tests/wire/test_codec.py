@@ -311,6 +311,7 @@ def test_every_message_class_has_a_strategy() -> None:
     assert set(CLASSES) == {cls for classes in CODECS for cls in classes}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
 def test_messages_round_trip(cls: type[Any]) -> None:
     encode, decode = codec_of(cls)
@@ -576,6 +577,7 @@ def test_decoding_random_bytes_raises_only_frame_error(noise: bytes, type_byte: 
         is_refused(decode, bytes((type_byte,)) + noise)
 
 
+@pytest.mark.slow
 @given(values, st.data())
 def test_truncated_or_extended_messages_are_refused(value: object, data: st.DataObject) -> None:
     """No valid message is a prefix of another."""

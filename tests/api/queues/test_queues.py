@@ -302,6 +302,7 @@ async def interruption_releases_the_job(rt, node, name):
     assert (await queue.get(id)).attempts == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("runtime", RUNTIMES)
 def test_scenario(run, runtime, name, caplog):

@@ -77,6 +77,7 @@ def read_until(screen: int, words: bytes) -> str:
     return text.decode(errors="replace").replace("\r\n", "\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_agents_exit_when_demo_is_killed(number: signal.Signals, tmp_path: Path) -> None:
     """The agents exit after both SIGTERM and SIGKILL of the demo; SIGTERM also removes their data."""

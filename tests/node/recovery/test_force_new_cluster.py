@@ -50,6 +50,7 @@ async def run_until_exit(config: Config) -> None:
             await trio.sleep_forever()
 
 
+@pytest.mark.slow
 async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
     """It uses higher revisions. Old members stop, and can rejoin with empty data directories."""
     async with local_cluster(tmp_path, request_timeout=DEADLINE_S) as cluster:

@@ -31,6 +31,7 @@ def store_address(cluster: LocalCluster, name: str, other: str, address: str) ->
     storage.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", INVALID_ADDRESSES)
 async def test_members_start_despite_stored_invalid_address(tmp_path: Path, address: str) -> None:
     """An older version stored such addresses and then crashed at each start. Now the member is found again."""

@@ -53,6 +53,7 @@ def slowest(recording) -> int:
     return max(request.completed_at - request.at for request in recording.requests if request.at > SECOND + 10 * MS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_followers_outside_the_quorum_wake_less_often_and_no_request_waits(nodes: int) -> None:
     def wakes(recording) -> int:
@@ -68,6 +69,7 @@ def test_followers_outside_the_quorum_wake_less_often_and_no_request_waits(nodes
     assert max(delay for number in range(nodes) for delay in delays(thrifty, f"n{number + 1}")) < FLUSH_INTERVAL_NS + MS
 
 
+@pytest.mark.slow
 def test_no_commit_update_is_sent_between_a_commit_and_the_next_write() -> None:
     recording, _, _ = run(calls=150, every=1.37)
     sent = [
@@ -94,6 +96,7 @@ def test_delay_is_shorter_after_a_pause() -> None:
     assert MS < max(delay for name in ("n1", "n2", "n3") for delay in delays(recording, name)) < APPEND_DELAY_NS + MS
 
 
+@pytest.mark.slow
 def test_delayed_follower_replaces_a_stalled_one() -> None:
     """Whichever follower stalls, requests are delayed only once."""
     _, leader, _ = run()

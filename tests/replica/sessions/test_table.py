@@ -208,6 +208,7 @@ def test_an_entry_without_an_envelope_is_a_failed_command(data: bytes) -> None:
     assert log.machine.commands == []
 
 
+@pytest.mark.slow
 @given(
     steps=st.lists(
         st.tuples(st.integers(0, 3), st.integers(1, 6), st.integers(1, 6), st.integers(0, 400), st.booleans()),

@@ -72,6 +72,7 @@ def repeated(sample: bytes) -> Iterator[bytes]:
         yield many + b"\0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", INPUTS)
 def test_parsing_long_input_takes_linear_time(name: str) -> None:
     """This includes invalid input, which makes a backtracking parser try every alternative."""

@@ -50,6 +50,7 @@ class Reply:
     """A stand-in for a large reply that supports weak references."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [trio.BrokenResourceError, trio.ClosedResourceError])
 async def test_failed_connection_frees_its_reply(tmp_path: Path, kind: type[Exception]) -> None:
     """The error's traceback forms a cycle with frames that reference the reply."""
@@ -121,6 +122,7 @@ async def wait_until_only_client(servers: Servers) -> None:
                 received = await stream.receive_some(1_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["resp", "http"])
 async def test_disconnected_client_frees_its_unread_reply(protocol: str, tmp_path: Path) -> None:
     """Thousands of leaked replies once used all of a machine's memory."""
@@ -133,6 +135,7 @@ async def test_disconnected_client_frees_its_unread_reply(protocol: str, tmp_pat
             await wait_until_only_client(servers)
 
 
+@pytest.mark.slow
 async def test_timed_out_client_frees_its_buffers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One client does not read its reply, and another stalls in the middle of a command."""
     async with open_servers(tmp_path) as servers:
@@ -145,6 +148,7 @@ async def test_timed_out_client_frees_its_buffers(tmp_path: Path, monkeypatch: p
                 await wait_until_only_client(servers)
 
 
+@pytest.mark.slow
 async def test_failed_conditional_write_frees_its_value(tmp_path: Path) -> None:
     """Clients that poll for a lock repeat such writes constantly."""
     async with open_servers(tmp_path) as servers:
@@ -158,6 +162,7 @@ async def test_failed_conditional_write_frees_its_value(tmp_path: Path) -> None:
             await wait_until_only_client(servers)
 
 
+@pytest.mark.slow
 async def test_refused_write_frees_its_value(tmp_path: Path) -> None:
     """The error's traceback references the command."""
     async with open_servers(tmp_path, size=3, request_timeout=0.1) as servers:
@@ -212,6 +217,7 @@ async def test_large_replies_stay_within_the_budget(
         assert get_reply_budget().size == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["resp", "http"])
 async def test_slow_reader_is_evicted_only_when_others_wait(
     protocol: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -57,6 +57,7 @@ async def test_oldest_unauthenticated_connection_is_evicted(
             await unauthenticated.aclose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "hello", "answer"), [("http", STATUS, b"HTTP/1.1 200"), ("resp", b"AUTH p\r\n", b"+OK")]
 )

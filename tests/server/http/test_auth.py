@@ -121,6 +121,7 @@ async def test_token_disables_the_host_check(tmp_path: Path, monkeypatch: pytest
         assert await in_thread(lambda: ask(servers.http["n1"], "kv.example")) == (401, "unauthorized")
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_agent_accepts_names_from_http_host_option(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The option can be repeated. An agent on loopback rejects other names."""

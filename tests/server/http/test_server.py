@@ -228,6 +228,7 @@ async def test_list_uses_base64_for_non_utf8(tmp_path: Path) -> None:
         await run_with_client(servers, read)
 
 
+@pytest.mark.slow
 async def test_page_of_large_values_is_limited_in_size(tmp_path: Path) -> None:
     """A client that continues after the last key misses no entry."""
     keys = [f"k{number:03}" for number in range(150)]
@@ -498,6 +499,7 @@ async def test_stalled_request_times_out(tmp_path: Path, monkeypatch: pytest.Mon
         assert (await read_until(stream)).startswith(b"HTTP/1.1 408 Request Timeout\r\n")
 
 
+@pytest.mark.slow
 async def test_malformed_request_is_freed_without_gc(tmp_path: Path) -> None:
     """The error's traceback forms a cycle with frames that reference the received data."""
 

@@ -99,6 +99,7 @@ async def test_http_client_yields_batches(tmp_path: Path) -> None:
         await in_thread(batches.close)
 
 
+@pytest.mark.slow
 async def test_watch_command_prints_changes_and_exits_quietly(tmp_path: Path) -> None:
     """It prints no error on Ctrl-C or when its stdout is closed."""
     async with open_servers(tmp_path) as servers:

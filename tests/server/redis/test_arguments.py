@@ -21,6 +21,7 @@ NUMBERS = (b"0", b"-1", b"1", b"%d" % (2**63 - 1), b"%d" % -(2**63), b"", b"x")
 OPTIONS = ((), (b"0", b"0"), *product((b"EX", b"PX", b"EXAT", b"PXAT", b"COUNT", b"DB"), (b"1", b"%d" % (2**63 - 1))))
 
 
+@pytest.mark.slow
 async def test_extreme_arguments_do_not_crash_the_node(tmp_path: Path) -> None:
     """Every command returns a reply or an error."""
     commands = [

@@ -110,6 +110,7 @@ class Client:
         return self.finish()
 
 
+@pytest.mark.slow
 @example([[SET], [GET[:-1] + b"7"]], 1 << 30)
 @example([[SET], [SET[:-1] + b"7"]], 1 << 30)
 @given(st.lists(pieces(), max_size=12), st.sampled_from([0, 3, 1 << 30]))

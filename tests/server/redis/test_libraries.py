@@ -55,6 +55,7 @@ def url(child: AgentProcess, bucket: int) -> str:
     return f"redis://{child.resp}/{bucket}"
 
 
+@pytest.mark.slow
 def test_cachelib(leader: AgentProcess, follower: AgentProcess) -> None:
     """Every method of cachelib's RedisCache works."""
     cache = RedisCache(follower.resp.host, follower.resp.port, db=1, key_prefix="shop/")

@@ -184,6 +184,7 @@ def encode_reply(reply: object) -> bytes:
     return b"*%d\r\n" % len(reply) + b"".join(map(encode_reply, reply))
 
 
+@pytest.mark.slow
 @given(pipelines, st.integers(1, 5), st.sampled_from([20, 2_000]))
 def test_run_is_equivalent_to_sequential_commands(sent: list[tuple[str, ...]], keys: int, size: int) -> None:
     """This holds for any batching and with invalid commands in any position."""

@@ -242,6 +242,7 @@ async def test_only_the_invalid_command_of_a_batch_fails(tmp_path: Path) -> None
     ]
 
 
+@pytest.mark.slow
 async def test_a_long_pipeline_is_answered_in_order(tmp_path: Path) -> None:
     """10,000 commands exceed every batch limit and the socket buffers."""
     async with open_servers(tmp_path) as servers:
@@ -285,6 +286,7 @@ async def test_total_size_of_a_read_is_limited(tmp_path: Path, monkeypatch: pyte
         await in_thread(ask)
 
 
+@pytest.mark.slow
 async def test_client_that_does_not_read_gets_backpressure(tmp_path: Path) -> None:
     """No further command runs until the client reads. Then all replies arrive in order."""
     value = b"x" * 1_000_000
@@ -388,6 +390,7 @@ async def test_client_startup_queries_are_answered(tmp_path: Path) -> None:
 # ----------------------------------------------------------------- KEYS and SCAN
 
 
+@pytest.mark.slow
 async def test_scan_returns_each_stable_key_exactly_once(tmp_path: Path) -> None:
     """This holds across connections and while other keys are created and deleted."""
     stay = {b"%b%04d" % (b"k" * 396, number) for number in range(300)}
@@ -630,12 +633,14 @@ def long_pipeline(servers: Servers) -> None:
         assert pipeline.execute()[1::2] == [bytes([number]) * 100_000 for number in range(120)]
 
 
+@pytest.mark.slow
 async def test_pipeline_may_exceed_the_socket_buffers(tmp_path: Path) -> None:
     """redis-py sends the whole pipeline before it reads, so the server must read ahead."""
     async with open_servers(tmp_path) as servers:
         await trio.to_thread.run_sync(long_pipeline, servers)
 
 
+@pytest.mark.slow
 async def test_client_that_only_sends_is_evicted_when_others_need_the_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -32,6 +32,7 @@ CHANGES: dict[str, tuple[Any, bool]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_marks", [True, False], ids=["upgraded", "with older members"])
 async def test_exec_is_aborted_exactly_if_a_watched_key_was_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_marks: bool

@@ -23,6 +23,7 @@ APPS = calm_schedule(
 )
 
 
+@pytest.mark.slow
 def test_real_state_machine_agrees_with_the_model() -> None:
     """Hundreds of random calls raise no false alarm."""
     report = simulate(APPS)

@@ -993,6 +993,7 @@ def test_docs_list_every_check() -> None:
     assert {kind.name for kind in CHECKS if kind.name != "probes"} | {*LIVENESS_CHECKS} == named - {"check", "-"}
 
 
+@pytest.mark.slow
 def test_custom_check_can_be_added() -> None:
     """A simulation can run custom checks in addition to the default ones, or no checks at all."""
 

@@ -337,6 +337,7 @@ def test_a_planted_stale_read_is_illegal(history: list[Operation]) -> None:
     assert check(history).kind is VerdictKind.ILLEGAL
 
 
+@pytest.mark.slow
 @given(planted_lost_writes())
 def test_a_planted_lost_write_is_illegal(history: list[Operation]) -> None:
     """An acknowledged write without effect is detected by the next read, if no write comes in between."""

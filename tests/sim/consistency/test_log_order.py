@@ -146,6 +146,7 @@ def test_a_planted_stale_read_is_found(history: list[Operation]) -> None:
     assert log_order.check(history) is not None
 
 
+@pytest.mark.slow
 @given(planted_lost_writes())
 def test_a_planted_lost_write_is_found(history: list[Operation]) -> None:
     """An acknowledged write that the next read misses is rejected, whether or not it is in the log."""

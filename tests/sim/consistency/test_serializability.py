@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -101,6 +102,7 @@ def is_serializable_brute_force(transactions: list[ObservedTransaction], state: 
 SOME = st.dictionaries(st.sampled_from([A, B]), st.sampled_from([None, b"1", b"2"]))
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 4), st.none() | st.integers(0, 4), SOME, SOME), max_size=6))
 def test_search_agrees_with_brute_force(drawn) -> None:
     """The results also match when a value is written twice."""

@@ -60,6 +60,7 @@ def finished(scope: Scope, reductions: Reductions = Reductions()) -> Search:  # 
     return search
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SMALL)
 def test_reductions_find_the_same_outcomes_as_the_plain_search(name: str) -> None:
     """Each reduction alone, and all of them together, reach exactly the same views and histories."""
@@ -196,6 +197,7 @@ def test_a_failure_during_the_setup_is_marked(monkeypatch: pytest.MonkeyPatch) -
     assert found.is_in_setup
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCOPES)
 def test_each_allowed_action_is_taken(name: str) -> None:
     """A scope whose setup made one of its actions impossible would check less than its bounds say."""

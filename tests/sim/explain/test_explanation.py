@@ -186,6 +186,7 @@ BUSY = (
 )
 
 
+@pytest.mark.slow
 def test_explanation_covers_storage_admin_lock_and_watch_events() -> None:
     """Explanations include checkpoints, snapshots, restarts, and admin, lock and watch requests."""
     recording, report, world = record_run(read_schedule(BUSY))

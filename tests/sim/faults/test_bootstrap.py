@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from huton.sim.faults.bootstrap import BootstrapRun
 
 
+@pytest.mark.slow
 def test_every_bootstrap_forms_a_cluster_of_the_expected_size() -> None:
     """Some of these runs have crashes, and some have nodes that are left out and join later."""
     runs = [BootstrapRun(seed) for seed in range(25)]

@@ -20,6 +20,7 @@ def schedules(profile: str, nodes: int | None = None, tier: str = "core") -> lis
     return [draw_schedule(seed, profile=profile, tier=tier, nodes=nodes, duration_ns=20 * SECOND) for seed in SEEDS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILE_NAMES)
 def test_profile_has_a_description_and_generates_schedules(profile: str) -> None:
     """The description is a sentence, and generating schedules raises no error."""
@@ -28,6 +29,7 @@ def test_profile_has_a_description_and_generates_schedules(profile: str) -> None
         assert draw_schedule(seed, profile=profile, duration_ns=20 * SECOND).profile == profile
 
 
+@pytest.mark.slow
 def test_members_that_need_a_relay_never_need_a_snapshot() -> None:
     """Snapshots are not relayed, so such a run would fail although the cluster behaves as documented."""
     relayed = [each for name in ("disk", "tiny-queues") for each in schedules(name, tier="wire") if each.options.apart]
@@ -45,6 +47,7 @@ def test_calm_runs_have_no_faults() -> None:
     assert len({schedule.options for schedule in calm}) > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tier", TIERS)
 @pytest.mark.parametrize("profile", ["swarm", "everything"])
 def test_a_swarm_has_all_kinds_of_faults(profile: str, tier: str) -> None:
@@ -80,6 +83,7 @@ def test_every_option_is_drawn() -> None:
             assert len({getattr(options, field.name) for options in drawn}) > 1, field.name
 
 
+@pytest.mark.slow
 def test_core_is_a_majority_but_not_all_members() -> None:
     """About half of the runs have a core, and every member outside it has a permanent fault."""
     runs = [schedule for schedule in schedules("swarm", nodes=5) if schedule.options.core]

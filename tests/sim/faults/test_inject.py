@@ -325,6 +325,7 @@ def test_overlapping_isolations_end_independently() -> None:
     assert run.links(FAULT_AT_NS, FAULT_AT_NS + 900 * MS) == links_both_ways(leader, two)
 
 
+@pytest.mark.slow
 def test_flaky() -> None:
     """Messages are lost during the fault, but not before or after it."""
     run = FaultRun(
@@ -339,6 +340,7 @@ def test_flaky() -> None:
     assert calm.world.network.lost == 0
 
 
+@pytest.mark.slow
 def test_slow_disk() -> None:
     """The node's writes take ``amount`` times as long. Other nodes are not affected."""
     _, one, two = members()
@@ -404,6 +406,7 @@ def test_pause() -> None:
 # ------------------------------------------------------------------ healing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("do", "rest"),
     [
@@ -433,6 +436,7 @@ def test_every_fault_ends_when_the_cluster_heals(do: str, rest: str) -> None:
     assert len(run.times("crashed")) == len(run.times("restarted"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -449,6 +453,7 @@ def test_no_fault_starts_after_healing(line: str) -> None:
     assert len(run.times("committed")) > 120 > len([at for at in run.times("committed") if at < HEAL])
 
 
+@pytest.mark.slow
 def test_heal_fault_ends_all_faults_early() -> None:
     """A triggered ``heal`` fault ends the other faults, and the run ends earlier too."""
     leader, *_ = members()
@@ -778,6 +783,7 @@ def test_clock_drift() -> None:
 # ------------------------------------------------------------------ other network faults
 
 
+@pytest.mark.slow
 def test_ring() -> None:
     """Each of five nodes reaches only its two neighbours."""
     order = ("n3", "n1", "n5", "n2", "n4")
@@ -809,6 +815,7 @@ NOTHING_TO_DO = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("do", "rest", "struck"), NOTHING_TO_DO)
 def test_fault_is_counted_only_if_it_had_an_effect(do: str, rest: str, struck: int) -> None:
     """A fault without an effect must not count towards a campaign's coverage."""
@@ -852,6 +859,7 @@ def test_accepted_corrupt_snapshot_is_a_violation(monkeypatch: pytest.MonkeyPatc
     assert "a corrupt snapshot from" in report.evidence
 
 
+@pytest.mark.slow
 def test_echo() -> None:
     """Earlier messages to the node are delivered again."""
     leader, one, _ = members()
@@ -882,6 +890,7 @@ def test_cut_transfers() -> None:
 # ------------------------------------------------------------------ only a majority heals
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

@@ -172,6 +172,7 @@ def test_crash_and_restart_are_idempotent() -> None:
 # ------------------------------------------------------------------ clients
 
 
+@pytest.mark.slow
 def test_crash_fails_each_pending_request_once() -> None:
     """Each pending request gets None exactly once, and later processes do not answer it."""
     world = world_at(FAULT_AT_NS)
@@ -195,6 +196,7 @@ def test_crash_fails_each_pending_request_once() -> None:
     assert outcomes == [("write", None), ("read", None)]
 
 
+@pytest.mark.slow
 def test_running_member_answers_each_request_once() -> None:
     """Without a crash, a write gets its result and a read gets ``LocalReadReady``."""
     world = world_at(FAULT_AT_NS)
@@ -222,6 +224,7 @@ def run_recorded(plan: Schedule) -> tuple[World, RecordingTrace]:
     return world, recorder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["follower", "leader"])
 def test_a_paused_member_does_nothing_and_catches_up(who: str) -> None:
     """A paused member takes no steps and starts no writes. Afterwards it handles its queued input."""
@@ -247,6 +250,7 @@ def test_a_paused_member_does_nothing_and_catches_up(who: str) -> None:
     assert world.event_counts["crashed"] == 0
 
 
+@pytest.mark.slow
 def test_a_paused_member_begins_no_write() -> None:
     """The disk finishes the write in progress, but queued writes wait until the process resumes."""
     world = world_at(FAULT_AT_NS)
@@ -285,6 +289,7 @@ def test_paused_member_handles_queued_messages_in_order() -> None:
     assert rounds == sorted(rounds)
 
 
+@pytest.mark.slow
 def test_two_pauses_end_with_the_later_one() -> None:
     """A short pause within a long one does not shorten the long one."""
     name = follower_of(world_at(FAULT_AT_NS)).name
@@ -295,6 +300,7 @@ def test_two_pauses_end_with_the_later_one() -> None:
     assert recorder.of(name, 2200 * MS, 2200 * MS + 1) != []
 
 
+@pytest.mark.slow
 def test_a_pause_ends_with_its_process() -> None:
     """A crash ends the pause and discards the queued input. The next process is not paused."""
     name = follower_of(world_at(FAULT_AT_NS)).name
@@ -310,6 +316,7 @@ def test_a_pause_ends_with_its_process() -> None:
 # ------------------------------------------------------------------ disk failures
 
 
+@pytest.mark.slow
 def test_failed_sync_ends_the_process_until_restart() -> None:
     """The replica gets ``PersistFailed``, stops, loses its unsynced writes, and restarts after ``for``."""
     name = follower_of(world_at(FAULT_AT_NS)).name
@@ -328,6 +335,7 @@ def test_failed_sync_ends_the_process_until_restart() -> None:
 # ------------------------------------------------------------------ successive processes
 
 
+@pytest.mark.slow
 def test_crash_cancels_the_sync_in_progress() -> None:
     """Each sync takes 2 s here. The old process's sync must not make the new process's write count as durable."""
     name = follower_of(world_at(FAULT_AT_NS)).name
@@ -346,6 +354,7 @@ def test_crash_cancels_the_sync_in_progress() -> None:
 SYNC = ("before_sync", "after_sync")
 
 
+@pytest.mark.slow
 def test_crash_cancels_the_checkpoint_in_progress() -> None:
     """The five checkpoints that are interrupted by a crash never finish, and all others do."""
     name = follower_of(world_at(FAULT_AT_NS)).name
@@ -386,6 +395,7 @@ def test_watchers_lose_contact_on_the_clock_of_their_member() -> None:
     assert in_contact == [False, True, True]
 
 
+@pytest.mark.slow
 def test_candidate_elected_late_after_a_pause_is_not_a_violation() -> None:
     """The candidate counts its votes only after the leader of a later term has committed entries.
 

@@ -101,6 +101,7 @@ def halt() -> None:
     raise Halt
 
 
+@pytest.mark.slow
 def test_a_snapshot_travels_in_chunks_and_is_restored() -> None:
     """The lagging member catches up from the snapshot, and the sender learns that it was accepted."""
     world, trace = run()
@@ -117,6 +118,7 @@ def raft_states(world: World) -> list[RaftState]:
     return [member.replica.raft.state for member in world.members.values() if member.replica is not None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [
@@ -147,6 +149,7 @@ def test_crashed_sender_gets_no_transfer_result() -> None:
     assert len(trace.times("snapshot_restored")) == 1
 
 
+@pytest.mark.slow
 def test_crash_during_restore_keeps_the_old_state() -> None:
     """A restore is atomic: the unsynced snapshot is lost in the crash, and the leader sends another."""
     arrived = '{"id": "b", "when": {"event": "snapshot_arrived"}, "do": "crash", "node": "$node", "for": "1ms"}'
@@ -159,6 +162,7 @@ def test_crash_during_restore_keeps_the_old_state() -> None:
     assert len(set(received)) == 1
 
 
+@pytest.mark.slow
 def test_transfer_in_a_later_term_cancels_the_previous_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """A re-elected leader restarts the transfer. Two concurrent transfers in one term are a violation."""
     # Disable this check, because no member needs a snapshot here.
@@ -188,6 +192,7 @@ def test_transfer_in_a_later_term_cancels_the_previous_one(monkeypatch: pytest.M
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["14-snapshot-breaks", "0-snapshot-sender-dies"])
 def test_saved_schedules_still_restore_a_snapshot_after_broken_transfers(name: str) -> None:
     """These regression schedules would prove nothing if their seeds came to produce different runs."""
@@ -225,6 +230,7 @@ class RestoreTrace(Trace):
             self.waited_for_space += member.replica._deferred_apply is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "what"), [("21-snapshot-of-a-former-term", "later_terms"), ("8-snapshot-while-full", "waited_for_space")]
 )
@@ -238,6 +244,7 @@ def test_saved_schedules_still_reach_rare_restore_cases(name: str, what: str) ->
     assert getattr(restore_trace, what) >= 1
 
 
+@pytest.mark.slow
 def test_cancelled_transfer_is_reported_immediately() -> None:
     """The sender cancels the transfer itself, so it does not need a timeout to detect the end."""
     begun: list[int] = []

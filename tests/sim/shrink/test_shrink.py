@@ -88,6 +88,7 @@ def test_passing_schedule_cannot_be_shrunk(tmp_path: Path) -> None:
     assert "none.jsonl: line 1" in refused.output
 
 
+@pytest.mark.slow
 def test_shrink_command_explains_the_failure_and_writes_a_reproducer(second_leader: None, tmp_path: Path) -> None:
     """The command writes a small schedule, and a test that fails as long as the bug exists."""
     path = tmp_path / "run.jsonl"
@@ -153,6 +154,7 @@ def test_triggered_faults_are_pinned_to_fixed_times(second_leader: None) -> None
     assert oracle.best.schedule.faults
 
 
+@pytest.mark.slow
 def test_random_search_alone_shrinks_a_failure(second_leader: None) -> None:
     """The random search finds a small failing schedule, and finds the same one each time."""
     one, other = (Oracle(busy_run(), lambda: 0.0, 1.0) for _ in range(2))
@@ -201,6 +203,7 @@ def test_synthesized_runs_replace_writes_with_smaller_limits(monkeypatch: pytest
     assert simulate(read_schedule(write_schedule(one.best.schedule))).check == MonotonicTerm.name
 
 
+@pytest.mark.slow
 def test_synthesized_runs_pass_without_the_bug(second_leader: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """A synthesized run ends when its faults end, which must not count as a failure to recover."""
     oracle, tried = Oracle(busy_run(), lambda: 0.0, 1.0), []

@@ -25,6 +25,7 @@ def run(*faults: str, **overrides: object) -> RunReport:
     return simulate(with_faults(calm_schedule(tier="wire", **overrides), *faults))
 
 
+@pytest.mark.slow
 def test_fault_free_cluster_serves_clients() -> None:
     """Without faults, connections and handshakes only add latency: there is one election and no unknown outcome."""
     report = run()
@@ -35,6 +36,7 @@ def test_fault_free_cluster_serves_clients() -> None:
     assert report.unknown == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [(1, 2, 3), (1, 1, 1)])
 def test_members_that_moved_find_each_other(at: tuple[int, ...]) -> None:
     """Members change address one by one or all at once, and each is given the address of only one healthy peer."""
@@ -54,6 +56,7 @@ def test_clone_of_a_running_member_is_rejected() -> None:
     assert report.happened["copy"] == 1
 
 
+@pytest.mark.slow
 def test_operator_can_readmit_a_member_with_an_old_disk() -> None:
     """The old disk lacks entries that the member acknowledged, and the member fetches them from its peers."""
     report = run('{"id": "r", "do": "revert", "at": "1s", "node": "n2", "for": "2s"}')
@@ -69,6 +72,7 @@ def test_same_seed_gives_the_same_run() -> None:
     assert simulate(schedule) == simulate(schedule)
 
 
+@pytest.mark.slow
 def test_separated_members_communicate_through_a_third() -> None:
     """One of the separated members is the leader, and clients also send requests to the other one."""
     report = run(apart=("n1", "n2"))
@@ -104,6 +108,7 @@ def test_client_that_stops_reading_does_not_delay_others(monkeypatch: pytest.Mon
     assert max(took) < 100 * MS
 
 
+@pytest.mark.slow
 def test_idle_redis_client_receives_a_pushed_message(monkeypatch: pytest.MonkeyPatch) -> None:
     """A simulated connection handler wakes up for pushed messages as well as for incoming data."""
     sessions: list[RedisSession] = []

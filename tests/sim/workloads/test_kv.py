@@ -36,6 +36,7 @@ def run(workload: WorkloadOptions) -> list[tuple[int, str]]:
     return trace.requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stay", [False, True])
 def test_stay_keeps_a_client_on_one_member(stay: bool) -> None:
     """Without ``stay``, a client picks a random member for each operation."""
@@ -46,6 +47,7 @@ def test_stay_keeps_a_client_on_one_member(stay: bool) -> None:
     assert len({*before}) == (1 if stay else 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [1, 4])
 def test_ahead_limits_operations_in_flight(ahead: int) -> None:
     """While no replies arrive, a client starts at most ``ahead`` operations."""

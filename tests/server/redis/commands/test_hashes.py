@@ -70,6 +70,7 @@ async def test_pipelined_replies_match_redis(tmp_path: Path) -> None:
         assert replies == " ".join([*[reply for _, reply in EXCHANGES], "$3 end"])
 
 
+@pytest.mark.slow
 async def test_one_command_can_set_ten_thousand_fields(tmp_path: Path) -> None:
     """The key is one more argument than an MSET of that size has. MSET itself keeps its limit."""
     async with open_servers(tmp_path) as servers:

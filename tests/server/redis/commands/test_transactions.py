@@ -154,6 +154,7 @@ async def test_exec_does_nothing_if_a_watched_key_has_changed(tmp_path: Path, ch
         await in_thread(ask)
 
 
+@pytest.mark.slow
 async def test_concurrent_transfers_preserve_the_total(tmp_path: Path) -> None:
     """redis-py's ``transaction`` retries a read-modify-write after a conflict."""
     async with open_servers(tmp_path) as servers:

@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 PUSH = "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('LRANGE', KEYS[1], 0, -1)"
 
 
+@pytest.mark.slow
 async def test_script_loaded_on_one_node_runs_on_the_others_and_in_transactions(tmp_path: Path) -> None:
     def use(first: redis.Redis, second: redis.Redis) -> None:
         name = first.script_load(PUSH)
