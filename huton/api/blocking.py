@@ -98,8 +98,8 @@ class _Attempt:
     async def run(self, deadline: float) -> Any:
         """Return the command's reply, or None if it popped nothing."""
         await self._backend.checkpoint()
-        self._backend.held_locks.check_open()
-        self._backend.start_soon(self._submit, self._backend.held_locks.delay_close())
+        self._backend.held_leases.check_open()
+        self._backend.start_soon(self._submit, self._backend.held_leases.delay_close())
         try:
             with trio.move_on_at(max(deadline, trio.current_time()) + GRACE_S):  # noqa: TID251
                 await self._done.wait()
@@ -118,7 +118,7 @@ class _Attempt:
     def _abandon(self) -> None:
         self._is_abandoned = True
         if self._popped is not None:
-            self._backend.start_soon(self._put_back, self._backend.held_locks.delay_close())
+            self._backend.start_soon(self._put_back, self._backend.held_leases.delay_close())
 
     async def _submit(self, allow_close: Callable[[], None]) -> None:
         self._error = Closed("this node is closed")

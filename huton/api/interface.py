@@ -25,7 +25,7 @@ from huton.kv.queries import Query
 if TYPE_CHECKING:
     from huton.api.changes import Batch
     from huton.api.lock_lease import LockLease
-    from huton.api.lock_tasks import HeldLocks
+    from huton.api.lock_tasks import HeldLeases
     from huton.api.metrics import Metrics
     from huton.api.status import MemberReport, NodeStatus
     from huton.base.address import Address
@@ -138,7 +138,7 @@ class NodeBackend(Backend, Protocol):
     def random(self) -> Random: ...
 
     @property
-    def held_locks(self) -> HeldLocks:
+    def held_leases(self) -> HeldLeases:
         """The locks that this process holds or waits for through this backend."""
         ...
 

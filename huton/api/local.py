@@ -13,7 +13,7 @@ import trio
 from huton.api.connection_stats import ConnectionStats
 from huton.api.interface import Membership
 from huton.api.lock_lease import LockLease, local_lease
-from huton.api.lock_tasks import HeldLocks, TaskSleeper
+from huton.api.lock_tasks import HeldLeases, TaskSleeper
 from huton.api.metrics import Metrics
 from huton.api.queues.waiter import JobWaiter
 from huton.api.replica_backend import LocalReplica, ReplicaBackend
@@ -52,7 +52,7 @@ class InProcessBackend(ReplicaBackend, ABC):
         self.guard: Final = core.guard
         self.clock: Final = core.env.clock
         self.random: Final = core.env.random
-        self.held_locks: Final = HeldLocks()
+        self.held_leases: Final = HeldLeases()
         self.start_soon: Final = core.start_soon
         self._core = core
 
@@ -64,7 +64,7 @@ class InProcessBackend(ReplicaBackend, ABC):
                 yield
             finally:
                 if self.guard.is_open:
-                    await self.held_locks.release_all(lambda: self.guard.is_open and self.status().leader)
+                    await self.held_leases.release_all(lambda: self.guard.is_open and self.status().leader)
 
     @property
     def address(self) -> Address:

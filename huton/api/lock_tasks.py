@@ -13,7 +13,7 @@ from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed
 from huton.replica.watchers import Watcher
 
-__all__ = ["RELEASE_TIMEOUT_S", "HeldLocks", "TaskSleeper"]
+__all__ = ["RELEASE_TIMEOUT_S", "HeldLeases", "TaskSleeper"]
 
 RELEASE_TIMEOUT_S: Final = 1.0
 """How long ``Lock.release`` waits for the cluster to confirm. After that, the release continues in the background."""
@@ -25,8 +25,8 @@ class _Consumer(Protocol):
     def close(self) -> None: ...
 
 
-class HeldLocks:
-    """The locks that are held or awaited through one node. Closing the node releases them.
+class HeldLeases:
+    """The locks, turns and jobs that are held or awaited through one node. Closing the node releases them.
 
     Attributes:
         turns: the queues in which conflicting transactions wait (``huton.api.turns.Turns``). These queues use locks,

@@ -285,7 +285,7 @@ class Lock:
         await trio.lowlevel.checkpoint_if_cancelled()
         backend, current = self._backend, self._acquisition
         backend.guard.check_task()
-        self._backend.held_locks.check_open()
+        self._backend.held_leases.check_open()
         if current is acquisition:  # ``leadership_terms`` already acquired the lock for this block.
             await trio.lowlevel.cancel_shielded_checkpoint()
             return True
@@ -368,7 +368,7 @@ class Lock:
         finally:
             # The node may have been closed.
             lease.mark_lost("it is no longer being renewed")
-            self._backend.held_locks.remove(lease)
+            self._backend.held_leases.remove(lease)
             acquisition.settled.set()
             acquisition.released.set()
 
@@ -381,7 +381,7 @@ class Lock:
         started = clock.now()
         while not (lease.fence or acquisition.error or acquisition.dropped):
             try:
-                self._backend.held_locks.add(lease, acquisition.scope)
+                self._backend.held_leases.add(lease, acquisition.scope)
                 await _acquire_within(lease, clock, acquisition.timeout)
                 # If the lock was granted too late, retry only once: a TTL shorter than a round trip would loop forever.
                 if lease.discard_late_grant():

@@ -121,10 +121,10 @@ class Turns:
         Each event loop has its own object. So a forked child gets a new one, as does each trio run that uses an
         unpickled node.
         """
-        held_locks = backend.held_locks
-        if not isinstance(held_locks.turns, Turns):
-            held_locks.turns = Turns(backend)
-        return held_locks.turns
+        held_leases = backend.held_leases
+        if not isinstance(held_leases.turns, Turns):
+            held_leases.turns = Turns(backend)
+        return held_leases.turns
 
     @property
     def are_in_use(self) -> bool:
@@ -203,7 +203,7 @@ class Turns:
         lease = self._backend.new_lease(Acquire(name, self._token, LEASE_NS, "", LABEL, waits=True), scope.cancel)
         try:
             with _ignore_errors(), scope:
-                self._backend.held_locks.add(lease, scope)
+                self._backend.held_leases.add(lease, scope)
                 await self._acquire(lease, queue)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(lease.keep_alive)
@@ -218,7 +218,7 @@ class Turns:
             if releasing.cancelled_caught:
                 _fail_all(queue)
         finally:
-            self._backend.held_locks.remove(lease)
+            self._backend.held_leases.remove(lease)
 
     async def _acquire(self, lease: LockLease, queue: dict[Turn, None]) -> None:
         """Acquire the lock of *lease* on behalf of the transactions that wait in *queue*.

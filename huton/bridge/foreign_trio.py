@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 import attrs
 import trio
 
-from huton.api.lock_tasks import HeldLocks
+from huton.api.lock_tasks import HeldLeases
 from huton.api.remote.backend import RpcBackend
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.eventloop.thread_guard import Closed
@@ -55,7 +55,7 @@ class _ForwardingBackend(RpcBackend):
 
     def __init__(self, backend: RpcBackend, loop: TrioLoop) -> None:
         client = _ForwardingClient(backend.connection.client, loop)
-        super().__init__(attrs.evolve(backend.connection, client=client, held_locks=HeldLocks()))
+        super().__init__(attrs.evolve(backend.connection, client=client, held_leases=HeldLeases()))
         self.start_soon(client.close_with_run)
 
     def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 import huton
 from huton.api.lock_lease import local_lease
-from huton.api.lock_tasks import RELEASE_TIMEOUT_S, HeldLocks
+from huton.api.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
 from huton.kv.locks import get_lock
 from tests.node.cluster import single_node_config, until
 
@@ -48,9 +48,9 @@ def test_releasing_locks_delays_closing_only_briefly() -> None:
     placeholder: Any = None
 
     async def close(leader: bool) -> float:
-        held_locks, started = HeldLocks(), trio.current_time()
-        held_locks.add(local_lease(placeholder, placeholder, placeholder), trio.CancelScope())
-        await held_locks.release_all(lambda: leader)
+        held_leases, started = HeldLeases(), trio.current_time()
+        held_leases.add(local_lease(placeholder, placeholder, placeholder), trio.CancelScope())
+        await held_leases.release_all(lambda: leader)
         return trio.current_time() - started
 
     assert trio.run(close, False, clock=MockClock(autojump_threshold=0)) == 0

@@ -95,7 +95,7 @@ class Trial:
         found = {
             "watcher": self.core.driver.replica.watchers._all,
             "view": self.core._read_snapshots._deadlines,
-            "lease": inner(self.node)._backend.held_locks._leases,
+            "lease": inner(self.node)._backend.held_leases._leases,
             "block": self.kind == "lock" and self.manager is not None and inner(self.manager)._blocks,
             "transaction": self.kind == "transaction" and self.manager and inner(self.manager)._buffer.is_open,
         }

@@ -51,13 +51,13 @@ class Consumer:
     """
 
     def __init__(self, backend: NodeBackend, name: bytes) -> None:
-        sibling = next(iter(backend.held_locks.consumers.values()), None)
+        sibling = next(iter(backend.held_leases.consumers.values()), None)
         isolation: Isolation = sibling.ledger.isolation if isinstance(sibling, Consumer) else Isolation()
         self.ledger: Final[Ledger] = Ledger(name, backend.clock.now, self._on_change, isolation)
         self.guard: Final = backend.guard
         self.users = 0
         self._backend = backend
-        self._held = backend.held_locks
+        self._held = backend.held_leases
         self._scope = trio.CancelScope()
         self._has_work, self._needs_turn = Wakeup(), Wakeup()
         self._wait_scope: trio.CancelScope | None = None
@@ -75,7 +75,7 @@ class Consumer:
             Closed, WrongThread, WrongProcess: the caller cannot use the node.
         """
         backend.guard.check_task()
-        held = backend.held_locks
+        held = backend.held_leases
         held.check_open()
         consumer = held.consumers.get(name)
         if not isinstance(consumer, Consumer):

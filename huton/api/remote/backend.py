@@ -11,7 +11,7 @@ import msgspec
 import trio
 
 from huton.api.lock_lease import LockLease
-from huton.api.lock_tasks import HeldLocks, TaskSleeper
+from huton.api.lock_tasks import HeldLeases, TaskSleeper
 from huton.api.metrics import Metrics
 from huton.api.remote.connection import HANDLES_MIN_VERSION, RpcConnection
 from huton.api.remote.subscriptions import RpcMessageSource
@@ -157,8 +157,8 @@ class RpcBackend:
     # ------------------------------------------------------------------ locks
 
     @property
-    def held_locks(self) -> HeldLocks:
-        return self.connection.held_locks
+    def held_leases(self) -> HeldLeases:
+        return self.connection.held_leases
 
     def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
         return LockLease(_LockWrites(self), TaskSleeper(None, self.clock), command, self._wait_for_lock, on_lost)

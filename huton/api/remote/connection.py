@@ -8,7 +8,7 @@ import attrs
 import msgspec
 import trio
 
-from huton.api.lock_tasks import HeldLocks
+from huton.api.lock_tasks import HeldLeases
 from huton.api.remote.polling import WAIT_NS_MAX
 from huton.eventloop.thread_guard import Closed
 from huton.node.system import system_random
@@ -32,14 +32,14 @@ class RpcConnection:
         nursery: runs background tasks until the connection is closed.
         mapped_reader: reads the node's files directly. None if the node's data directory is not shared with this
             process, which then cannot make local reads.
-        held_locks: the locks that this process holds or waits for.
+        held_leases: the locks, turns and jobs that this process holds or waits for.
     """
 
     client: RpcClient
     blocking_client: BlockingClient
     nursery: trio.Nursery
     mapped_reader: MappedReader | None
-    held_locks: HeldLocks = attrs.field(factory=HeldLocks)
+    held_leases: HeldLeases = attrs.field(factory=HeldLeases)
 
     @property
     def long_poll_ns(self) -> int:

@@ -103,7 +103,7 @@ async def _run_backend(
                 try:
                     yield RpcBackend(connection)
                 finally:
-                    await connection.held_locks.release_all(lambda: client.is_connected)
+                    await connection.held_leases.release_all(lambda: client.is_connected)
             except BaseException as error:
                 errors.append(error)
                 raise

@@ -238,7 +238,7 @@ def test_dropped_job_expires_and_the_consumer_ends(cluster):
         async with await queue.take(timeout=2) as job:
             assert job.attempt == 2
         await trio.sleep(11)
-        assert not node._backend.held_locks.consumers
+        assert not node._backend.held_leases.consumers
 
     TRIO.start(cluster, program).wait()
 
