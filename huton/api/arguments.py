@@ -7,10 +7,10 @@ types, never subclasses, so compiled modules and the node's event loop never see
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import timedelta  # noqa: TID251  # a duration type, not a clock
 from itertools import islice
-from typing import Final, Literal, SupportsFloat, TypeVar
+from typing import Final, Literal, TypeVar
 
+from huton.api.ttl import ttl_ns
 from huton.base.address import Address
 from huton.base.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
@@ -45,7 +45,6 @@ __all__ = [
     "parse_expire_when",
     "parse_write_ttl",
     "scan_query",
-    "ttl_ns",
 ]
 
 V = TypeVar("V")
@@ -73,34 +72,6 @@ EXPIRE_CONDITIONS: Final[Mapping[str, ExpireCondition]] = {
 
 TIMEOUT_S_MAX: Final = TTL_NS_MAX // 10**9
 """The longest timeout: 146 years. A longer timeout, including infinity, is reduced to this value."""
-
-
-def ttl_ns(ttl: object, *, allow_zero: bool = False, name: str = "ttl") -> int:
-    """Return *ttl* in nanoseconds.
-
-    Args:
-        ttl: seconds, or a ``timedelta``.
-        allow_zero: whether 0 is valid.
-        name: the argument's name, for the error message.
-
-    Raises:
-        InvalidRequest: *ttl* is not a positive duration of at most 146 years.
-    """
-    ttl = to_builtin(ttl)
-    try:
-        if isinstance(ttl, bool) or not isinstance(ttl, (int, float, timedelta, SupportsFloat)):
-            raise TypeError
-        seconds = float(ttl.total_seconds() if isinstance(ttl, timedelta) else ttl)
-    except OverflowError:
-        raise InvalidRequest(f"{name} is out of range: expected at most {TTL_NS_MAX // 10**9} seconds") from None
-    except Exception:
-        raise InvalidRequest(f"{name} is {describe_value(ttl)}: expected seconds or a timedelta") from None
-    if allow_zero and seconds == 0:
-        return 0
-    if not 0 < seconds <= TTL_NS_MAX / 1e9:
-        lowest = "at least 0" if allow_zero else "more than 0"
-        raise InvalidRequest(f"{name} is {seconds:g}: expected {lowest} and at most {TTL_NS_MAX // 10**9} seconds")
-    return max(1, min(round(seconds * 1e9), TTL_NS_MAX))
 
 
 def parse_write_ttl(ttl: Ttl | None) -> tuple[int | None, bool]:

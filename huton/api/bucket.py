@@ -19,9 +19,9 @@ from huton.api.arguments import (
     parse_expire_when,
     parse_write_ttl,
     scan_query,
-    ttl_ns,
 )
 from huton.api.backend import put, submit
+from huton.api.changes import check_cluster_id
 from huton.api.collections.access import AsyncAccess
 from huton.api.collections.deques import StoredDeque
 from huton.api.collections.dicts import StoredDict
@@ -34,7 +34,8 @@ from huton.api.interface import Backend, NodeBackend
 from huton.api.iteration import AsyncPageIterator, item_of, key_of, page_query, read_page, value_of
 from huton.api.key_conditions import submit_if
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
-from huton.api.watch import Watch, check_cluster_id
+from huton.api.ttl import ttl_ns
+from huton.api.watch import Watch
 from huton.base.declined import DECLINED, Declined
 from huton.errors import CompareFailed, InvalidRequest
 from huton.kv.buckets import BucketUsage, SetSizeLimit

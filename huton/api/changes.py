@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import MutableMapping
 from math import inf
 from typing import Generic, Literal, cast
@@ -11,7 +12,7 @@ from typing_extensions import TypeVar
 
 from huton.errors import InvalidRequest
 
-__all__ = ["Batch", "Change", "ChangeKind", "K"]
+__all__ = ["Batch", "Change", "ChangeKind", "K", "check_cluster_id"]
 
 V = TypeVar("V")
 K = TypeVar("K", bound=str | bytes, default=bytes)
@@ -94,3 +95,16 @@ class Batch(Generic[V, K]):
             raise InvalidRequest(
                 first_error if unreadable == 1 else f"{first_error}; {unreadable - 1} more values cannot be decoded"
             )
+
+
+def check_cluster_id(cluster_id: object) -> str | None:
+    """Validate *cluster_id*, and return it in lower case.
+
+    Raises:
+        InvalidRequest: *cluster_id* is neither None nor 32 hexadecimal digits.
+    """
+    if cluster_id is None:
+        return None
+    if not isinstance(cluster_id, str) or not re.fullmatch("[0-9a-fA-F]{32}", cluster_id):
+        raise InvalidRequest("cluster_id: expected a str of 32 hexadecimal digits, as in Watch.cluster_id")
+    return str.lower(cluster_id)

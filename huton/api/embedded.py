@@ -68,7 +68,7 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
             node = Node(backend)
             install_rpc_handler(core, node, backend.warning_log)
             async with backend.run(wrap_tls(config, listeners)):
-                core.start_soon(serve_inspection_socket, core, node)
+                core.start_soon(serve_inspection_socket, backend, node)
                 if credentials_file is not None:
                     core.start_soon(credentials_file.reload_on_change, env)
                 if listeners:
@@ -77,7 +77,7 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
                     from huton.api.backup_scheduler import run_scheduled_backups
 
                     core.start_soon(run_scheduled_backups, backend, config)
-                async with nullcontext() if ports is None else ports.serve(core, node):
+                async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):
                     yield node
         finally:
             for listener in listeners:

@@ -10,16 +10,24 @@ from typing import Final, TypeVar
 
 import trio
 
+from huton.api.client_locks import ClientLockService
 from huton.api.connection_stats import ConnectionStats
 from huton.api.interface import Membership
 from huton.api.lock_lease import LockLease, local_lease
 from huton.api.lock_tasks import HeldLeases, TaskSleeper
 from huton.api.metrics import Metrics
+from huton.api.metrics_history import MetricsHistory
 from huton.api.queues.waiter import JobWaiter
 from huton.api.replica_backend import LocalReplica, ReplicaBackend
-from huton.api.server_context import log
+from huton.api.server_context import NodeAdmin, ServerContext, log
 from huton.api.status import MemberReport, NodeStatus
-from huton.api.status_builder import add_storage_metrics, build_member_reports, build_status, collect_metrics
+from huton.api.status_builder import (
+    add_storage_metrics,
+    build_member_reports,
+    build_status,
+    build_status_details,
+    collect_metrics,
+)
 from huton.api.waiters import Waiter
 from huton.base.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
@@ -27,7 +35,7 @@ from huton.errors import NoLeader, Overloaded
 from huton.kv.commands import Acquire, Command, encode_command
 from huton.kv.queries import Query, ReadContext
 from huton.node.admin import MembershipAdmin
-from huton.node.backend import TaskBackend
+from huton.node.backend import ReactorBackend, TaskBackend
 from huton.node.backup import stream_backup
 from huton.node.core import NodeCore
 from huton.node.interface import Core
@@ -134,6 +142,22 @@ class LocalBackend(InProcessBackend):
         self.warning_log: Final = RateLimitedLog(log.warning)
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
         self.try_get = core.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
+
+    def server_context(self, admin: NodeAdmin) -> ServerContext:
+        """Return the interface to this node that the Redis and HTTP servers use."""
+        core = self.core
+        return ServerContext(
+            admin,
+            self.replica,
+            core.reactor,
+            ReactorBackend(core),
+            partial(build_status_details, core),
+            self.warning_log,
+            self.connection_stats,
+            MetricsHistory(self.clock, self.collect_metrics),
+            ClientLockService(core, self.replica).acquire,
+            core.credentials,
+        )
 
     def start_write_from_thread(self, command: Command, on_result: Callable[[Result | None], object]) -> None:
         """Start to write *command* without a task. Any thread may call this method.

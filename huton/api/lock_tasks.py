@@ -13,7 +13,9 @@ from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed
 from huton.replica.watchers import Watcher
 
-__all__ = ["RELEASE_TIMEOUT_S", "HeldLeases", "TaskSleeper"]
+__all__ = ["RELEASE_TIMEOUT_S", "TOKEN_BYTES", "HeldLeases", "TaskSleeper", "acquire_within"]
+
+TOKEN_BYTES: Final = 16
 
 RELEASE_TIMEOUT_S: Final = 1.0
 """How long ``Lock.release`` waits for the cluster to confirm. After that, the release continues in the background."""
@@ -104,3 +106,25 @@ class TaskSleeper:
             assert self._backend is not None, "only a node in this process has watchers"
             with trio.move_on_after(max(0, deadline_ns - self.now()) / 1e9):
                 await self._backend.wait_for_wakeup(watcher)
+
+
+async def acquire_within(lease: LockLease, clock: Clock, wait_s: float) -> None:
+    """Try to acquire the lock, waiting in its queue for at most *wait_s* seconds.
+
+    This function requests the lock before and after that wait. The timeout does not apply to those requests, because
+    only a reply can show that the lock is taken. So if the function returns without the lock, the cluster has just
+    confirmed that another caller holds it.
+
+    Raises:
+        RequestError: see ``LockLease.acquire``.
+    """
+    started = clock.now()
+    if await lease.acquire(wait=False):
+        return
+    remaining_s = wait_s - (clock.now() - started) / 1e9
+    if remaining_s <= 0:
+        return
+    with trio.move_on_after(remaining_s):
+        await lease.wait_in_queue()
+    if not lease.fence:
+        await lease.acquire(wait=False)

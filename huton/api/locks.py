@@ -3,46 +3,32 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 from weakref import WeakSet, ref
 
-import attrs
 import trio
 
 from huton.api.arguments import Seconds, check_timeout
-from huton.api.backend import WatchBackend
 from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import current_guard, guard_exit
-from huton.api.lock_lease import TRANSIENT_ERRORS, LockLease, local_lease
-from huton.api.lock_tasks import RELEASE_TIMEOUT_S, TaskSleeper
+from huton.api.lock_lease import TRANSIENT_ERRORS, LockLease
+from huton.api.lock_tasks import RELEASE_TIMEOUT_S, TOKEN_BYTES, acquire_within
 from huton.base.text import quote_bytes
-from huton.errors import InvalidRequest, LockLost, LockTaken, RequestError
-from huton.eventloop.env import Clock
+from huton.errors import InvalidRequest, LockLost, LockTaken
 from huton.eventloop.thread_guard import Closed, ThreadGuard
-from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
+from huton.kv.commands import Acquire
 from huton.kv.semaphores import AcquirePermit
 from huton.node.error_log import ErrorLog
 
-if TYPE_CHECKING:
-    from huton.node.core import NodeCore
-
-__all__ = [
-    "ClientLockService",
-    "Lock",
-    "LockAcquisition",
-    "LockBlock",
-    "as_leadership_term",
-    "leadership_terms",
-]
+__all__ = ["Lock", "LockAcquisition", "LockBlock", "as_leadership_term", "leadership_terms"]
 
 L = TypeVar("L", bound="_AsyncLock")
 
-TOKEN_BYTES: Final = 16
 
 ELECTION_RETRY_S: Final = 0.5
 """How long a caller of ``Node.lead`` waits after a transient error before it requests the lock again."""
@@ -382,10 +368,10 @@ class Lock:
         while not (lease.fence or acquisition.error or acquisition.dropped):
             try:
                 self._backend.held_leases.add(lease, acquisition.scope)
-                await _acquire_within(lease, clock, acquisition.timeout)
+                await acquire_within(lease, clock, acquisition.timeout)
                 # If the lock was granted too late, retry only once: a TTL shorter than a round trip would loop forever.
                 if lease.discard_late_grant():
-                    await _acquire_within(lease, clock, acquisition.timeout - (clock.now() - started) / 1e9)
+                    await acquire_within(lease, clock, acquisition.timeout - (clock.now() - started) / 1e9)
             except Exception as error:
                 if self._is_leadership_term and isinstance(error, TRANSIENT_ERRORS):
                     await trio.sleep(ELECTION_RETRY_S)
@@ -480,96 +466,6 @@ class _TrioBlock(LockBlock):
         self.unregister()
         with suppress(RuntimeError):  # The scope was not entered, or has been left already.
             self._scope.__exit__(None, None, None)
-
-
-async def _acquire_within(lease: LockLease, clock: Clock, wait_s: float) -> None:
-    """Try to acquire the lock, waiting in its queue for at most *wait_s* seconds.
-
-    This function requests the lock before and after that wait. The timeout does not apply to those requests, because
-    only a reply can show that the lock is taken. So if the function returns without the lock, the cluster has just
-    confirmed that another caller holds it.
-
-    Raises:
-        RequestError: see ``LockLease.acquire``.
-    """
-    started = clock.now()
-    if await lease.acquire(wait=False):
-        return
-    remaining_s = wait_s - (clock.now() - started) / 1e9
-    if remaining_s <= 0:
-        return
-    with trio.move_on_after(remaining_s):
-        await lease.wait_in_queue()
-    if not lease.fence:
-        await lease.acquire(wait=False)
-
-
-@attrs.frozen
-class ClientLockService:
-    """Acquires locks on behalf of network clients, which renew the locks themselves.
-
-    A client may abandon a request and retry it, on this node or another. The retry can reach the cluster before the
-    first request has been withdrawn. So each request gets a unique attempt id, which lets the state machine withdraw
-    the first request without undoing the retry.
-
-    Attributes:
-        core, backend: the node that serves the clients.
-    """
-
-    core: NodeCore
-    backend: WatchBackend
-
-    async def acquire(
-        self, command: Acquire, wait_s: float, wait_for_disconnect: Callable[[], Awaitable[object]]
-    ) -> int:
-        """Acquire the lock that *command* requests, waiting at most *wait_s* seconds, and return the fencing token.
-
-        Args:
-            wait_for_disconnect: an async function that returns when the client disconnects. This request is then
-                withdrawn. That frees the lock or the client's place in the queue, unless the client has sent another
-                request for the lock.
-
-        Raises:
-            BrokenResourceError: the client disconnected.
-            LockTaken: another caller holds the lock.
-            RequestError: see ``LockLease.acquire``.
-        """
-        if not self.backend.data_version:
-            await self.backend.wait_for_cluster()
-        # Older members have no attempt ids. A release could then undo another request, so the lock is left to expire.
-        if has_attempt_id := self.backend.data_version >= COMMAND_SINCE[AcquireAttempt]:
-            command = AcquireAttempt.from_acquire(command, self.core.env.random.randbytes(TOKEN_BYTES))
-        lease = local_lease(self.backend, TaskSleeper(self.backend, self.core.env.clock), command)
-        errors: list[Exception] = []
-        disconnected = trio.Event()
-
-        async def watch_disconnect(scope: trio.CancelScope) -> None:
-            await wait_for_disconnect()
-            disconnected.set()
-            scope.cancel()
-
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(watch_disconnect, nursery.cancel_scope)
-                try:
-                    await _acquire_within(lease, self.core.env.clock, wait_s if command.waits else 0)
-                except Exception as error:
-                    errors.append(error)  # The nursery would wrap it in an exception group.
-                nursery.cancel_scope.cancel()
-        finally:
-            if has_attempt_id and (disconnected.is_set() or not lease.fence):
-                self.core.start_soon(self._release, lease)
-        if disconnected.is_set():
-            raise trio.BrokenResourceError("the client disconnected")
-        if errors:
-            raise errors[0]
-        if not lease.fence:
-            raise LockTaken(f"the lock {quote_bytes(command.name)} is held by another caller")
-        return lease.fence
-
-    async def _release(self, lease: LockLease) -> None:
-        with suppress(trio.ClosedResourceError, RequestError):
-            await lease.release()
 
 
 # ---------------------------------------------------------------------- elections

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
 
 import trio
 
-from huton.api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout, ttl_ns
+from huton.api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout
 from huton.api.backend import submit
 from huton.api.bucket import Bucket
 from huton.api.changes import K
@@ -16,7 +15,7 @@ from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedBucket
 from huton.api.fencing import FencingToken
 from huton.api.interface import NodeBackend
-from huton.api.locks import ClientLockService, Lock, as_leadership_term, leadership_terms
+from huton.api.locks import Lock, as_leadership_term, leadership_terms
 from huton.api.metrics import Metrics
 from huton.api.publishing import Patterns, check_subscription, encode_message, publish_command
 from huton.api.queues.arguments import Backoff, QueueOptions
@@ -27,6 +26,7 @@ from huton.api.retries import RetryPolicy, run_with_retries
 from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.subscriptions import Subscription
 from huton.api.transactions import Transaction
+from huton.api.ttl import ttl_ns
 from huton.api.views import View
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
@@ -583,25 +583,7 @@ class Node:
 
 def make_server_context(node: Node) -> ServerContext:
     """Return the interface to *node* that the Redis and HTTP servers use."""
-    from huton.api.metrics_history import MetricsHistory
-    from huton.api.server_context import ServerContext
-    from huton.api.status_builder import build_status_details
-    from huton.node.backend import ReactorBackend
-
-    backend = _local_backend(node)
-    core = backend.core
-    return ServerContext(
-        node,
-        backend.replica,
-        core.reactor,
-        ReactorBackend(core),
-        partial(build_status_details, core),
-        backend.warning_log,
-        backend.connection_stats,
-        MetricsHistory(backend.clock, backend.collect_metrics),
-        ClientLockService(core, backend.replica).acquire,
-        core.credentials,
-    )
+    return _local_backend(node).server_context(node)
 
 
 async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None:
@@ -610,18 +592,18 @@ async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None
     from huton.node.transport.handshake_policy import rpc_clients_max
     from huton.rpc.shared_directory import SOCKET_FILE
 
-    core = _local_backend(node).core
-    core.direct_reads.publish_in(directory.path)
-    await serve_unix_socket(core, node, directory, SOCKET_FILE, rpc_clients_max())
+    backend = _local_backend(node)
+    backend.core.direct_reads.publish_in(directory.path)
+    await serve_unix_socket(backend, node, directory, SOCKET_FILE, rpc_clients_max())
 
 
 async def serve_shared_stream(node: Node, connection: trio.socket.SocketType, stream: trio.abc.Stream) -> None:
     """Serve a client of the shared directory's socket until the connection ends; see ``serve_local_client``."""
     from huton.api.remote.handlers import serve_local_client
 
-    core = _local_backend(node).core
-    core.direct_reads.publish_in(core.config.data_dir)
-    await serve_local_client(core, node, connection, stream)
+    backend = _local_backend(node)
+    backend.core.direct_reads.publish_in(backend.core.config.data_dir)
+    await serve_local_client(backend, node, connection, stream)
 
 
 def _local_backend(node: Node) -> LocalBackend:

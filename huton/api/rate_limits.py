@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import attrs
 
-from huton.api.arguments import Seconds, ttl_ns
+from huton.api.arguments import Seconds
 from huton.api.backend import WriteBackend, submit
+from huton.api.ttl import ttl_ns
 from huton.errors import InvalidRequest
 from huton.kv.limits import INTEGER_MAX, TTL_NS_MAX, check_integer, check_lock_name
 from huton.kv.rate_limits import Hit

@@ -53,7 +53,7 @@ class NodeAdmin(Protocol):
 
 @attrs.frozen
 class ServerContext:
-    """The parts of a node that its servers use. Created by ``huton.api.node.make_server_context``.
+    """The parts of a node that its servers use. Created by ``LocalBackend.server_context``.
 
     Attributes:
         admin: status and administration methods.

@@ -4,17 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-from huton.api.arguments import (
-    Items,
-    Key,
-    Seconds,
-    Ttl,
-    check_batch,
-    item_bytes,
-    key_bytes,
-    parse_write_ttl,
-    ttl_ns,
-)
+from huton.api.arguments import Items, Key, Seconds, Ttl, check_batch, item_bytes, key_bytes, parse_write_ttl
 from huton.api.bucket_view import BucketView
 from huton.api.collections.access import TransactionAccess
 from huton.api.collections.handle import NO_CODEC
@@ -27,6 +17,7 @@ from huton.api.collections.views_and_transactions import (
 )
 from huton.api.key_conditions import check_presence
 from huton.api.transaction_buffer import TransactionBuffer
+from huton.api.ttl import ttl_ns
 from huton.errors import CompareFailed
 from huton.kv.commands import (
     OnlyIf,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable
 from types import TracebackType
 from typing import Literal
@@ -13,23 +12,9 @@ import trio
 from huton.api.changes import Batch
 from huton.api.interface import Cursor
 from huton.api.interrupt_cleanup import closes_on_interrupt
-from huton.errors import InvalidRequest
 from huton.eventloop.thread_guard import Closed
 
-__all__ = ["ThreadConsumer", "Watch", "check_cluster_id"]
-
-
-def check_cluster_id(cluster_id: object) -> str | None:
-    """Validate *cluster_id*, and return it in lower case.
-
-    Raises:
-        InvalidRequest: *cluster_id* is neither None nor 32 hexadecimal digits.
-    """
-    if cluster_id is None:
-        return None
-    if not isinstance(cluster_id, str) or not re.fullmatch("[0-9a-fA-F]{32}", cluster_id):
-        raise InvalidRequest("cluster_id: expected a str of 32 hexadecimal digits, as in Watch.cluster_id")
-    return str.lower(cluster_id)
+__all__ = ["ThreadConsumer", "Watch"]
 
 
 class ThreadConsumer:

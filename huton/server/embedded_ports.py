@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 import trio
 
-from huton.api.node import Node, make_server_context
+from huton.api.server_context import ServerContext
 from huton.config import Config, DirectoryConfig, load_server_tls
 from huton.errors import ConfigError
 from huton.node.core import NodeCore
@@ -52,7 +52,7 @@ class EmbeddedPorts:
         )
 
     @asynccontextmanager
-    async def serve(self, core: NodeCore, node: Node) -> AsyncIterator[None]:
+    async def serve(self, core: NodeCore, context: ServerContext) -> AsyncIterator[None]:
         """Serve the ports during the block, and close them before the node stops.
 
         Raises:
@@ -67,7 +67,7 @@ class EmbeddedPorts:
                 with scope:
                     async with trio.open_nursery() as nursery:
                         try:
-                            await self._start(nursery, core, node)
+                            await self._start(nursery, core, context)
                         except ConfigError as error:
                             errors.append(error)
                         started.set()
@@ -86,14 +86,14 @@ class EmbeddedPorts:
                 with trio.CancelScope(shield=True):
                     await stopped.wait()
 
-    async def _start(self, nursery: trio.Nursery, core: NodeCore, node: Node) -> None:
+    async def _start(self, nursery: trio.Nursery, core: NodeCore, context: ServerContext) -> None:
         config = self._config
         exposures = [
             attrs.evolve(exposure, securing_options=SETTINGS_BY_OPTION[exposure.securing_options])
-            for exposure in await start_client_ports(nursery, make_server_context(node), core.env, self._addresses)
+            for exposure in await start_client_ports(nursery, context, core.env, self._addresses)
         ]
         if not isinstance(config, DirectoryConfig) or config.listens:
-            peers = peer_port_exposure(config, config.bind if config.bind.port else node.address)
+            peers = peer_port_exposure(config, config.bind if config.bind.port else context.admin.address)
             exposures.append(attrs.evolve(peers, securing_options="peer_secret or tls"))
         log_port_exposures(exposures)
         warn_if_insecure(self._addresses, "http_hosts")

@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
-from huton.api.node import Node, make_server_context
-from huton.api.server_context import ServerContext
+from huton.api.local import LocalBackend
+from huton.api.server_context import NodeAdmin, ServerContext
 from huton.node.core import NodeCore
 from huton.server.http.server import serve_trusted_stream
 
@@ -17,12 +17,13 @@ _contexts: Final[dict[NodeCore, ServerContext]] = {}
 """The context of each running node that has had a local HTTP client."""
 
 
-async def serve_local_http(core: NodeCore, node: Node, stream: trio.abc.Stream) -> None:
+async def serve_local_http(backend: LocalBackend, admin: NodeAdmin, stream: trio.abc.Stream) -> None:
     """Serve the HTTP client on *stream*. The permissions of the socket have already authorized it."""
+    core = backend.core
     if not core.guard.is_open:
         return
     if core not in _contexts:
-        _contexts[core] = make_server_context(node)
+        _contexts[core] = backend.server_context(admin)
         core.start_soon(_sample_metrics, core)
     await serve_trusted_stream(_contexts[core], core.env.clock, stream)
 

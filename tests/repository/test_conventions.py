@@ -48,7 +48,8 @@ IO_MODULES: Final = (
     *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
     # The simulator uses ``Job`` and ``ending_after``, but not the block and the waits that need trio.
     *("api/queues/job.py", "api/queues/failures.py", "api/queues/child_signals.py"),
-    # This module uses ``datetime.timedelta``, which is not a clock.
+    # These modules use ``datetime.timedelta``, which is not a clock.
+    "api/ttl.py",
     "api/arguments.py",
 )
 

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 
 import attrs
 
-from huton.api.arguments import Key, Seconds, key_bytes, ttl_ns
+from huton.api.arguments import Key, Seconds, key_bytes
 from huton.api.collections.arguments import Command, batch
+from huton.api.ttl import ttl_ns
 from huton.kv.calls import Call
 from huton.kv.command_table import TABLE, WRITE
 from huton.kv.commands import Expire, Operation

@@ -10,7 +10,8 @@ from itertools import groupby, islice, takewhile
 from typing import Final, Protocol
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from huton.api.arguments import Seconds, ttl_ns
+from huton.api.arguments import Seconds
+from huton.api.ttl import ttl_ns
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
 

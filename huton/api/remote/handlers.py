@@ -21,6 +21,7 @@ import trio
 from huton.access.policy import FULL_ACCESS, Permissions, Role, rpc_rule
 from huton.api.backend import linearizable_state
 from huton.api.changes import Batch, Change
+from huton.api.local import LocalBackend
 from huton.api.lock_lease import wait_until_available
 from huton.api.lock_tasks import TaskSleeper
 from huton.api.queues.waiter import JobWaiter
@@ -443,30 +444,30 @@ def _build_welcome(core: NodeCore, admin: NodeAdmin) -> ClientWelcome:
     )
 
 
-async def serve_inspection_socket(core: NodeCore, admin: NodeAdmin) -> None:
+async def serve_inspection_socket(backend: LocalBackend, admin: NodeAdmin) -> None:
     """Serve the Unix socket that local tools use to inspect this node. Its path is derived from the data directory."""
     try:
-        directory, name = inspection_socket_location(core.config.data_dir)
+        directory, name = inspection_socket_location(backend.core.config.data_dir)
     except (OSError, HutonError) as error:
         log.info(
             "cannot open the inspection socket; tools cannot inspect this node through its data directory: %s", error
         )
     else:
-        await serve_unix_socket(core, admin, directory, name, INSPECTION_CONNECTIONS_MAX)
+        await serve_unix_socket(backend, admin, directory, name, INSPECTION_CONNECTIONS_MAX)
 
 
 async def serve_local_client(
-    core: NodeCore, admin: NodeAdmin, connection: trio.socket.SocketType, stream: trio.abc.Stream
+    backend: LocalBackend, admin: NodeAdmin, connection: trio.socket.SocketType, stream: trio.abc.Stream
 ) -> None:
     """Serve a client of a Unix socket in the protocol that it chooses, RPC or HTTP. *stream* wraps *connection*."""
     if await wants_http(connection):
-        await serve_http_client(core, admin, stream)
+        await serve_http_client(backend, admin, stream)
     else:
-        await serve_rpc_client(core, admin, stream)
+        await serve_rpc_client(backend.core, admin, stream)
 
 
 async def serve_unix_socket(
-    core: NodeCore, admin: NodeAdmin, directory: SharedDirectory, name: str, connections_max: int
+    backend: LocalBackend, admin: NodeAdmin, directory: SharedDirectory, name: str, connections_max: int
 ) -> None:
     """Serve up to *connections_max* clients on the Unix socket *name* in *directory*."""
     count = 0
@@ -476,7 +477,7 @@ async def serve_unix_socket(
         count += 1
         try:
             if count <= connections_max:
-                await serve_local_client(core, admin, connection, stream)
+                await serve_local_client(backend, admin, connection, stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError, RemoteError):
             pass
         except Exception as error:

@@ -13,8 +13,8 @@ from typing import Final
 
 import trio
 
+from huton.api.local import LocalBackend
 from huton.api.server_context import NodeAdmin
-from huton.node.core import NodeCore
 from huton.rpc.shared_directory import HTTP_PREFACE
 
 __all__ = ["serve_http_client", "wants_http"]
@@ -31,7 +31,7 @@ async def wants_http(connection: trio.socket.SocketType) -> bool:
     return False
 
 
-async def serve_http_client(core: NodeCore, admin: NodeAdmin, stream: trio.abc.Stream) -> None:
+async def serve_http_client(backend: LocalBackend, admin: NodeAdmin, stream: trio.abc.Stream) -> None:
     """Read the preface from *stream*, and then serve HTTP requests with full rights until the connection ends.
 
     Raises:
@@ -39,6 +39,6 @@ async def serve_http_client(core: NodeCore, admin: NodeAdmin, stream: trio.abc.S
     """
     await stream.receive_some(len(HTTP_PREFACE))
     # In the event loop, the import would delay heartbeats and the program's own tasks.
-    module = await core.env.offload.run_sync(partial(import_module, HTTP_MODULE))
+    module = await backend.core.env.offload.run_sync(partial(import_module, HTTP_MODULE))
     await stream.send_all(HTTP_PREFACE)
-    await module.serve_local_http(core, admin, stream)
+    await module.serve_local_http(backend, admin, stream)

@@ -17,9 +17,8 @@ from typing import Final
 import msgspec
 import trio
 
-from huton.api.changes import Batch, Change
+from huton.api.changes import Batch, Change, check_cluster_id
 from huton.api.server_context import ServerContext
-from huton.api.watch import check_cluster_id
 from huton.api.watch_cursor import KEEP_ALIVE_NS, WatchCursor
 from huton.base.text import bytes_to_json_field
 from huton.errors import NoLeader, Overloaded
