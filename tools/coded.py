@@ -47,6 +47,7 @@ from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.watch import Watch
+from huton.base.public import public
 
 if TYPE_CHECKING:
     from huton.api.memoize import Memoizer

@@ -60,6 +60,7 @@ def blocking_classes() -> Iterator[str]:
     """Yield the source of each class for ``huton.sync``."""
     for kind in KINDS:
         class_def = _async_class(kind, "BlockingAccess")
+        class_def.decorator_list = []  # Without ``public``: the class belongs to ``huton.sync``.
         for method in _methods(class_def):
             if not method.name.startswith("__") and not has_decorator(method, "property"):
                 _pass_on_timeout(method)

@@ -21,6 +21,7 @@ from sphinx.util.docutils import SphinxDirective
 from sphinx.util.typing import stringify_annotation
 
 import huton
+from huton.base.public import DEFINED_IN
 
 OPERATORS = "__call__, __contains__, __delitem__, __getitem__, __iter__, __aiter__, __len__, __setitem__"
 """The special methods that are listed, if they have a docstring."""
@@ -113,8 +114,18 @@ def link_type(app: Sphinx, env: BuildEnvironment, node: pending_xref, text: node
     return text
 
 
+def restore_modules() -> None:
+    """Undo ``public``, because autodoc reads the order of methods and their overloads from a class's module."""
+    for package in (huton, huton.testing):
+        for name in package.__all__:
+            getattr(package, name)
+    for cls, module in DEFINED_IN.items():
+        cls.__module__ = module
+
+
 def setup(app: Sphinx) -> None:
     """Register the directives and the hooks."""
+    restore_modules()
     app.add_directive("api", ApiDirective)
     app.add_directive("error-tree", ErrorTreeDirective)
     app.connect("autodoc-process-docstring", mark_examples, priority=400)  # Before napoleon rewrites the sections.

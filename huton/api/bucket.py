@@ -37,6 +37,7 @@ from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.ttl import ttl_ns
 from huton.api.watch import Watch
 from huton.base.declined import DECLINED, Declined
+from huton.base.public import public
 from huton.errors import CompareFailed, InvalidRequest
 from huton.kv.buckets import BucketUsage, SetSizeLimit
 from huton.kv.commands import (
@@ -67,6 +68,7 @@ __all__ = ["Bucket"]
 D = TypeVar("D")
 
 
+@public("huton")
 class Bucket:
     """A named, ordered map of keys to values, replicated to every node. Returned by ``Node.bucket``.
 

@@ -12,6 +12,7 @@ from huton.api.collections.target import make_target
 from huton.api.collections.views_and_transactions import DequeView, DictView, RankingView, SetView
 from huton.api.interface import Reader
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, value_of
+from huton.base.public import public
 from huton.errors import WrongType
 from huton.kv.commands import check_key
 from huton.kv.machine import KeyValue
@@ -22,6 +23,7 @@ __all__ = ["BucketView"]
 D = TypeVar("D")
 
 
+@public("huton")
 class BucketView:
     """A bucket in a view, from ``View.bucket``. Its reads are those of ``Bucket``, without await.
 

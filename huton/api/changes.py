@@ -10,6 +10,7 @@ from typing import Generic, Literal, cast
 import attrs
 from typing_extensions import TypeVar
 
+from huton.base.public import public
 from huton.errors import InvalidRequest
 
 __all__ = ["Batch", "Change", "ChangeKind", "K", "check_cluster_id"]
@@ -21,6 +22,7 @@ K = TypeVar("K", bound=str | bytes, default=bytes)
 ChangeKind = Literal["set", "ttl", "deleted", "expired", "cleared", "changed"]
 
 
+@public("huton")
 @attrs.frozen
 class Change(Generic[V, K]):
     """One change to one key.
@@ -47,6 +49,7 @@ class Change(Generic[V, K]):
     length: int | None = None
 
 
+@public("huton")
 @attrs.frozen
 class Batch(Generic[V, K]):
     """A group of changes that a watch delivers together.

@@ -17,6 +17,7 @@ import msgspec
 from huton.api.arguments import Items, Key, item_bytes, key_bytes
 from huton.api.changes import Batch, Change, K
 from huton.api.pydantic_models import dump_model, is_model, load_model
+from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.entry import CollectionEntry
 from huton.kv.limits import describe_value, to_builtin
@@ -35,6 +36,7 @@ TYPED_CODECS_MAX: Final = 256
 """How many codecs for the *type* argument of ``Node.bucket`` are cached. The least recently used one is dropped."""
 
 
+@public("huton")
 @attrs.frozen
 class Entry(Generic[V, K]):
     """Like ``KeyValue``, but with the value decoded by the bucket's codec."""

@@ -32,6 +32,7 @@ from huton.api.iteration import AsyncMap
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.watch import Watch
+from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
@@ -45,6 +46,7 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
+@public("huton")
 class CodedBucket(Generic[V, K]):
     """A ``Bucket`` that converts its values and keys. Returned by ``Node.bucket`` with a codec or key type.
 
@@ -477,6 +479,7 @@ class CodedBucket(Generic[V, K]):
         return self._raw.count_local()
 
 
+@public("huton")
 class CodedBucketView(Generic[V, K]):
     """A ``BucketView`` that converts its values and keys, as ``CodedBucket`` does."""
 
@@ -676,6 +679,7 @@ class CodedBucketView(Generic[V, K]):
         return self._raw.__bool__()
 
 
+@public("huton")
 class CodedTransactionBucket(Generic[V, K]):
     """A ``TransactionBucket`` that converts its values and keys, as ``CodedBucket`` does."""
 
@@ -967,6 +971,7 @@ class CodedTransactionBucket(Generic[V, K]):
             raise
 
 
+@public("huton")
 @closes_on_interrupt
 class CodedWatch(Generic[V, K]):
     """A ``Watch`` that decodes values with the bucket's codec. Returned by ``CodedBucket.watch``.

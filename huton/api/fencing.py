@@ -6,6 +6,7 @@ from typing import Protocol
 
 import attrs
 
+from huton.base.public import public
 from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest, LeaseLost, LockLost
 from huton.kv.conditions import LeaseHeld, LockHeld
@@ -36,6 +37,7 @@ class FencingToken(Protocol):
         ...
 
 
+@public("huton")
 @attrs.frozen
 class JobToken:
     """The fencing token of one delivery of a job, which ``Job.token`` returns. It can be sent to another process.

@@ -18,6 +18,7 @@ from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import current_guard, guard_exit
 from huton.api.lock_lease import TRANSIENT_ERRORS, LockLease
 from huton.api.lock_tasks import RELEASE_TIMEOUT_S, TOKEN_BYTES, acquire_within
+from huton.base.public import public
 from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest, LockLost, LockTaken
 from huton.eventloop.thread_guard import Closed, ThreadGuard
@@ -100,6 +101,7 @@ class LockAcquisition:
             on_loss()
 
 
+@public("huton")
 @guard_exit
 class Lock:
     """A named lock that only one caller in the cluster holds at a time. Returned by ``Node.lock``.

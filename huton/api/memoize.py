@@ -19,6 +19,7 @@ from huton.api.codecs import Coder
 from huton.api.memoize_keys import CallKeys, Uncacheable
 from huton.api.memoize_methods import MemoizedMethod
 from huton.api.memoize_store import Computation, ResultStore
+from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
 
@@ -38,6 +39,7 @@ LOG_INTERVAL: Final = 1000
 _MISS: Final = object()
 
 
+@public("huton")
 class Memoized(Protocol[P, R_co]):
     """A plain function that was decorated with ``Bucket.memoize``. ``__wrapped__`` is the original function."""
 
@@ -67,6 +69,7 @@ class Memoized(Protocol[P, R_co]):
         ...
 
 
+@public("huton")
 class AsyncMemoized(Protocol[P, R_co]):
     """An async function that was decorated with ``Bucket.memoize``. Like ``Memoized``, but invalidation is async."""
 
@@ -142,6 +145,7 @@ class _TrioRunner:
         return await function()
 
 
+@public("huton")
 @attrs.frozen(repr=False)
 class Memoizer:
     """A decorator for plain and async functions. Returned by ``Bucket.memoize``."""

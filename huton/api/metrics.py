@@ -7,11 +7,13 @@ from collections.abc import Mapping
 import attrs
 
 from huton.api.status import BackupStatus, NodeStatus
+from huton.base.public import public
 from huton.kv.queues.reads import QueueCounts
 
 __all__ = ["ClientMetrics", "Histogram", "Metrics"]
 
 
+@public("huton")
 @attrs.frozen
 class Histogram:
     """A histogram of durations.
@@ -50,6 +52,7 @@ class Histogram:
         return start if self.count else None
 
 
+@public("huton")
 @attrs.frozen
 class ClientMetrics:
     """The counters of an agent's Redis or HTTP server.
@@ -66,6 +69,7 @@ class ClientMetrics:
     errors: Mapping[str, int]
 
 
+@public("huton")
 @attrs.frozen(kw_only=True)
 class Metrics:
     """A node's counters since it started, and its disk usage.

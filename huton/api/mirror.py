@@ -20,6 +20,7 @@ from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.simulation_hook import simulated_process
 from huton.api.watch import Watch
+from huton.base.public import public
 from huton.errors import HutonError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.kv.limits import check_revision, describe_value, to_builtin
@@ -85,6 +86,7 @@ def _size(key: bytes, slot: _Slot | None) -> int:
     return 0 if slot is None else KEY_OVERHEAD_BYTES + len(key) + len(slot.data)
 
 
+@public("huton")
 @closes_on_interrupt
 class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     """A read-only mapping that a watch keeps current. Returned by ``Bucket.mirror``.

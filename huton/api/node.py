@@ -28,6 +28,7 @@ from huton.api.subscriptions import Subscription
 from huton.api.transactions import Transaction
 from huton.api.ttl import ttl_ns
 from huton.api.views import View
+from huton.base.public import public
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
 from huton.kv.limits import check_integer, check_label, check_lock_name
@@ -48,6 +49,7 @@ V = TypeVar("V")
 Ts = TypeVarTuple("Ts")
 
 
+@public("huton")
 class Node:
     """A cluster member, which runs in this process or in another one. It belongs to one trio run.
 

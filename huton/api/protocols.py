@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl
 from huton.api.changes import Batch
 from huton.api.fencing import FencingToken
+from huton.base.public import public
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue
 
@@ -34,6 +35,7 @@ __all__ = [
 ]
 
 
+@public("huton")
 class BucketProtocol(Protocol):
     """The reads and writes of a bucket. ``huton.Bucket`` documents each method."""
 
@@ -81,6 +83,7 @@ class BucketProtocol(Protocol):
     async def count(self) -> int: ...
 
 
+@public("huton")
 class LocalReadsProtocol(Protocol):
     """Synchronous reads of a local copy, which may be stale. Buckets from ``huton.connect`` do not support them."""
 
@@ -103,6 +106,7 @@ class LocalReadsProtocol(Protocol):
     def count_local(self) -> int: ...
 
 
+@public("huton")
 class NodeProtocol(Protocol):
     """A store that provides buckets, such as ``huton.Node``."""
 
@@ -114,6 +118,7 @@ class NodeProtocol(Protocol):
 # ---------------------------------------------------------------------- transactions
 
 
+@public("huton")
 class TransactionBucketProtocol(Protocol):
     """A bucket within a transaction. ``huton.TransactionBucket`` documents each method."""
 
@@ -126,6 +131,7 @@ class TransactionBucketProtocol(Protocol):
     def delete(self, *keys: Key) -> object: ...
 
 
+@public("huton")
 class TransactionProtocol(Protocol):
     """An open transaction, such as ``huton.Transaction``."""
 
@@ -135,6 +141,7 @@ class TransactionProtocol(Protocol):
     def bucket(self, name: str | bytes) -> TransactionBucketProtocol: ...
 
 
+@public("huton")
 class TransactionsProtocol(NodeProtocol, Protocol):
     """A store that also has transactions. ``huton.Node`` documents each method."""
 
@@ -146,18 +153,21 @@ class TransactionsProtocol(NodeProtocol, Protocol):
 # ---------------------------------------------------------------------- watches
 
 
+@public("huton")
 class WatchProtocol(Protocol):
     """An open watch, such as ``huton.Watch``."""
 
     async def next(self) -> Batch[bytes]: ...
 
 
+@public("huton")
 class WatchedBucketProtocol(BucketProtocol, Protocol):
     """A bucket that can also be watched."""
 
     def watch(self, prefix: Key = b"", *, since: int = 0) -> AbstractAsyncContextManager[WatchProtocol]: ...
 
 
+@public("huton")
 class WatchesProtocol(NodeProtocol, Protocol):
     """A store whose buckets also have ``watch``. ``huton.Bucket`` documents that method."""
 
@@ -167,12 +177,14 @@ class WatchesProtocol(NodeProtocol, Protocol):
 # ---------------------------------------------------------------------- locks
 
 
+@public("huton")
 class LockProtocol(FencingToken, Protocol):
     """An acquired lock, such as ``huton.Lock``."""
 
     def check(self) -> None: ...
 
 
+@public("huton")
 class FencedBucketProtocol(BucketProtocol, Protocol):
     """A bucket whose ``set`` can require that a lock is still held."""
 
@@ -187,6 +199,7 @@ class FencedBucketProtocol(BucketProtocol, Protocol):
     ) -> int: ...
 
 
+@public("huton")
 class LocksProtocol(NodeProtocol, Protocol):
     """A store that also has ``lock``, and whose ``set`` takes ``holding``. ``huton.Node`` documents locks."""
 

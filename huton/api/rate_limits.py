@@ -7,6 +7,7 @@ import attrs
 from huton.api.arguments import Seconds
 from huton.api.backend import WriteBackend, submit
 from huton.api.ttl import ttl_ns
+from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.limits import INTEGER_MAX, TTL_NS_MAX, check_integer, check_lock_name
 from huton.kv.rate_limits import Hit
@@ -15,6 +16,7 @@ from huton.kv.results import HitResult
 __all__ = ["RateLimitResult", "hit_command", "submit_hit"]
 
 
+@public("huton")
 @attrs.frozen
 class RateLimitResult:
     """The outcome of ``Node.rate_limit``. It is true if the hit was allowed.

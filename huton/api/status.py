@@ -6,9 +6,12 @@ from collections.abc import Mapping
 
 import attrs
 
+from huton.base.public import public
+
 __all__ = ["BackupStatus", "MemberReport", "MemberStatus", "NodeStatus", "StatusDetails"]
 
 
+@public("huton")
 @attrs.frozen
 class MemberStatus:
     """One member of the cluster, as this node sees it.
@@ -39,6 +42,7 @@ class MemberStatus:
         return self.part
 
 
+@public("huton")
 @attrs.frozen
 class MemberReport:
     """The leader's information about one member.
@@ -57,6 +61,7 @@ class MemberReport:
     match_index: int = 0
 
 
+@public("huton")
 @attrs.frozen
 class NodeStatus:
     """The status of a node at one moment.
@@ -86,6 +91,7 @@ class NodeStatus:
     data_version: int = 0
 
 
+@public("huton")
 @attrs.frozen(kw_only=True)
 class BackupStatus:
     """The state of the cluster's scheduled backups. It is replicated, so every member reports the same backup.

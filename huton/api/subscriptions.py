@@ -15,6 +15,7 @@ import trio
 from huton.api.codecs import Coder
 from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
+from huton.base.public import public
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.replica.channels import Publication
@@ -24,6 +25,7 @@ __all__ = ["Message", "Subscription"]
 V = TypeVar("V")
 
 
+@public("huton")
 @attrs.frozen(slots=False)
 class Message(Generic[V]):
     """A published message.
@@ -45,6 +47,7 @@ class Message(Generic[V]):
         return self._coder.decode(self.channel.encode(errors="surrogateescape"), self.data)
 
 
+@public("huton")
 @closes_on_interrupt
 class Subscription(Generic[V]):
     """The messages that ``Node.subscribe`` asks for. Enter it in an ``async with`` block, and iterate over it.

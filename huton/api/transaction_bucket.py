@@ -18,6 +18,7 @@ from huton.api.collections.views_and_transactions import (
 from huton.api.key_conditions import check_presence
 from huton.api.transaction_buffer import TransactionBuffer
 from huton.api.ttl import ttl_ns
+from huton.base.public import public
 from huton.errors import CompareFailed
 from huton.kv.commands import (
     OnlyIf,
@@ -32,6 +33,7 @@ from huton.kv.values.strings import add_integer
 __all__ = ["TransactionBucket"]
 
 
+@public("huton")
 class TransactionBucket(BucketView):
     """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``, without await.
 

@@ -19,6 +19,7 @@ from huton.api.queues.job import unwrap_job
 from huton.api.queues.transaction_queue import TransactionQueue
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.transaction_buffer import TransactionBuffer
+from huton.base.public import public
 from huton.kv.commands import (
     check_bucket_name,
 )
@@ -28,6 +29,7 @@ __all__ = ["Transaction", "TransactionBucket"]
 V = TypeVar("V")
 
 
+@public("huton")
 @closes_on_interrupt
 class Transaction:
     """An atomic group of reads and writes within one ``async with`` block. Returned by ``Node.transaction``.

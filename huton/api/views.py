@@ -17,6 +17,7 @@ from huton.api.coded_bucket import CodedBucketView
 from huton.api.interface import Snapshot
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.simulation_hook import simulated_process
+from huton.base.public import public
 from huton.kv.commands import check_bucket_name
 from huton.kv.queries import BucketsQuery
 from huton.statemachine import StateReader
@@ -26,6 +27,7 @@ __all__ = ["BucketView", "View"]
 V = TypeVar("V")
 
 
+@public("huton")
 @closes_on_interrupt
 class View:
     """A read-only snapshot of this node's local copy, used as a context manager. Returned by ``Node.view``.

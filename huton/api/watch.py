@@ -12,6 +12,7 @@ import trio
 from huton.api.changes import Batch
 from huton.api.interface import Cursor
 from huton.api.interrupt_cleanup import closes_on_interrupt
+from huton.base.public import public
 from huton.eventloop.thread_guard import Closed
 
 __all__ = ["ThreadConsumer", "Watch"]
@@ -47,6 +48,7 @@ class ThreadConsumer:
         return self.received
 
 
+@public("huton")
 @closes_on_interrupt
 class Watch:
     """The stream of changes that ``Bucket.watch`` returns. Enter it in an ``async with`` block, and iterate over it.

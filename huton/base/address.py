@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import attrs
 
+from huton.base.public import public
 from huton.errors import ConfigError
 
 __all__ = ["Address", "is_address", "parse_address"]
@@ -95,6 +96,7 @@ def _check_port(_: Address, __: attrs.Attribute[int], port: Any) -> None:
         raise ConfigError(f"the port must be at most {PORT_MAX}")
 
 
+@public("huton")
 @attrs.frozen
 class Address:
     """A host and port to listen on or connect to.

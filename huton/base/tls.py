@@ -9,6 +9,7 @@ from typing import Final
 
 import attrs
 
+from huton.base.public import public
 from huton.errors import ConfigError
 
 __all__ = ["Tls", "load_client_tls", "load_server_tls", "load_tls", "read_expiry"]
@@ -17,6 +18,7 @@ NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not define."""
 
 
+@public("huton.config")
 @attrs.define(eq=False)
 class Tls:
     """Mutual TLS between members. Each member's certificate must contain the member's name as a DNS name.

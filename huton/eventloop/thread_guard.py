@@ -13,6 +13,7 @@ from typing import Final, NoReturn
 import trio
 
 from huton.base.fork_safety import MULTIPROCESS_HINT, ProcessLocalInt, check_fork, process_local_int, release_inherited
+from huton.base.public import public
 from huton.errors import HutonError, WrongProcess, WrongThread
 
 __all__ = ["Closed", "ThreadGuard", "check_trio"]
@@ -21,6 +22,7 @@ NO_THREAD: Final = 0
 """A thread id that matches no thread. In a forked child, ``ThreadGuard`` holds this value as the loop's thread id."""
 
 
+@public("huton")
 class Closed(HutonError, trio.ClosedResourceError):
     """Your program has already closed this node or view. The call had no effect."""
 

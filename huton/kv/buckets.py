@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import attrs
 
+from huton.base.public import public
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.declarations import LogCommand
 from huton.kv.field_types import BucketName, SizeLimit
@@ -39,6 +40,7 @@ class SetSizeLimit(LogCommand, frozen=True, tag=23):
         return ChangeResult(changed)
 
 
+@public("huton")
 @attrs.frozen
 class BucketUsage:
     """How much a bucket holds, and how much it may hold. Returned by ``Bucket.usage``.

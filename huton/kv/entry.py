@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from huton.base.public import public
 from huton.errors import WrongType
 
 __all__ = ["CollectionEntry", "KeyValue", "string_size"]
 
 
+@public("huton")
 @attrs.frozen
 class KeyValue:
     """A key with its value and metadata, as returned by reads.

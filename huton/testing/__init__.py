@@ -3,6 +3,7 @@
 ``huton.testing.simulate`` turns a function that takes a ``cluster`` into a test; see docs/testing.md for an example.
 """
 
+from huton.sim.consistency.serializability import ObservedTransaction  # noqa: F401  # SeenTransaction, in pickles
 from huton.testing.cluster import Cluster, SyncCluster, open_cluster
 from huton.testing.conformance.locks import check_locks
 from huton.testing.conformance.store import check_local_reads, check_store

@@ -131,7 +131,7 @@ def _format(value: object, depth: int) -> str:  # noqa: PLR0911  # one case for 
     if (fields := _fields_of(value)) is not None:
         shown = ", ".join(f"{name}={_format(item, depth - 1)}" for name, item in fields.items())
         return f"{type(value).__name__}({shown})"
-    if type(value).__module__.startswith("huton."):
+    if type(value).__module__.partition(".")[0] == "huton":
         return _format_receiver(value)
     return re.sub(r" at 0x[0-9a-f]+", "", " ".join(repr(value).split()))
 
@@ -147,7 +147,7 @@ def _fields_of(value: object) -> dict[str, object] | None:
     else:
         return None
     fields = {name: getattr(value, name) for name in names if not name.startswith("_")}
-    if type(value).__module__.startswith("huton.") and "mod_revision" in fields:
+    if type(value).__module__.partition(".")[0] == "huton" and "mod_revision" in fields:
         omitted = (*ENTRY_FIELDS_OMITTED, "ttl" if fields.get("ttl") == inf else "")
         return {name: item for name, item in fields.items() if name not in omitted}
     return fields

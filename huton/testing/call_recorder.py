@@ -28,6 +28,7 @@ from huton.api.interrupt_cleanup import _GuardedExit
 from huton.api.queues.consumer import log as queue_log
 from huton.api.queues.queue import Queue
 from huton.api.simulation_hook import simulated_process
+from huton.base.public import DEFINED_IN
 from huton.bridge.trio_thread import LoopCall
 from huton.errors import LeaseLost, LockLost, LockTaken
 from huton.testing.call_format import format_call, format_error, format_result
@@ -103,16 +104,15 @@ def _is_from_live_process(record: object) -> bool:
 @cache
 def _api_classes() -> tuple[type, ...]:
     """Return the public classes that access the cluster, and their base classes."""
-    package = sys.modules["huton"]  # An import would form a cycle, because the package exports huton.testing.
-    exported = [getattr(module, name) for module in (package, aio, sync, iteration) for name in module.__all__]
-    exported += [pages.ElementIterator, pages.AsyncElementIterator]
+    exported = [getattr(module, name) for module in (aio, sync, iteration) for name in module.__all__]
+    exported += [*DEFINED_IN, pages.ElementIterator, pages.AsyncElementIterator]
     return tuple(
         dict.fromkeys(
             base
             for cls in exported
             if isinstance(cls, type) and not attrs.has(cls) and not getattr(cls, "_is_protocol", False)
             for base in cls.__mro__
-            if base.__module__.startswith(("huton.api.", "huton.aio", "huton.sync"))
+            if DEFINED_IN.get(base, base.__module__).startswith(("huton.api.", "huton.aio", "huton.sync"))
         )
     )
 

@@ -20,6 +20,7 @@ from huton.api.queues.arguments import Backoff, QueueOptions
 from huton.api.queues.queue import Queue
 from huton.api.replica_backend import ReplicaBackend
 from huton.base.durations import Seconds, to_seconds
+from huton.base.public import public
 from huton.config import Config
 from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
@@ -238,6 +239,7 @@ class BaseCluster(ABC, Generic[H]):
         self._simulation.fault_plan.heal()
 
 
+@public("huton.testing")
 class Cluster(BaseCluster[Programs]):
     """A simulated cluster for async tests, provided by ``simulate``."""
 
@@ -317,6 +319,7 @@ class Cluster(BaseCluster[Programs]):
         return Programs(self._simulation, programs, results, self.sleep)
 
 
+@public("huton.testing")
 class SyncCluster(BaseCluster[SyncPrograms]):
     """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from huton.base.public import public
 from huton.sim.consistency import linearizability, serializability
 from huton.sim.consistency.history import Operation
 from huton.sim.consistency.serializability import ObservedTransaction as SeenTransaction
@@ -11,10 +12,12 @@ from huton.sim.consistency.serializability import ObservedTransaction as SeenTra
 __all__ = ["Inconsistent", "Operation", "SeenTransaction", "Undecided", "check_linearizable", "check_serializable"]
 
 
+@public("huton.testing")
 class Inconsistent(AssertionError):
     """No valid order of the operations explains the history. The message shows the longest partial order found."""
 
 
+@public("huton.testing")
 class Undecided(AssertionError):
     """The checker ran out of time. Write each value only once, or check a shorter history."""
 

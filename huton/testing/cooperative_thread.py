@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
+from huton.base.public import public
 from huton.errors import HutonError
 
 __all__ = [
@@ -41,10 +42,12 @@ If it blocks more often, the simulation abandons its thread.
 """
 
 
+@public("huton.testing")
 class NotSimulated(HutonError, RuntimeError):
     """A simulated program used a feature that the simulation does not support. The message names the feature."""
 
 
+@public("huton.testing")
 class StuckProgram(HutonError, RuntimeError):
     """A simulated program is in a long computation or a real blocking call, so virtual time cannot advance."""
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from typing import Any, Final
 
 from huton.base.durations import Seconds, to_seconds
+from huton.base.public import public
 from huton.testing.simulation import Simulation, TestFailed, UserProgram
 
 __all__ = ["Programs", "SyncPrograms", "poll_until_ended"]
@@ -53,6 +54,7 @@ class BasePrograms:
         return {name: self._results.get(name) for name in names}
 
 
+@public("huton.testing")
 class Programs(BasePrograms):
     """The programs that one call of ``Cluster.start`` started. ``await programs`` is ``await programs.wait()``."""
 
@@ -80,6 +82,7 @@ class Programs(BasePrograms):
         return self.wait().__await__()
 
 
+@public("huton.testing")
 class SyncPrograms(BasePrograms):
     """The programs that one call of ``SyncCluster.start`` started."""
 

@@ -10,6 +10,7 @@ from collections.abc import Collection
 from contextlib import nullcontext
 from typing import Final
 
+from huton.base.public import public
 from huton.base.pytest_session import SUMMARY_PROPERTY, running_items
 from huton.testing.event_log import DISTURBANCES
 
@@ -19,6 +20,7 @@ PROGRESS_INTERVAL_S: Final = 10.0
 """Real seconds between two progress lines."""
 
 
+@public("huton.testing")
 class IneffectiveFaultsWarning(UserWarning):
     """A simulated test asked for faults and passed, but no fault affected a call in any of its runs."""
 

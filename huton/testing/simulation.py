@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from huton.api.simulation_hook import simulated_process
+from huton.base.public import public
 from huton.config import Config, DirectoryConfig
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.raft.types import RecoveredState
@@ -63,6 +64,7 @@ def _is_transient(error: BaseException) -> bool:
     return isinstance(error, TRANSIENT_ERRORS)
 
 
+@public("huton.testing")
 class TestFailed(AssertionError):
     """A simulated run failed for a reason other than a program's exception, such as a deadlock or a timeout."""
 

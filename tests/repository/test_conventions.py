@@ -70,6 +70,7 @@ SIMULATED: Final = sorted(
             "base/declined.py",
             "base/lazy_exports.py",
             "base/log_limiter.py",
+            "base/public.py",
             "errors.py",
             "api/changes.py",
             "api/watch_cursor.py",

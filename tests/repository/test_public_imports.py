@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
+import pickle
 from importlib import import_module
 from importlib.util import find_spec
+from typing import get_type_hints
 
 import pytest
 
@@ -42,3 +45,16 @@ def test_released_names_can_be_imported(module: str) -> None:
 def test_released_entry_points_exist(module: str) -> None:
     """Scripts and other versions of huton start these with ``python -m``."""
     assert find_spec(module) is not None
+
+
+PUBLIC_MODULES = ("huton", "huton.aio", "huton.sync", "huton.config", "huton.errors", "huton.testing")
+
+
+@pytest.mark.parametrize("module", PUBLIC_MODULES)
+def test_public_classes_report_a_public_module(module: str) -> None:
+    """A class that is defined elsewhere needs the decorator ``huton.base.public.public``."""
+    imported = import_module(module)
+    for cls in filter(inspect.isclass, [getattr(imported, name) for name in imported.__all__]):
+        assert cls.__module__ in PUBLIC_MODULES, cls
+        assert pickle.loads(pickle.dumps(cls)) is cls
+        get_type_hints(cls)

@@ -14,6 +14,7 @@ from huton.api.collections.arguments import element_words, index_word, range_wor
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ListPager
 from huton.api.fencing import FencingToken
+from huton.base.public import public
 from huton.errors import CommandFailed
 from huton.kv.limits import check_integer
 from huton.kv.replies import INVALID_ARGUMENT
@@ -23,6 +24,7 @@ __all__ = ["StoredDeque"]
 V = TypeVar("V")
 
 
+@public("huton")
 class StoredDeque(Handle[V, Any]):
     """A double-ended queue that is stored in one key: a Redis list. Returned by ``Bucket.as_deque``.
 

@@ -13,6 +13,7 @@ from huton.api.collections.arguments import MISSING, batch, element_words, pair_
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ScanPager
 from huton.api.fencing import FencingToken
+from huton.base.public import public
 from huton.kv.limits import check_amount
 
 __all__ = ["StoredDict"]
@@ -21,6 +22,7 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
+@public("huton")
 class StoredDict(Handle[V, K], Generic[V, K]):
     """A mapping of fields to values that is stored in one key: a Redis hash. Returned by ``Bucket.as_dict``.
 

@@ -15,6 +15,7 @@ from huton.api.collections.arguments import ScoreCondition, batch, pair_list, ra
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import score_pager
 from huton.api.fencing import FencingToken
+from huton.base.public import public
 from huton.kv.limits import INTEGER_MAX, check_integer, check_limit
 
 __all__ = ["StoredRanking"]
@@ -22,6 +23,7 @@ __all__ = ["StoredRanking"]
 V = TypeVar("V")
 
 
+@public("huton")
 class StoredRanking(Handle[V, Any]):
     """Members that are ordered by score and stored in one key: a Redis sorted set. Returned by ``Bucket.as_ranking``.
 

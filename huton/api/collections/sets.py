@@ -11,12 +11,14 @@ from huton.api.collections.arguments import batch, element_words
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ScanPager
 from huton.api.fencing import FencingToken
+from huton.base.public import public
 
 __all__ = ["StoredSet"]
 
 V = TypeVar("V")
 
 
+@public("huton")
 class StoredSet(Handle[V, Any]):
     """A set that is stored in one key: a Redis set. Returned by ``Bucket.as_set``.
 

@@ -25,6 +25,7 @@ from huton.api.collections.arguments import (
 )
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ListPager, ScanPager, score_pager
+from huton.base.public import public
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv.limits import INTEGER_MAX, check_amount, check_integer, check_limit
 from huton.kv.replies import INVALID_ARGUMENT
@@ -44,6 +45,7 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
+@public("huton")
 class DictView(Handle[V, K], Generic[V, K]):
     """The reads of a ``StoredDict`` in a view, without await. Returned by ``BucketView.as_dict``."""
 
@@ -112,6 +114,7 @@ class DictView(Handle[V, K], Generic[V, K]):
         raise TypeError("a stored dict is not reversible: use reversed(list(...))")
 
 
+@public("huton")
 class TransactionDict(DictView[V, K]):
     """A ``StoredDict`` in a transaction. It also has the reads of ``DictView``.
 
@@ -175,6 +178,7 @@ class TransactionDict(DictView[V, K]):
             raise KeyError(field)
 
 
+@public("huton")
 class SetView(Handle[V, Any]):
     """The reads of a ``StoredSet`` in a view, without await. Returned by ``BucketView.as_set``."""
 
@@ -204,6 +208,7 @@ class SetView(Handle[V, Any]):
         return self.contains(member)
 
 
+@public("huton")
 class TransactionSet(SetView[V]):
     """A ``StoredSet`` in a transaction. It also has the reads of ``SetView``.
 
@@ -249,6 +254,7 @@ class TransactionSet(SetView[V]):
         self._access.send((b"SCARD",), (b"DEL",))
 
 
+@public("huton")
 class DequeView(Handle[V, Any]):
     """The reads of a ``StoredDeque`` in a view, without await. Returned by ``BucketView.as_deque``."""
 
@@ -314,6 +320,7 @@ class DequeView(Handle[V, Any]):
         return self.slice(index.start, index.stop)
 
 
+@public("huton")
 class TransactionDeque(DequeView[V]):
     """A ``StoredDeque`` in a transaction. It also has the reads of ``DequeView``.
 
@@ -380,6 +387,7 @@ class TransactionDeque(DequeView[V]):
         self.set(index, value)
 
 
+@public("huton")
 class RankingView(Handle[V, Any]):
     """The reads of a ``StoredRanking`` in a view, without await. Returned by ``BucketView.as_ranking``."""
 
@@ -453,6 +461,7 @@ class RankingView(Handle[V, Any]):
         return self.members(reverse=True)
 
 
+@public("huton")
 class TransactionRanking(RankingView[V]):
     """A ``StoredRanking`` in a transaction. It also has the reads of ``RankingView``.
 

@@ -18,6 +18,7 @@ from huton.api.lock_tasks import RELEASE_TIMEOUT_S
 from huton.api.queues.arguments import check_reason, decode_name, delay_ns, describe_failure
 from huton.api.queues.child_signals import current_lease
 from huton.api.queues.failures import REFUSALS, failures_in, is_caused_by
+from huton.base.public import public
 from huton.errors import InvalidRequest, OutcomeUnknown
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.limits import describe_value
@@ -34,6 +35,7 @@ IN_DOUBT_REASON: Final = "the transaction that finishes the job had an unknown o
 _UNDECODED: Final[Any] = object()
 
 
+@public("huton")
 @guard_exit
 class Job(Generic[V]):
     """A job that this worker has taken from a queue. Its lease is renewed in the background until the job is finished.

@@ -20,6 +20,7 @@ from huton.api.interface import NodeBackend
 from huton.api.lock_lease import TRANSIENT_ERRORS
 from huton.api.queues.arguments import check_name
 from huton.api.queues.slots import SECOND_NS, Slots, format_slot
+from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.eventloop.thread_guard import Closed
 from huton.kv.limits import check_integer
@@ -44,6 +45,7 @@ SLEEP_NS_MAX: Final = 10 * SECOND_NS
 RETRY_NS: Final = SECOND_NS
 
 
+@public("huton")
 class PeriodicJob:
     """Enqueues a job for each slot of a schedule, for the duration of its block. Returned by ``Queue.periodic``.
 

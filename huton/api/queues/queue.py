@@ -20,6 +20,7 @@ from huton.api.queues.periodic import PeriodicJob
 from huton.api.queues.slots import TimeZone, parse_slots
 from huton.api.queues.status import JobStatus, job_status
 from huton.api.queues.worker import StopEvent, Worker, work_on_trio
+from huton.base.public import public
 from huton.base.text import quote_bytes
 from huton.errors import StorageFull
 from huton.kv.commands import TransactionCommand
@@ -39,6 +40,7 @@ _Put = tuple[PutJobs, Lease | None]
 """A put, and the lease of the job that makes it, if any."""
 
 
+@public("huton")
 class Queue(Generic[V]):
     """A durable queue of jobs, each of which one worker in the cluster holds at a time. Returned by ``Node.queue``.
 

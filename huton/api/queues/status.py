@@ -8,6 +8,7 @@ import attrs
 
 from huton.api.codecs import Coder
 from huton.api.queues.arguments import decode_name
+from huton.base.public import public
 from huton.kv.queues.reads import JobInfo
 
 __all__ = ["JobStatus", "job_status"]
@@ -17,6 +18,7 @@ V = TypeVar("V")
 JobState = Literal["ready", "delayed", "leased", "dead"]
 
 
+@public("huton")
 @attrs.frozen
 class JobStatus(Generic[V]):
     """A job in a queue, at the time of the read. Returned by ``Queue.get`` and ``Queue.dead``.

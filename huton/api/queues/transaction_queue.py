@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 from huton.api.arguments import Seconds
 from huton.api.queues.arguments import QueueOptions, decode_name
 from huton.api.transaction_buffer import TransactionBuffer
+from huton.base.public import public
 from huton.kv.queues.commands import PutJobs
 
 __all__ = ["TransactionQueue"]
@@ -15,6 +16,7 @@ __all__ = ["TransactionQueue"]
 V = TypeVar("V")
 
 
+@public("huton")
 class TransactionQueue(Generic[V]):
     """A queue within a transaction. Its jobs are added if and when the transaction commits, and get their ids then."""
 

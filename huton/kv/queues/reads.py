@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from huton.base.public import public
 from huton.kv.keyspace import prefix_end
 from huton.kv.queues.state import (
     DEAD,
@@ -55,6 +56,7 @@ PAGE_WORK: int = 20_000
 _QUEUE_WORK: Final = 20
 
 
+@public("huton")
 class QueueCounts(msgspec.Struct, frozen=True, array_like=True):
     """The number of jobs of a queue in each state, and the queue's totals since it was created.
 

@@ -11,6 +11,8 @@ from typing import Final, Literal
 
 import attrs
 
+from huton.base.public import public
+
 __all__ = ["Operation", "OperationKind", "format_bytes", "format_operation"]
 
 OperationKind = Literal["set", "get", "delete", "cas"]
@@ -19,6 +21,7 @@ DISPLAY_BYTES_MAX: Final = 40
 """Keys and values longer than this many bytes are truncated in messages."""
 
 
+@public("huton.testing")
 @attrs.frozen(kw_only=True)
 class Operation:
     """One operation on one key.

@@ -19,6 +19,8 @@ from typing import Final
 
 import attrs
 
+from huton.base.public import public
+
 __all__ = ["BucketKey", "ObservedTransaction", "check"]
 
 BucketKey = tuple[bytes, bytes]
@@ -28,6 +30,7 @@ STEPS_MAX: Final = 2_000_000
 """The default budget of one check: how many times the search may compare a transaction's reads with a state."""
 
 
+@public("huton.testing")
 @attrs.frozen
 class ObservedTransaction:
     """One transaction, as its client observed it.

@@ -1,0 +1,32 @@
+"""Let a class report the module from which users import it, so that its file can move without breaking pickles."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from inspect import get_annotations
+from typing import Final, TypeVar
+
+__all__ = ["DEFINED_IN", "public"]
+
+C = TypeVar("C", bound=type)
+
+DEFINED_IN: Final[dict[type, str]] = {}
+"""The module that defines each public class that has been loaded."""
+
+
+def public(module: str) -> Callable[[C], C]:
+    """Return a decorator that makes tracebacks, ``repr`` and pickles name *module* for a class. Put it first.
+
+    The types of the class's attributes must be defined before the class. ``inspect.getsource`` finds the methods of a
+    decorated class, but not the class as a whole.
+    """
+
+    def decorate(cls: C) -> C:
+        DEFINED_IN[cls] = cls.__module__
+        # Later, ``get_type_hints`` and msgspec would look up the names of types in *module*.
+        if annotations := get_annotations(cls, locals={}, eval_str=True):
+            cls.__annotations__ = annotations
+        cls.__module__ = module
+        return cls
+
+    return decorate
