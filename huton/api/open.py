@@ -32,7 +32,7 @@ from huton.config import (
     make_directory_config,
     parse_addresses,
 )
-from huton.errors import ConfigError, RequestError, WrongCluster
+from huton.errors import ConfigError, RequestError
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import check_trio
 from huton.kv.limits import describe_value, to_builtin
@@ -85,10 +85,7 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
         check_directory(config)
     try:
         async with open_node(config, env=env) as node:
-            if not config.cluster_id:
-                await _wait_ready(node, config)
-            elif (found := node.status().cluster_id) != config.cluster_id:
-                raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
+            await _wait_ready(node, config)
             yield node
     finally:
         if is_real and config.shared:

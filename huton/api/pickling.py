@@ -22,6 +22,7 @@ from huton.api.collections.access import TransactionAccess, ViewAccess
 from huton.api.interface import NodeBackend
 from huton.api.locks import Lock
 from huton.api.mirror import Mirror
+from huton.api.node_handle import NodeHandle
 from huton.api.queues.job import Job
 from huton.api.queues.transaction_queue import TransactionQueue
 from huton.api.subscriptions import Subscription
@@ -71,28 +72,6 @@ _configs: Final[WeakKeyDictionary[NodeBackend, Config | ClientConfig]] = WeakKey
 """The settings with which each backend was opened."""
 
 
-@attrs.frozen
-class NodeHandle:
-    """Everything that another process needs in order to reach a node's cluster, except the credentials.
-
-    Attributes:
-        cluster_id: the receiver refuses any other cluster, because an address or path can mean something else there.
-        request_timeout: see ``Config``.
-        directory: the absolute path of a shared data directory; None if the receiver connects to ``addresses``.
-        limits: the values of the settings in ``LIMITS`` with which the shared directory was opened.
-        addresses: the peer addresses of the members.
-        needs_token, needs_tls: which credentials the receiver must take from its environment.
-    """
-
-    cluster_id: str
-    request_timeout: float
-    directory: str | None = None
-    limits: tuple[tuple[str, float], ...] = ()
-    addresses: tuple[str, ...] = ()
-    needs_token: bool = False
-    needs_tls: bool = False
-
-
 def allow_pickling(backend: NodeBackend, config: Config | ClientConfig) -> None:
     """Let *backend*, which was opened with *config*, be pickled as a ``NodeHandle``."""
     if isinstance(config, Config) and config.shared:
@@ -107,7 +86,7 @@ def receive_backend(handle: NodeHandle) -> object:
     The backend connects only on first use, because a task scheduler may unpickle a task without ever running it.
     """
     # The backend needs the background thread of huton.bridge, which is a higher layer.
-    return import_module("huton.bridge.received").ReceivedBackend(handle)
+    return import_module("huton.bridge.received").ReceivedBackend(handle, receive_backend)
 
 
 def _reduce_backend(backend: NodeBackend) -> tuple[Callable[..., Any], tuple[NodeHandle]]:  # Any: a stand-in

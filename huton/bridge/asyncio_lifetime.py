@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from huton.api.node import Node
+from huton.api.open import open_or_connect
 from huton.bridge import asyncio as from_asyncio
 from huton.bridge.forks import NodeLoop
 from huton.bridge.lifecycle import NodeRunner
@@ -50,7 +51,7 @@ class AsyncNodeContext(BaseContext[N]):
         from_asyncio._check_asyncio()
         # The loop holds this callback, which therefore must not keep the node referenced.
         on_failure = partial(_call_soon_if_alive, asyncio.get_running_loop(), weakref.WeakMethod(self._cancel_block))
-        runner = NodeRunner(config, TrioLoop.enter(), on_failure)
+        runner = NodeRunner(open_or_connect, config, TrioLoop.enter(), on_failure)
         try:
             node = await from_asyncio.call(runner.loop, runner.open)
             return self._attach(node, config, runner)

@@ -11,23 +11,21 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, ParamSpec, Protocol, TypeVar
+from typing import Final, ParamSpec, Protocol, TypeVar
 
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.node import Node
+from huton.api.open import open_or_connect
 from huton.api.views import View
-from huton.bridge.lifecycle import NodeRunner
+from huton.bridge.lifecycle import NodeRunner, open_runner
 from huton.bridge.trio_thread import Loop, LoopCall, ThreadWaiter, TrioLoop
 from huton.config import Config
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
 
-if TYPE_CHECKING:
-    from huton.api.remote.backend import RpcBackend
-
-__all__ = ["Attachment", "NodeAttachment", "NodeLoop", "open_runner", "pin_to_process"]
+__all__ = ["Attachment", "NodeAttachment", "NodeLoop", "pin_to_process"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -110,7 +108,7 @@ class NodeAttachment:
         from huton.api.remote.backend import RpcBackend
 
         assert isinstance(self._backend, RpcBackend), "a shared node runs in another process"
-        runner, child_backend = open_runner(self._config)
+        runner, child_backend = open_runner(open_or_connect, self._config)
         self._backend.connection = child_backend.connection
         self.runner = runner
 
@@ -122,25 +120,6 @@ class NodeAttachment:
 
 def _identity(value: T) -> T:
     return value
-
-
-def open_runner(config: Config | ClientConfig) -> tuple[NodeRunner, RpcBackend]:
-    """Connect to the node in another process that *config* describes, and block until the connection is open."""
-    runner = NodeRunner(config, TrioLoop.enter())
-    opened = threading.Event()
-    pending = LoopCall(runner.open, opened.set)
-    try:
-        runner.loop.submit(pending)
-        opened.wait()
-        backend = pending.result()._backend
-    except BaseException:
-        runner.loop.cancel(pending)
-        runner.release()
-        raise
-    from huton.api.remote.backend import RpcBackend
-
-    assert isinstance(backend, RpcBackend), "the node runs in another process"
-    return runner, backend
 
 
 class NodeLoop:

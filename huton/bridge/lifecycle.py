@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
-from contextlib import suppress
-from typing import Final, TypeVar
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import attrs
 import trio
 
 from huton.api.node import Node
-from huton.api.open import open_or_connect
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.config import Config
-from huton.eventloop.env import Offload
+from huton.eventloop.env import Env, Offload
 from huton.eventloop.thread_guard import Closed
 from huton.node.system import system_env
 from huton.rpc.client_config import ClientConfig
 
-__all__ = ["NodeRunner"]
+if TYPE_CHECKING:
+    from huton.api.remote.backend import RpcBackend
+
+__all__ = ["NodeRunner", "open_runner"]
 
 T = TypeVar("T")
+
+Opener = Callable[[Config | ClientConfig, Env], AbstractAsyncContextManager[Node]]
 
 _PLACEHOLDER_CONFIG: Final = Config(name="none", data_dir="none")
 """A dummy ``Config`` to pass to ``system_env`` for a remote client, which has no node configuration."""
@@ -30,6 +35,7 @@ class NodeRunner:
     """Runs one node from ``open`` until ``close``. Both methods must run in *loop*.
 
     Args:
+        opener: opens the node for the duration of a block.
         config: the node's or remote client's settings.
         loop: the trio thread. The caller has already called ``TrioLoop.enter`` for this node.
         on_failure: called in the trio thread if the node fails.
@@ -40,9 +46,14 @@ class NodeRunner:
     """
 
     def __init__(
-        self, config: Config | ClientConfig, loop: TrioLoop, on_failure: Callable[[], None] = lambda: None
+        self,
+        opener: Opener,
+        config: Config | ClientConfig,
+        loop: TrioLoop,
+        on_failure: Callable[[], None] = lambda: None,
     ) -> None:
         self.failure: BaseException | None = None
+        self._opener = opener
         self._config = config
         self.loop = loop
         self._on_failure = on_failure
@@ -80,7 +91,7 @@ class NodeRunner:
         env = system_env(self._config if isinstance(self._config, Config) else _PLACEHOLDER_CONFIG, may_block=True)
         env = attrs.evolve(env, offload=_ExitSafeOffload(env.offload))
         try:
-            async with open_or_connect(self._config, env) as node:
+            async with self._opener(self._config, env) as node:
                 opened = True
                 task_status.started(node)
                 await self._stop.wait()
@@ -91,6 +102,25 @@ class NodeRunner:
             self._on_failure()
         finally:
             self._closed.set()
+
+
+def open_runner(opener: Opener, config: Config | ClientConfig) -> tuple[NodeRunner, RpcBackend]:
+    """Connect to the node in another process that *config* describes, and block until the connection is open."""
+    runner = NodeRunner(opener, config, TrioLoop.enter())
+    opened = threading.Event()
+    pending = LoopCall(runner.open, opened.set)
+    try:
+        runner.loop.submit(pending)
+        opened.wait()
+        backend = pending.result()._backend
+    except BaseException:
+        runner.loop.cancel(pending)
+        runner.release()
+        raise
+    from huton.api.remote.backend import RpcBackend
+
+    assert isinstance(backend, RpcBackend), "the node runs in another process"
+    return runner, backend
 
 
 class _ExitSafeOffload:

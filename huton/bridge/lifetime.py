@@ -20,6 +20,7 @@ from typing import Final, Generic, Self, TypeVar
 
 from huton.api.arguments import Seconds, check_timeout
 from huton.api.node import Node
+from huton.api.open import open_or_connect
 from huton.api.simulation_hook import simulated_process
 from huton.api.unopened import Unopened
 from huton.bridge import threads as from_threads
@@ -89,7 +90,7 @@ class NodeContext(BaseContext[N]):
     def __enter__(self) -> N:
         self._check_unused()
         config, timeout = self._config(), check_timeout(self._timeout)
-        runner = NodeRunner(config, TrioLoop.enter())
+        runner = NodeRunner(open_or_connect, config, TrioLoop.enter())
         try:
             try:
                 node = from_threads.call(runner.loop, timeout, runner.open)

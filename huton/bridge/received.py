@@ -9,21 +9,26 @@ from __future__ import annotations
 import multiprocessing.util
 import os
 import threading
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
 import attrs
 
-from huton.api.pickling import NodeHandle, receive_backend
+from huton.api.node import Node
+from huton.api.node_handle import NodeHandle
 from huton.api.remote.backend import RpcBackend
+from huton.api.remote.open import open_cluster, open_shared, release_directory
 from huton.base.declined import Declined
 from huton.base.secret_files import read_secret
 from huton.bridge.foreign_trio import backend_for_caller
-from huton.bridge.forks import open_runner
-from huton.bridge.lifecycle import NodeRunner
+from huton.bridge.lifecycle import NodeRunner, open_runner
 from huton.bridge.trio_thread import TrioLoop
-from huton.config import Config, Tls, load_tls, make_directory_config, parse_addresses
-from huton.errors import ConfigError
+from huton.config import Config, DirectoryConfig, Tls, load_tls, make_directory_config, parse_addresses
+from huton.errors import ConfigError, WrongCluster
+from huton.eventloop.env import Env
+from huton.node.directory_check import check_directory
 from huton.rpc.client_config import ClientConfig
 
 __all__ = ["ReceivedBackend"]
@@ -37,14 +42,15 @@ class ReceivedBackend:
     """Serves the calls of an unpickled node or bucket, by forwarding them to this process's connection to the cluster.
 
     This class also implements ``Attachment``, through which the unpickled objects of ``huton.sync`` and ``huton.aio``
-    find the event loop that runs the connection.
+    find the event loop that runs the connection. If the backend is pickled again, *unpickle* recreates it.
     """
 
     is_remote: Final = True
     is_shared: Final = True
 
-    def __init__(self, handle: NodeHandle) -> None:
+    def __init__(self, handle: NodeHandle, unpickle: Callable[[NodeHandle], object]) -> None:
         self._handle = handle
+        self._unpickle = unpickle
         self._connection = _Connection.of(handle)
 
     @property
@@ -53,7 +59,7 @@ class ReceivedBackend:
         return self._handle.directory or ",".join(self._handle.addresses)
 
     def __reduce__(self) -> tuple[object, ...]:
-        return receive_backend, (self._handle,)
+        return self._unpickle, (self._handle,)
 
     def __getattr__(self, name: str) -> Any:  # Any: any attribute of RpcBackend
         if name.startswith("_"):
@@ -109,7 +115,7 @@ class _Connection:
         if self.opened is None or self.opened[0].loop.guard.is_forked:
             with self._lock:
                 if self.opened is None or self.opened[0].loop.guard.is_forked:
-                    self.opened = open_runner(_make_config(self._handle))
+                    self.opened = open_runner(_connect, _make_config(self._handle))
                     if multiprocessing.parent_process() is not None:
                         # A forked worker of multiprocessing skips the handlers of atexit.
                         multiprocessing.util.Finalize(None, TrioLoop._at_exit, exitpriority=0)
@@ -120,6 +126,28 @@ class _Connection:
         """In a forked child, replace the threading locks, because a thread of the parent may have held them."""
         for connection in cls._by_handle.values():
             connection._lock = threading.Lock()
+
+
+@asynccontextmanager
+async def _connect(config: Config | ClientConfig, _env: Env) -> AsyncIterator[Node]:
+    """Connect to the cluster or the shared directory of *config* during the block.
+
+    Raises:
+        WrongCluster: another cluster is there.
+    """
+    if isinstance(config, ClientConfig):
+        async with open_cluster(config) as backend:
+            yield Node(backend)
+        return
+    assert isinstance(config, DirectoryConfig), "a handle names addresses or a directory"
+    check_directory(config)
+    try:
+        async with open_shared(config) as backend:
+            if (found := backend.status().cluster_id) != config.cluster_id:
+                raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
+            yield Node(backend)
+    finally:
+        await release_directory(config)
 
 
 def _make_config(handle: NodeHandle) -> Config | ClientConfig:

@@ -373,12 +373,30 @@ def test_deterministic_code_is_accepted(rule: Rule, snippet: str) -> None:
 
 # ---------------------------------------------------------------- import cycles
 
+IMPORTERS: Final = re.compile(r"import_module|__import__|run_module|resolve_name|sys\.modules")
+
 
 def imported(tree: ast.AST, modules: Container[str]) -> Iterator[str]:
-    """Yield which of *modules* a file imports, including imports for annotations and inside functions."""
+    """Yield which of *modules* a file imports, including imports for annotations, inside functions and by string.
+
+    A string counts if it is passed to one of ``IMPORTERS``, directly or as a constant of the file.
+    """
+    constants = {
+        ast.unparse(node.target if isinstance(node, ast.AnnAssign) else node.targets[0]): node.value
+        for node in ast.iter_child_nodes(tree)
+        if isinstance(node, (ast.Assign, ast.AnnAssign))
+    }
     for node in ast.walk(tree):
         found: list[str] = []
-        if isinstance(node, ast.Import):
+        if isinstance(node, (ast.Call, ast.Subscript)):
+            parts = list(ast.iter_child_nodes(node))
+            if any(
+                isinstance(part, (ast.Name, ast.Attribute)) and IMPORTERS.search(ast.unparse(part))
+                for part in parts[:2]
+            ):
+                values = [constants.get(part.id) if isinstance(part, ast.Name) else part for part in parts]
+                found = [str(value.value).partition(":")[0] for value in values if isinstance(value, ast.Constant)]
+        elif isinstance(node, ast.Import):
             found = [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
             inner = [f"{node.module}.{alias.name}" for alias in node.names]
@@ -406,13 +424,16 @@ def test_there_are_no_import_cycles() -> None:
 
 
 def test_an_import_cycle_is_caught() -> None:
-    """Imports for annotations and inside functions count too."""
+    """Imports for annotations, inside functions and by string count too."""
     for_types = "if TYPE_CHECKING:\n    from {} import X"
     for planted in (
         {"a.b": "from a import c", "a.c": "import a.b"},
         {"a": "from a.b import X", "a.b": "from a import Y"},
         {"a.b": "from a.c import X", "a.c": for_types.format("a.b")},
         {"b": "from a import X", "a": "def f():\n    from b import Y"},
+        {"b": "import a", "a": "importlib.import_module('b')"},
+        {"b": "import a", "a": "NAME: Final = 'b'\nrun(partial(import_module, NAME))"},
+        {"b": "import a", "a": "sys.modules['b'].f()"},
     ):
         assert find_import_cycle({name: ast.parse(text) for name, text in planted.items()})
     fine = {"c": "from a import X, b", "a": for_types.format("a.b"), "a.b": "import trio"}
