@@ -104,7 +104,7 @@ from huton.kv.commands import OnlyIf
 from huton.kv.limits import INTEGER_MAX, check_amount, check_integer, check_limit
 from huton.kv.machine import KeyValue
 from huton.kv.queues.reads import QueueCounts
-from huton.kv.replies import INVALID_ARGUMENT
+from huton.kv.redis.replies import INVALID_ARGUMENT
 
 if TYPE_CHECKING:
     from huton.api.memoize import Memoizer

@@ -17,11 +17,11 @@ import attrs
 from huton.base.text import quote_bytes
 from huton.errors import PermissionDenied
 from huton.kv.backup_schedule import BackupCommand
-from huton.kv.calls import Call
 from huton.kv.commands import LockCommand, Operation, Sweep, TransactionCommand
 from huton.kv.conditions import LeaseHeld, LockHeld
+from huton.kv.coordination.rate_limits import Hit
+from huton.kv.coordination.turns import TURN_PREFIX
 from huton.kv.declarations import LogCommand
-from huton.kv.patterns import compile_pattern
 from huton.kv.queries import (
     BucketsQuery,
     ChangesQuery,
@@ -37,10 +37,10 @@ from huton.kv.queries import (
     TurnsQuery,
 )
 from huton.kv.queues.commands import QueueCommand
-from huton.kv.rate_limits import Hit
 from huton.kv.receipts import SettleReceipts
+from huton.kv.redis.calls import Call
+from huton.kv.redis.patterns import compile_pattern
 from huton.kv.scripts.operation import ScriptCall
-from huton.kv.turns import TURN_PREFIX
 from huton.kv.values.messages import PUBLISH
 
 __all__ = [

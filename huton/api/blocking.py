@@ -20,9 +20,9 @@ from huton.api.interface import Backend, NodeBackend, PopWaiter
 from huton.api.lock_lease import RETRY_NS
 from huton.errors import HutonError, NoLeader, Overloaded, StorageFull
 from huton.eventloop.thread_guard import Closed
-from huton.kv.calls import Call
 from huton.kv.commands import Command, decode_result, encode_command
-from huton.kv.replies import decode_reply
+from huton.kv.redis.calls import Call
+from huton.kv.redis.replies import decode_reply
 from huton.kv.results import CallResult
 from huton.kv.values.pops import Popped, PutBack, find_popped, parse_blocking_pop
 from huton.replica import Overtaken

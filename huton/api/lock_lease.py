@@ -15,9 +15,9 @@ from typing import Final, Protocol
 from huton.api.backend import WatchBackend, WriteBackend, submit
 from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, Overloaded, PermissionDenied, StorageFull
 from huton.kv.commands import Acquire, AcquireAttempt, Release, Renew, Withdraw
-from huton.kv.locks import LOCK_NAMESPACE, QUEUE_FULL, acquirable_at, get_lock, is_waiting
+from huton.kv.coordination.locks import LOCK_NAMESPACE, QUEUE_FULL, acquirable_at, get_lock, is_waiting
+from huton.kv.coordination.semaphores import AcquirePermit, ReleasePermit, RenewPermit, permit_available_at
 from huton.kv.results import ChangeResult, LockResult
-from huton.kv.semaphores import AcquirePermit, ReleasePermit, RenewPermit, permit_available_at
 from huton.replica.watchers import Watcher
 from huton.statemachine import StateReader
 

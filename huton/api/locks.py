@@ -23,7 +23,7 @@ from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest, LockLost, LockTaken
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.kv.commands import Acquire
-from huton.kv.semaphores import AcquirePermit
+from huton.kv.coordination.semaphores import AcquirePermit
 from huton.node.error_log import ErrorLog
 
 __all__ = ["Lock", "LockAcquisition", "LockBlock", "as_leadership_term", "leadership_terms"]

@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from huton.api.backend import WatchBackend, linearizable_state, require_version
 from huton.errors import MessagesLost
-from huton.kv.command_table import CALLS_SINCE
+from huton.kv.redis.command_table import CALLS_SINCE
 from huton.replica.change_history import ChangeHistory
 from huton.replica.channels import Publication
 from huton.replica.subscribers import Subscriber

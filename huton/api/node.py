@@ -31,11 +31,11 @@ from huton.api.views import View
 from huton.base.public import public
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
+from huton.kv.coordination.semaphores import PERMITS_MAX
 from huton.kv.limits import check_integer, check_label, check_lock_name
 from huton.kv.queries import BucketsQuery
 from huton.kv.queues.reads import QueueCounts
 from huton.kv.results import CallResult
-from huton.kv.semaphores import PERMITS_MAX
 
 if TYPE_CHECKING:
     from huton.api.local import LocalBackend

@@ -10,8 +10,8 @@ from typing import Final
 from huton.api.codecs import make_coder
 from huton.api.message_cursor import NAMES_MAX
 from huton.errors import InvalidRequest
-from huton.kv.calls import Call
 from huton.kv.limits import check_lock_name, describe_value, to_builtin
+from huton.kv.redis.calls import Call
 from huton.kv.values.messages import PUBLISH
 
 __all__ = ["Patterns", "check_subscription", "encode_message", "publish_command"]

@@ -9,8 +9,8 @@ from huton.api.backend import WriteBackend, submit
 from huton.api.ttl import ttl_ns
 from huton.base.public import public
 from huton.errors import InvalidRequest
+from huton.kv.coordination.rate_limits import Hit
 from huton.kv.limits import INTEGER_MAX, TTL_NS_MAX, check_integer, check_lock_name
-from huton.kv.rate_limits import Hit
 from huton.kv.results import HitResult
 
 __all__ = ["RateLimitResult", "hit_command", "submit_hit"]

@@ -22,7 +22,7 @@ from huton.api.transaction_buffer import TransactionBuffer
 from huton.api.transactions import Transaction
 from huton.api.turns import POLL_INTERVAL_NS, Turn, Turns
 from huton.errors import Conflict
-from huton.kv.turns import Subject, turn_lock_name
+from huton.kv.coordination.turns import Subject, turn_lock_name
 
 __all__ = ["RetryPolicy", "run_with_retries"]
 

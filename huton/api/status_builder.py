@@ -16,10 +16,10 @@ from huton.api.status import BackupStatus, MemberReport, MemberStatus, NodeStatu
 from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN, RateLimitedLog
 from huton.errors import CorruptRecord, NoLeader
 from huton.kv.backup_schedule import read_schedule
+from huton.kv.coordination.locks import is_abandoned, scan_locks
+from huton.kv.coordination.semaphores import scan_semaphores
 from huton.kv.keyspace import bucket_counts
-from huton.kv.locks import is_abandoned, scan_locks
 from huton.kv.queues.reads import QueueCounts, queue_counts, scan_queue_names
-from huton.kv.semaphores import scan_semaphores
 from huton.kv.size_limit import limited_buckets
 from huton.node.core import NodeCore
 from huton.node.histogram import BOUNDS_NS, LatencyHistogram

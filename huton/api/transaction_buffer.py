@@ -36,6 +36,7 @@ from huton.kv.commands import (
     check_value,
 )
 from huton.kv.conditions import AtRevision, RangeUnchanged
+from huton.kv.coordination.turns import Subject
 from huton.kv.keyspace import prefix_end
 from huton.kv.machine import KeyValue
 from huton.kv.preview import Preview
@@ -54,7 +55,6 @@ from huton.kv.queries import (
 )
 from huton.kv.queues.commands import PutJobs, QueueOperation, SettleJobs, Settlement
 from huton.kv.results import CommandResult, FailureResult
-from huton.kv.turns import Subject
 
 __all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
 

@@ -15,10 +15,12 @@ from typing import Final, Union, get_args
 import msgspec
 
 from huton.errors import CommandFailed, InvalidRequest
-from huton.kv import semaphores  # noqa: F401  # declares the semaphore commands
 from huton.kv.backup_schedule import BackupCommand
 from huton.kv.buckets import SetSizeLimit
 from huton.kv.conditions import MARKS_SINCE, Condition, ExpiryIs
+from huton.kv.coordination import semaphores  # noqa: F401  # declares the semaphore commands
+from huton.kv.coordination.locks import Acquire, AcquireAttempt, ForceRelease, LockCommand, Release, Renew, Withdraw
+from huton.kv.coordination.rate_limits import Hit
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.expiry import sweep
 from huton.kv.limits import (
@@ -38,9 +40,7 @@ from huton.kv.limits import (
     check_revision,
     check_value,
 )
-from huton.kv.locks import Acquire, AcquireAttempt, ForceRelease, LockCommand, Release, Renew, Withdraw
 from huton.kv.queues.commands import QueueCommand
-from huton.kv.rate_limits import Hit
 from huton.kv.receipts import SettleReceipts
 from huton.kv.results import (
     BAD_COMMAND,

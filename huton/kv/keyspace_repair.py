@@ -8,6 +8,8 @@ import msgspec
 
 from huton.base.text import quote_bytes
 from huton.kv.absence_marks import LAST_MARK_EXPIRY_KEY, MARK_RECORD
+from huton.kv.coordination.locks import lock_sweep_times
+from huton.kv.coordination.semaphores import scan_semaphores
 from huton.kv.keyspace import (
     BUCKET_COUNT,
     HAS_CLEARED_KEY,
@@ -22,8 +24,6 @@ from huton.kv.keyspace import (
     scan_expiries,
 )
 from huton.kv.keyspace_audit import count_by_prefix
-from huton.kv.locks import lock_sweep_times
-from huton.kv.semaphores import scan_semaphores
 from huton.statemachine import StateReader, StateWriter
 
 __all__ = [

@@ -7,7 +7,6 @@ from typing import Final
 import msgspec
 
 from huton.kv.bucket_writer import BucketWriter
-from huton.kv.calls import Call
 from huton.kv.commands import (
     COMMAND_BYTES_MAX,
     COMMAND_DECODER,
@@ -24,6 +23,7 @@ from huton.kv.commands import (
 )
 from huton.kv.expiry import next_sweep_time
 from huton.kv.keyspace import KeyValue
+from huton.kv.redis.calls import Call
 from huton.kv.results import check_result_size
 from huton.kv.size_limit import has_backlog
 from huton.kv.transactions import evict_after

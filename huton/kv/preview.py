@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import msgspec
 
 from huton.errors import CommandFailed, InvalidRequest
-from huton.kv.calls import Call
 from huton.kv.declarations import Operation
 from huton.kv.limits import COMMAND_BYTES_MAX, INTEGER_MAX, KEYS_MAX
+from huton.kv.redis.calls import Call
 from huton.kv.results import CallResult, CommandResult, FailureResult, GetResult, check_result_size
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.operation import ScriptCall

@@ -17,9 +17,9 @@ import msgspec
 
 from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage, bucket_usage
-from huton.kv.calls import Call, CallWords, evaluate_call
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, TransactionCommand
 from huton.kv.conditions import Condition
+from huton.kv.coordination.turns import contended_locks
 from huton.kv.entry import CollectionEntry, string_size
 from huton.kv.field_types import AtMostKeysMax, BucketName, Key, Keys, RangeBound, Revision
 from huton.kv.keyspace import (
@@ -42,10 +42,10 @@ from huton.kv.preview import Preview, try_operations
 from huton.kv.queues import reads as queues
 from huton.kv.queues.fields import BATCH_JOBS_MAX, BatchSize, QueueName, ScheduleName
 from huton.kv.queues.reads import JobInfo, JobsPage, QueueCounts, QueuesPage
-from huton.kv.replies import decode_reply, encode_reply
+from huton.kv.redis.calls import Call, CallWords, evaluate_call
+from huton.kv.redis.replies import decode_reply, encode_reply
 from huton.kv.scratch import ScratchState
 from huton.kv.transactions import AnyOperation, first_unmet, is_too_large
-from huton.kv.turns import contended_locks
 from huton.statemachine import StateReader
 
 __all__ = [
@@ -396,8 +396,8 @@ class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
     """Query which keys the transactions of other processes are competing for.
 
     Transactions that conflict on a key queue on a lock for that key, so that they run one at a time (see
-    ``huton.kv.turns``). The result lists the names of the locks of this kind that another client holds or waits for.
-    *token* identifies the client that asks.
+    ``huton.kv.coordination.turns``). The result lists the names of the locks of this kind that another client holds or
+    waits for. *token* identifies the client that asks.
 
     Members too old to support this query reply with ``InvalidRequest``.
     """

@@ -17,13 +17,13 @@ import msgspec
 
 from huton.errors import CommandFailed
 from huton.kv.bucket_writer import schedule_expiry
-from huton.kv.calls import Call
-from huton.kv.command_table import CALLS_SINCE
 from huton.kv.declarations import LogCommand
 from huton.kv.field_types import AtMostKeysMax
 from huton.kv.keyspace import prefix_end
 from huton.kv.limits import KEYS_MAX
-from huton.kv.replies import decode_reply
+from huton.kv.redis.calls import Call
+from huton.kv.redis.command_table import CALLS_SINCE
+from huton.kv.redis.replies import decode_reply
 from huton.kv.results import BAD_COMMAND, CallResult, ChangeResult
 from huton.kv.transactions import evict_after
 from huton.kv.values.pops import Popped, PutBack, find_popped

@@ -131,7 +131,7 @@ class CallResult(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_
     """The result of a ``Call``. It needs data format version 9.
 
     Attributes:
-        reply: the command's reply, for ``huton.kv.replies.decode_reply``.
+        reply: the command's reply, for ``huton.kv.redis.replies.decode_reply``.
         revision: the revision of the command's changes, if it made any.
     """
 

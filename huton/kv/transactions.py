@@ -14,7 +14,6 @@ from huton.errors import CommandFailed, CompareFailed
 from huton.kv import values  # noqa: F401  # declares the operations
 from huton.kv.absence_marks import stayed_absent
 from huton.kv.bucket_writer import BucketWriter
-from huton.kv.calls import Call, evaluate_call
 from huton.kv.conditions import (
     AtRevision,
     Condition,
@@ -25,15 +24,17 @@ from huton.kv.conditions import (
     StayedAbsent,
     ValueIs,
 )
+from huton.kv.coordination.locks import is_held
+from huton.kv.coordination.semaphores import is_permit_held
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.field_types import AtMostKeysMax
 from huton.kv.keyspace import get_record, record_expiry, record_kind, record_revisions, record_value, scan_records
 from huton.kv.limits import KEYS_MAX
-from huton.kv.locks import is_held
 from huton.kv.queues.commands import QueueOperation
 from huton.kv.queues.reads import is_leased
-from huton.kv.refusals import REFUSALS_ABORT_SINCE, is_refusal
-from huton.kv.replies import encode_reply
+from huton.kv.redis.calls import Call, evaluate_call
+from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE, is_refusal
+from huton.kv.redis.replies import encode_reply
 from huton.kv.results import (
     BAD_COMMAND,
     RESULT_TOO_LONG,
@@ -45,7 +46,6 @@ from huton.kv.results import (
     check_result_size,
 )
 from huton.kv.scripts import operation as _scripts  # noqa: F401  # declares the operation
-from huton.kv.semaphores import is_permit_held
 from huton.kv.size_limit import EVICTED_KEYS_MAX, account_key
 from huton.kv.work import WorkMeter
 from huton.statemachine import ENTRY_FULL, ApplyContext, StateReader, StateWriter
@@ -91,7 +91,7 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
     met, the operation changes nothing and returns a ``FailureResult`` with the code ``compare-failed``, or
     ``ChangeResult(False)``. Any other failure, such as incrementing a non-numeric value, rolls back and fails the whole
     transaction. With *continue_on_error*, it fails only that operation, as in Redis' EXEC, unless it is a refusal:
-    see ``huton.kv.refusals``.
+    see ``huton.kv.redis.refusals``.
 
     *then* and *otherwise* may each use at most ``KEYS_MAX`` keys. The same limit applies to the total number of keys in
     the ranges that the conditions check. Nothing is written if the result would exceed ``RESULT_BYTES_MAX``.

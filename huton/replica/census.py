@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from huton.kv.patterns import compile_pattern
+from huton.kv.redis.patterns import compile_pattern
 from huton.raft import Raft
 from huton.raft.types import LEADER, NodeId
 from huton.replica.channels import ChannelIndex

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple, Protocol
 
-from huton.kv.patterns import GlobPattern, compile_pattern
+from huton.kv.redis.patterns import GlobPattern, compile_pattern
 from huton.statemachine import OMITTED, ChangeRecord
 
 __all__ = ["ChannelIndex", "Publication", "Receiver"]

@@ -10,7 +10,6 @@ from typing import Protocol
 
 from huton.access.policy import FULL_ACCESS, Permissions, rpc_rule
 from huton.errors import CommandFailed, FrameError, InvalidRequest, NotUpgraded, PermissionDenied, RequestError
-from huton.kv.calls import Call
 from huton.kv.commands import (
     VALUE_BYTES_MAX,
     Append,
@@ -28,6 +27,7 @@ from huton.kv.commands import (
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.queries import ReadContext, decode_query
 from huton.kv.queues.commands import PutJobs
+from huton.kv.redis.calls import Call
 from huton.kv.scripts.operation import ScriptCall
 from huton.replica import ClientWrite, Replica, SessionOver, WriteSource
 from huton.replica.changed_keys import changed_keys

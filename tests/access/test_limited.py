@@ -18,8 +18,8 @@ from huton.api.backend import submit_transaction
 from huton.errors import NotCertified, NotShared, NotUpgraded, PermissionDenied
 from huton.kv.commands import Delete, Get, Set, TransactionCommand, encode_command
 from huton.kv.conditions import LockHeld, ValueIs
+from huton.kv.coordination.turns import turn_lock_name
 from huton.kv.queries import ChangesQuery, EntriesQuery, TransactionQuery
-from huton.kv.turns import turn_lock_name
 from huton.replica import SessionOver
 from huton.replica.sessions.client import ClientSession
 from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OWNERS_SINCE, session_owner

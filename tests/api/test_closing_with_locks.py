@@ -12,7 +12,7 @@ from trio.testing import MockClock
 import huton
 from huton.api.lock_lease import local_lease
 from huton.api.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
-from huton.kv.locks import get_lock
+from huton.kv.coordination.locks import get_lock
 from tests.node.cluster import single_node_config, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

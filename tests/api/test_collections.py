@@ -23,9 +23,9 @@ from huton.api.collections import pages
 from huton.api.replica_backend import ReplicaBackend
 from huton.api.transactions import Transaction
 from huton.errors import CommandFailed, Conflict, InvalidRequest, NotUpgraded, WrongType
-from huton.kv.calls import Call
-from huton.kv.command_table import CALLS_SINCE
 from huton.kv.queries import PreviewQuery, Query
+from huton.kv.redis.calls import Call
+from huton.kv.redis.command_table import CALLS_SINCE
 from tests.api.fake_backend import FakeBackend, run_now
 
 Step = tuple[Any, ...]

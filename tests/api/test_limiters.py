@@ -17,8 +17,8 @@ import trio
 import huton
 from huton.api.backend import submit
 from huton.api.rate_limits import hit_command, submit_hit
+from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.results import LockResult
-from huton.kv.semaphores import AcquirePermit
 from tests.api.test_expiry import FakeBackend
 from tests.node.cluster import DEADLINE_S, single_node_config
 from tests.support.forking import forked_child

@@ -8,7 +8,7 @@ from huton.api.lock_lease import RETRY_NS, LockLease, local_lease
 from huton.errors import NoLeader
 from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import Acquire
-from huton.kv.locks import get_lock
+from huton.kv.coordination.locks import get_lock
 from huton.replica import CommandSource
 from tests.api.fake_backend import FakeBackend, run_now
 

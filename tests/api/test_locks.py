@@ -15,7 +15,7 @@ import huton
 from huton import InvalidRequest, LockLost, LockTaken, Node, open_node
 from huton.api.backend import submit
 from huton.kv.commands import Release
-from huton.kv.locks import get_lock
+from huton.kv.coordination.locks import get_lock
 from huton.kv.results import ChangeResult
 from tests.node.cluster import DEADLINE_S, local_cluster, single_node_config, until
 

@@ -20,7 +20,7 @@ import trio
 import huton
 from huton.api.retries import ATTEMPTS_MAX, TURN_S
 from huton.api.turns import Turns
-from huton.kv.locks import scan_locks
+from huton.kv.coordination.locks import scan_locks
 from huton.kv.queries import TurnsQuery
 from huton.server.http.locks import locks_json
 from huton.testing import SyncCluster

@@ -18,8 +18,8 @@ import huton.sync
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.config import Config
 from huton.errors import NotUpgraded
-from huton.kv.command_table import CALLS_SINCE
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.kv.redis.command_table import CALLS_SINCE
 from huton.raft import configurations
 from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
 from huton.raft.types import DATA_VERSION

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import runpy
 
-from huton.kv import arguments, call_context, results, work
+from huton.kv import results, work
+from huton.kv.redis import arguments, call_context
 from huton.kv.values import key_commands
 from huton.node.backend import _NodeBackend
 

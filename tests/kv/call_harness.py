@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from huton.kv.calls import Call
 from huton.kv.commands import Command, CommandResult, decode_command, decode_result, encode_command
 from huton.kv.machine import KeyValueMachine
-from huton.kv.replies import decode_reply
+from huton.kv.redis.calls import Call
+from huton.kv.redis.replies import decode_reply
 from huton.raft.types import DATA_VERSION
 from huton.statemachine import ApplyContext, ChangeRecord
 from huton.storage.overlay import Overlay

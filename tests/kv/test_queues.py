@@ -23,6 +23,7 @@ from huton.kv.commands import (
     frees_space,
 )
 from huton.kv.conditions import LeaseHeld
+from huton.kv.coordination.turns import TURN_PREFIX
 from huton.kv.keyspace import get_value
 from huton.kv.limits import TTL_NS_MAX
 from huton.kv.queries import (
@@ -56,7 +57,6 @@ from huton.kv.queues.fields import JOB_BYTES_MAX, PRIORITY_MAX
 from huton.kv.queues.reads import QueueCounts
 from huton.kv.queues.state import LEASE_EXPIRED, QUEUE_NAMESPACE, READY, read_queue
 from huton.kv.trees import tree
-from huton.kv.turns import TURN_PREFIX
 from tests.kv.call_harness import CallHarness
 from tests.kv.test_backup_collections import blocks_of, read, restore
 

@@ -9,7 +9,7 @@ import pytest
 from huton.errors import CommandFailed
 from huton.kv.commands import KEYS_MAX, ChangeResult, encode_command, frees_space
 from huton.kv.receipts import RECEIPT_TTL_NS, PopWithReceipt, SettleReceipts, scan_receipts
-from huton.kv.replies import decode_reply
+from huton.kv.redis.replies import decode_reply
 from huton.kv.values.pops import SEARCHED_ELEMENTS_MAX, PutBack, find_popped
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 from tests.kv.test_backup_collections import blocks_of, read, restore

@@ -13,14 +13,14 @@ from huton.errors import CorruptRecord
 from huton.kv.backup import iter_backup_records
 from huton.kv.backup_schedule import ClaimBackup
 from huton.kv.commands import Clear, Set, SetSizeLimit
-from huton.kv.locks import Acquire
+from huton.kv.coordination.locks import Acquire
+from huton.kv.coordination.rate_limits import Hit
+from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.queues.backup import JobsRecord
 from huton.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
-from huton.kv.rate_limits import Hit
 from huton.kv.receipts import PopWithReceipt
 from huton.kv.record_families import RECORD_FAMILIES, RecordFamily, audit_state
 from huton.kv.scripts.operation import ScriptCall
-from huton.kv.semaphores import AcquirePermit
 from huton.kv.size_limit import read_account
 from huton.kv.trees import tree
 from huton.kv.values.keys import MarkAbsent

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from huton.kv import expiry
-from huton.kv.call_context import CallContext, CallEnvironment
+from huton.kv.redis.call_context import CallContext, CallEnvironment
 from huton.kv.scratch import ScratchState
 from huton.kv.trees import tree as tree_module
 from huton.kv.trees.audit import audit_collections

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from huton.errors import CommandFailed
-from huton.kv.command_table import TABLE
 from huton.kv.commands import Clear, Command, decode_command
+from huton.kv.redis.command_table import TABLE
 from huton.kv.trees.audit import audit_collections
 from huton.sim.datatypes.actions import GROUPS, Actor
 from huton.sim.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names

@@ -11,7 +11,7 @@ import click
 import redis
 
 from huton.errors import CommandFailed
-from huton.kv.replies import FailureReply, error_text
+from huton.kv.redis.replies import FailureReply, error_text
 from huton.lua import LuaError, LuaSyntaxError, Runtime, compile_chunk, standard_globals
 from tests.conformance.servers import open_redis
 from tests.kv.scripts.harness import Scripts

@@ -15,10 +15,10 @@ from typing import Any, get_args
 
 import pytest
 
-from huton.kv import calls
-from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
 from huton.kv.conditions import Condition
+from huton.kv.redis import calls
+from huton.kv.redis.command_table import TABLE
 from huton.kv.scripts import redis_api
 from huton.lua.library.builtin import Builtin
 from huton.replica.sessions.encoding import decode_commands

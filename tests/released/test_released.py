@@ -36,7 +36,7 @@ from huton.api.node import Node, make_server_context
 from huton.api.open import open_node
 from huton.errors import FormatTooNew
 from huton.kv.commands import Release, Renew
-from huton.kv.locks import get_lock, scan_locks
+from huton.kv.coordination.locks import get_lock, scan_locks
 from huton.kv.results import ChangeResult, LockResult
 from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from huton.raft.types import DATA_VERSION

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from huton.errors import InvalidRequest
-from huton.kv.calls import Call
 from huton.kv.commands import TransactionCommand
 from huton.kv.queues.commands import PutJobs
+from huton.kv.redis.calls import Call
 from huton.kv.scripts.operation import ScriptCall
 from huton.rpc.server_protocol import _check_values
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.kv.calls import Call
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.kv.redis.calls import Call
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import open_servers, read_until
 

@@ -29,7 +29,7 @@ NOT_LOWERED: Final = {
     *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
     # The cache of compiled scripts belongs to the process, and does not affect results.
     "CACHE_TOKENS_MAX",
-    # Limits that change replies, which the models do not predict. tests/kv/test_calls.py checks the refusals.
+    # Limits that change replies, which the models do not predict. tests/kv/redis/test_calls.py checks the refusals.
     *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX"),
     # tests/kv/test_receipts.py checks these limits on pops and on undoing them.
     *("RECEIPT_BYTES_MAX", "SEARCHED_ELEMENTS_MAX"),

@@ -1,6 +1,6 @@
 """How a handle's commands reach its key: on an event loop, from a thread, in a view or in a transaction.
 
-The four classes have the same methods, except that a view only reads. Replies are those of ``huton.kv.replies``.
+The four classes have the same methods, except that a view only reads. Replies are those of ``huton.kv.redis.replies``.
 
     read(command)           the reply to a read-only command
     write(*commands)        run the commands atomically, and return their replies
@@ -28,9 +28,9 @@ from huton.api.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton.api.interface import Backend, Reader
 from huton.api.pending_operations import Elements
 from huton.errors import InvalidRequest
-from huton.kv.command_table import CALLS_SINCE, TABLE
 from huton.kv.commands import TransactionCommand
-from huton.kv.replies import decode_reply
+from huton.kv.redis.command_table import CALLS_SINCE, TABLE
+from huton.kv.redis.replies import decode_reply
 from huton.kv.results import CallResult
 
 if TYPE_CHECKING:

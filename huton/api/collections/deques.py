@@ -17,7 +17,7 @@ from huton.api.fencing import FencingToken
 from huton.base.public import public
 from huton.errors import CommandFailed
 from huton.kv.limits import check_integer
-from huton.kv.replies import INVALID_ARGUMENT
+from huton.kv.redis.replies import INVALID_ARGUMENT
 
 __all__ = ["StoredDeque"]
 

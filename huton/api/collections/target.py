@@ -9,11 +9,11 @@ import attrs
 from huton.api.arguments import Key, Seconds, key_bytes
 from huton.api.collections.arguments import Command, batch
 from huton.api.ttl import ttl_ns
-from huton.kv.calls import Call
-from huton.kv.command_table import TABLE, WRITE
 from huton.kv.commands import Expire, Operation
 from huton.kv.limits import INTEGER_MAX, KEY_BYTES_MAX, check_integer, check_key, check_value
 from huton.kv.queries import CallQuery
+from huton.kv.redis.calls import Call
+from huton.kv.redis.command_table import TABLE, WRITE
 
 __all__ = ["Target", "make_target"]
 

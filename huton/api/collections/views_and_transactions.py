@@ -28,7 +28,7 @@ from huton.api.collections.pages import ListPager, ScanPager, score_pager
 from huton.base.public import public
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv.limits import INTEGER_MAX, check_amount, check_integer, check_limit
-from huton.kv.replies import INVALID_ARGUMENT
+from huton.kv.redis.replies import INVALID_ARGUMENT
 
 __all__ = [
     "DequeView",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from huton.kv.replies import FailureReply, KeyedReply, NullArray, PairsReply, Reply, SetReply, format_double
+from huton.kv.redis.replies import FailureReply, KeyedReply, NullArray, PairsReply, Reply, SetReply, format_double
 from huton.lua import LimitExceeded, Runtime, Table, Value
 from huton.lua.numbers import truncate
 from huton.lua.runtime import TABLE_FUEL

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from huton.errors import CommandFailed
-from huton.kv.arguments import parse_integer
-from huton.kv.call_context import CallEnvironment
-from huton.kv.calls import Call
-from huton.kv.command_table import Words, arity_error
 from huton.kv.field_types import AtMostKeysMax, BucketName
 from huton.kv.limits import INTEGER_MAX
-from huton.kv.refusals import Unsupported
-from huton.kv.replies import FailureReply, Reply, command_error, encode_reply
+from huton.kv.redis.arguments import parse_integer
+from huton.kv.redis.call_context import CallEnvironment
+from huton.kv.redis.calls import Call
+from huton.kv.redis.command_table import Words, arity_error
+from huton.kv.redis.refusals import Unsupported
+from huton.kv.redis.replies import FailureReply, Reply, command_error, encode_reply
 from huton.kv.results import CallResult, check_result_size
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.redis_api import ScriptRun

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from huton.errors import CommandFailed
-from huton.kv.call_context import CallContext, CallEnvironment, run_command
-from huton.kv.calls import WORDS_MAX, Call
-from huton.kv.command_table import DELETE, TABLE, Words
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX
-from huton.kv.refusals import REFUSALS_ABORT_SINCE, Unsupported, is_refusal
-from huton.kv.replies import INVALID_ARGUMENT, Reply, error_text, format_double
+from huton.kv.redis.call_context import CallContext, CallEnvironment, run_command
+from huton.kv.redis.calls import WORDS_MAX, Call
+from huton.kv.redis.command_table import DELETE, TABLE, Words
+from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE, Unsupported, is_refusal
+from huton.kv.redis.replies import INVALID_ARGUMENT, Reply, error_text, format_double
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.conversions import error_table, failure, to_lua, to_reply
 from huton.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES

@@ -15,8 +15,8 @@ from hashlib import sha1
 from struct import Struct
 from typing import Final, NamedTuple
 
-from huton.kv.refusals import Unsupported, argument_error
-from huton.kv.replies import command_error
+from huton.kv.redis.refusals import Unsupported, argument_error
+from huton.kv.redis.replies import command_error
 from huton.kv.work import WorkMeter
 from huton.lua import Chunk, LuaSyntaxError, compile_chunk
 from huton.lua.parser import TOKENS_MAX

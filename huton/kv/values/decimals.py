@@ -7,7 +7,7 @@ from decimal import ROUND_HALF_EVEN, Context, Decimal, localcontext
 from typing import Final
 
 from huton.errors import CommandFailed
-from huton.kv.refusals import argument_error
+from huton.kv.redis.refusals import argument_error
 from huton.kv.results import NOT_A_NUMBER
 
 __all__ = ["add_decimals", "is_decimal", "is_infinite", "number_error"]

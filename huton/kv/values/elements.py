@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from huton.kv.arguments import ScanOptions, is_redis_cursor, parse_integer
-from huton.kv.call_context import CallContext
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
-from huton.kv.refusals import argument_error
-from huton.kv.replies import command_error
+from huton.kv.redis.arguments import ScanOptions, is_redis_cursor, parse_integer
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.refusals import argument_error
+from huton.kv.redis.replies import command_error
 from huton.kv.trees.tree import Tree
 
 __all__ = [

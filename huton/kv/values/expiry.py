@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from huton.kv.arguments import parse_integer, parse_key
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import NO_KEYS, READ, WRITE, Words, command
 from huton.kv.keyspace import record_expiry, remaining_ns
 from huton.kv.limits import TTL_NS_MAX, ExpireCondition
-from huton.kv.refusals import argument_error
-from huton.kv.replies import Reply, command_error
+from huton.kv.redis.arguments import parse_integer, parse_key
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import NO_KEYS, READ, WRITE, Words, command
+from huton.kv.redis.refusals import argument_error
+from huton.kv.redis.replies import Reply, command_error
 from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time
 from huton.kv.values.keys import Expire
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from huton.errors import NotAnInteger
-from huton.kv.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_scan_options, to_integer
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import DELETE, READ, SLOW_READ, WRITE, Words, command
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
-from huton.kv.replies import PairsReply, Reply, command_error
+from huton.kv.redis.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_scan_options, to_integer
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import DELETE, READ, SLOW_READ, WRITE, Words, command
+from huton.kv.redis.replies import PairsReply, Reply, command_error
 from huton.kv.trees.collection import HASH
 from huton.kv.trees.tree import Tree
 from huton.kv.values.decimals import add_decimals, is_decimal, is_infinite, number_error

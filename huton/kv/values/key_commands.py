@@ -5,9 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from huton.errors import CommandFailed
-from huton.kv.arguments import SYNTAX_ERROR, parse_key, parse_scan_options
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import ALL_KEYS, DELETE, NO_KEYS, READ, SLOW_READ, WRITE, Words, command
 from huton.kv.keyspace import (
     TYPE_NAMES,
     count_keys,
@@ -20,8 +17,11 @@ from huton.kv.keyspace import (
     value_size,
 )
 from huton.kv.limits import COMMAND_BYTES_MAX, KEY_BYTES_MAX, KEYS_MAX
-from huton.kv.patterns import MeteredPattern
-from huton.kv.replies import Reply, command_error
+from huton.kv.redis.arguments import SYNTAX_ERROR, parse_key, parse_scan_options
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import ALL_KEYS, DELETE, NO_KEYS, READ, SLOW_READ, WRITE, Words, command
+from huton.kv.redis.patterns import MeteredPattern
+from huton.kv.redis.replies import Reply, command_error
 from huton.kv.trees.collection import Collection
 from huton.kv.values.elements import SCAN_BYTES_MAX, make_cursor, parse_cursor
 from huton.kv.values.keys import Delete

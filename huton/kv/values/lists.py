@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from huton.kv.arguments import (
+from huton.kv.redis.arguments import (
     SYNTAX_ERROR,
     index_range,
     parse_at_least,
@@ -14,9 +14,9 @@ from huton.kv.arguments import (
     parse_multi_pop,
     parse_pop_count,
 )
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, arity_error, command
-from huton.kv.replies import NULL_ARRAY, Reply, command_error
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, arity_error, command
+from huton.kv.redis.replies import NULL_ARRAY, Reply, command_error
 from huton.kv.trees.collection import LIST
 from huton.kv.trees.tree import Tree
 from huton.kv.values.elements import collect, parse_random_count

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import NO_KEYS, Words, command
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
-from huton.kv.refusals import Unsupported
-from huton.kv.replies import Reply
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import NO_KEYS, Words, command
+from huton.kv.redis.refusals import Unsupported
+from huton.kv.redis.replies import Reply
 from huton.kv.work import BYTES_PER_UNIT
 
 __all__ = ["CHANNEL_BYTES_MAX", "MESSAGES_NAMESPACE", "PUBLISH"]

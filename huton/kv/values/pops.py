@@ -16,13 +16,13 @@ import attrs
 import msgspec
 
 from huton.errors import CommandFailed
-from huton.kv.arguments import parse_choice, parse_multi_pop
-from huton.kv.call_context import CallContext, CallEnvironment
-from huton.kv.command_table import CALLS_SINCE, NO_KEYS, Words, command
 from huton.kv.declarations import Operation
 from huton.kv.field_types import AtMostKeysMax, Key
 from huton.kv.limits import INTEGER_MAX, KEYS_MAX, VALUE_BYTES_MAX
-from huton.kv.replies import NULL_ARRAY, Reply, TaggedReply, command_error
+from huton.kv.redis.arguments import parse_choice, parse_multi_pop
+from huton.kv.redis.call_context import CallContext, CallEnvironment
+from huton.kv.redis.command_table import CALLS_SINCE, NO_KEYS, Words, command
+from huton.kv.redis.replies import NULL_ARRAY, Reply, TaggedReply, command_error
 from huton.kv.results import ChangeResult
 from huton.kv.scratch import ScratchState
 from huton.kv.trees.collection import LIST, SORTED_SET

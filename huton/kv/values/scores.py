@@ -9,9 +9,9 @@ from math import inf
 from struct import Struct
 from typing import Final
 
-from huton.kv.arguments import index_range, parse_integer
-from huton.kv.refusals import argument_error
-from huton.kv.replies import command_error
+from huton.kv.redis.arguments import index_range, parse_integer
+from huton.kv.redis.refusals import argument_error
+from huton.kv.redis.replies import command_error
 from huton.kv.trees.pages import SCORE_BYTES
 from huton.kv.trees.scored import ScoredTree
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from heapq import merge
 from itertools import groupby, islice
 
-from huton.kv.arguments import SYNTAX_ERROR, parse_at_least, parse_pop_count, parse_scan_options
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import ALL_KEYS, DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, command
-from huton.kv.replies import Reply, SetReply, command_error
+from huton.kv.redis.arguments import SYNTAX_ERROR, parse_at_least, parse_pop_count, parse_scan_options
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import ALL_KEYS, DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, command
+from huton.kv.redis.replies import Reply, SetReply, command_error
 from huton.kv.trees.collection import SET
 from huton.kv.trees.tree import Tree
 from huton.kv.values.elements import collect, parse_cursor, parse_random_count, random_entries, scan_tree

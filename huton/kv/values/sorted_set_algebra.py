@@ -9,11 +9,11 @@ from typing import Final
 
 import attrs
 
-from huton.kv.arguments import SYNTAX_ERROR, parse_choice, parse_integer
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import NO_KEYS, SLOW_READ, WRITE, Words, command
 from huton.kv.keyspace import record_kind
-from huton.kv.replies import Reply, command_error
+from huton.kv.redis.arguments import SYNTAX_ERROR, parse_choice, parse_integer
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import NO_KEYS, SLOW_READ, WRITE, Words, command
+from huton.kv.redis.replies import Reply, command_error
 from huton.kv.trees.collection import SET, SORTED_SET
 from huton.kv.trees.scored import ScoredTree
 from huton.kv.trees.tree import Tree

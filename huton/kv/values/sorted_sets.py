@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable
 from math import isnan
 from typing import Final
 
-from huton.kv.arguments import (
+from huton.kv.limits import INTEGER_MAX
+from huton.kv.redis.arguments import (
     SYNTAX_ERROR,
     parse_choice,
     parse_integer,
@@ -14,10 +15,9 @@ from huton.kv.arguments import (
     parse_pop_count,
     parse_scan_options,
 )
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, arity_error, command
-from huton.kv.limits import INTEGER_MAX
-from huton.kv.replies import NULL_ARRAY, PairsReply, Reply, command_error, format_double
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import DELETE, NO_KEYS, POP, READ, SLOW_READ, WRITE, Words, arity_error, command
+from huton.kv.redis.replies import NULL_ARRAY, PairsReply, Reply, command_error, format_double
 from huton.kv.trees.collection import SORTED_SET
 from huton.kv.trees.pages import SCORE_BYTES
 from huton.kv.trees.scored import ScoredTree

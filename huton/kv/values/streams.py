@@ -13,10 +13,10 @@ from typing import Final
 import attrs
 import msgspec
 
-from huton.kv.arguments import SYNTAX_ERROR, parse_integer
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import DELETE, NO_KEYS, READ, SLOW_READ, WRITE, Words, arity_error, command
-from huton.kv.replies import NULL_ARRAY, KeyedReply, Reply, command_error
+from huton.kv.redis.arguments import SYNTAX_ERROR, parse_integer
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import DELETE, NO_KEYS, READ, SLOW_READ, WRITE, Words, arity_error, command
+from huton.kv.redis.replies import NULL_ARRAY, KeyedReply, Reply, command_error
 from huton.kv.trees.collection import STREAM, Collection
 from huton.kv.trees.pages import decode_body
 from huton.kv.trees.tree import Tree

@@ -10,13 +10,13 @@ from typing import Final
 import attrs
 
 from huton.errors import CommandFailed, CompareFailed
-from huton.kv.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_key
-from huton.kv.call_context import CallContext
-from huton.kv.command_table import ALL_KEYS, DELETE, READ, WRITE, Words, command
 from huton.kv.keyspace import record_kind, record_value
 from huton.kv.limits import COMMAND_BYTES_MAX, INTEGER_MIN, OnlyIf
-from huton.kv.refusals import argument_error
-from huton.kv.replies import Reply, command_error
+from huton.kv.redis.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_key
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.command_table import ALL_KEYS, DELETE, READ, WRITE, Words, command
+from huton.kv.redis.refusals import argument_error
+from huton.kv.redis.replies import Reply, command_error
 from huton.kv.results import VALUE_TOO_LONG
 from huton.kv.ttl import pack_time
 from huton.kv.values.expiry import EXPIRY_OPTIONS, parse_ttl

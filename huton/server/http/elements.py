@@ -15,7 +15,6 @@ from huton.api.backend import linearizable_state, submit_transaction
 from huton.api.server_context import ServerContext
 from huton.base.text import bytes_to_json_field
 from huton.errors import WrongType
-from huton.kv.calls import Call
 from huton.kv.commands import (
     KEYS_MAX,
     Delete,
@@ -28,6 +27,7 @@ from huton.kv.commands import (
 )
 from huton.kv.declarations import Operation
 from huton.kv.keyspace import TYPE_NAMES, get_record, record_kind, to_key_value
+from huton.kv.redis.calls import Call
 from huton.kv.trees.bulk import open_collection
 from huton.kv.trees.pages import INLINE_BYTES_MAX
 from huton.kv.values.scores import split_entry

@@ -16,11 +16,11 @@ from huton.api.ttl import ttl_ns
 from huton.base.text import bytes_to_json_field
 from huton.errors import InvalidRequest, LockLost
 from huton.kv.commands import COMMAND_SINCE, Acquire, ForceRelease, Release, Renew
+from huton.kv.coordination.locks import LockRecord, LockRequester, get_lock, is_abandoned, scan_locks
+from huton.kv.coordination.semaphores import ForceReleasePermit, SemaphoreRecord, is_permit_held, scan_semaphores
+from huton.kv.coordination.turns import TURN_PREFIX
 from huton.kv.limits import check_label, check_lock_name, check_revision
-from huton.kv.locks import LockRecord, LockRequester, get_lock, is_abandoned, scan_locks
 from huton.kv.results import ChangeResult, LockResult
-from huton.kv.semaphores import ForceReleasePermit, SemaphoreRecord, is_permit_held, scan_semaphores
-from huton.kv.turns import TURN_PREFIX
 from huton.server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 from huton.statemachine import StateReader
 

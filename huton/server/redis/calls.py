@@ -1,4 +1,4 @@
-"""Serve the commands of ``huton.kv.command_table``: writes through the log, and reads on this node's own copy."""
+"""Serve the commands of ``huton.kv.redis.command_table``: writes through the log, and reads on this node's own copy."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from huton.api.backend import linearizable_state, require_version, submit
 from huton.errors import InvalidRequest, RequestError
-from huton.kv.calls import Call, evaluate_call
-from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE
-from huton.kv.replies import decode_reply
+from huton.kv.redis.calls import Call, evaluate_call
+from huton.kv.redis.command_table import TABLE
+from huton.kv.redis.replies import decode_reply
 from huton.kv.results import CallResult
 from huton.kv.work import BYTES_PER_UNIT, WorkMeter
 from huton.server.common.reply_budget import REPLY_BYTES_MAX, SMALL_MESSAGE_BYTES

@@ -8,8 +8,8 @@ from typing import Final, TypeVar
 
 import attrs
 
-from huton.kv.command_table import ALL_KEYS, DELETE, FIRST_KEY, READ, SLOW_READ, WRITE
 from huton.kv.machine import KeyValue
+from huton.kv.redis.command_table import ALL_KEYS, DELETE, FIRST_KEY, READ, SLOW_READ, WRITE
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
 
@@ -105,7 +105,10 @@ def read_keys(make_reply: MakeReply) -> ReadCommand:
 
 @attrs.frozen
 class ReadCall:
-    """A read-only command of ``huton.kv.command_table``. Consecutive commands of this kind share one read barrier."""
+    """A read-only command of ``huton.kv.redis.command_table``.
+
+    Consecutive commands of this kind share one read barrier.
+    """
 
 
 @attrs.frozen
@@ -221,6 +224,6 @@ SCRIPTING: Final = CommandGroup("scripting")
 HIDDEN: Final = CommandGroup("hidden")
 """Pseudo-commands that COMMAND does not list, because clients would mistake them for features."""
 
-# Common values of ``CommandSpec.flags``, besides those of ``huton.kv.command_table``.
+# Common values of ``CommandSpec.flags``, besides those of ``huton.kv.redis.command_table``.
 ALWAYS: Final = ("noscript", "loading", "stale", "fast")
 ADMIN: Final = ("noscript", "loading", "stale")

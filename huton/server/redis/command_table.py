@@ -1,7 +1,7 @@
 """Look up Redis commands, and describe them to clients with the ``COMMAND`` command.
 
 Each module of commands registers them with ``CommandGroup.register`` when it is imported from here. The
-other commands of ``huton.kv.command_table`` are registered automatically.
+other commands of ``huton.kv.redis.command_table`` are registered automatically.
 """
 
 from __future__ import annotations

@@ -18,9 +18,9 @@ from huton.api.backend import ReadWriteBackend
 from huton.errors import NoLeader, Overloaded, RequestError, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.kv import receipts
-from huton.kv.calls import Call
 from huton.kv.commands import KEYS_MAX, Command, encode_command
 from huton.kv.receipts import PopWithReceipt, SettleReceipts
+from huton.kv.redis.calls import Call
 from huton.kv.values.pops import Popped, PutBack, find_popped
 from huton.replica.write_types import RetriedCommand
 

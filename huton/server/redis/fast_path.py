@@ -14,11 +14,11 @@ from typing import Any, Final
 from huton.api.connection_stats import RequestKind
 from huton.errors import RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
-from huton.kv.command_table import TABLE
 from huton.kv.commands import Set, encode_command_unchecked
 from huton.kv.keyspace import get_value
 from huton.kv.limits import KEY_BYTES_MAX
-from huton.kv.replies import decode_reply
+from huton.kv.redis.command_table import TABLE
+from huton.kv.redis.replies import decode_reply
 from huton.kv.results import CallResult, RevisionResult, decode_result, encode_result
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 from huton.server.redis.calls import make_call

@@ -18,7 +18,7 @@ from typing import Final
 
 import attrs
 
-from huton.kv.replies import FailureReply, KeyedReply, NullArray, PairsReply, SetReply, TaggedReply, format_double
+from huton.kv.redis.replies import FailureReply, KeyedReply, NullArray, PairsReply, SetReply, TaggedReply, format_double
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 
 __all__ = [
@@ -394,7 +394,7 @@ Reply = (
 - ``str``, which must be ASCII without line breaks, as a simple string;
 - None as a null;
 - a mapping as a map in RESP3, and as a flat array in RESP2;
-- the other types as ``huton.kv.replies`` describes.
+- the other types as ``huton.kv.redis.replies`` describes.
 """
 
 OK: Final = EncodedReply(b"+OK\r\n")

@@ -8,8 +8,8 @@ from typing import Final
 from huton.access.policy import WRITE
 from huton.api.backend import submit
 from huton.errors import CommandFailed, InvalidRequest, StorageFull
-from huton.kv.calls import WORDS_MAX
-from huton.kv.replies import FailureReply, decode_reply
+from huton.kv.redis.calls import WORDS_MAX
+from huton.kv.redis.replies import FailureReply, decode_reply
 from huton.kv.results import CallResult
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.scripts.redis_api import NEEDS_SPACE

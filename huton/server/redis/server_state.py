@@ -20,7 +20,7 @@ from huton.errors import (
     StorageFull,
 )
 from huton.eventloop.env import Env
-from huton.kv.replies import error_text
+from huton.kv.redis.replies import error_text
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.redis.deliveries import CallLater, Deliveries

@@ -26,12 +26,12 @@ from huton.kv.commands import (
     encode_command,
 )
 from huton.kv.conditions import LockHeld
+from huton.kv.coordination.locks import get_lock, is_abandoned
+from huton.kv.coordination.turns import turn_lock_name
 from huton.kv.keyspace import KeyValue
-from huton.kv.locks import get_lock, is_abandoned
 from huton.kv.queries import BucketsQuery, TurnsQuery
 from huton.kv.results import FailureResult, TransactionResult
 from huton.kv.ttl import LONG_TTL_SINCE
-from huton.kv.turns import turn_lock_name
 from huton.sim.app.arguments import Call, Draw
 from huton.sim.app.backend import AmbiguousWrite, AppProcess, EncodingBackend
 from huton.sim.app.commands import CONDITIONS, OPERATIONS, execute

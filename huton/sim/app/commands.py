@@ -14,7 +14,7 @@ from typing import Any, Final
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv import commands, conditions, results
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, Operation, TransactionCommand
-from huton.kv.refusals import REFUSALS_ABORT_SINCE
+from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.results import BAD_COMMAND, NOT_A_NUMBER, VALUE_TOO_LONG
 from huton.kv.ttl import LONG_TTL_SINCE, pack_time, unpack_time
 from huton.sim.app.model import NEVER, BucketModel, StoreModel

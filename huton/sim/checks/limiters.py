@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from huton.kv.commands import TransactionCommand, decode_command
 from huton.kv.conditions import LockHeld
-from huton.kv.rate_limits import Hit
+from huton.kv.coordination.rate_limits import Hit
+from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
 from huton.kv.results import ChangeResult, HitResult, LockResult, TransactionResult
-from huton.kv.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
 from huton.sim.checks.base import Check
 from huton.sim.checks.locks import decode_outcome
 from huton.sim.checks.reference_limiters import CLAIM_WINDOW_NS, SemaphoreModel, TokenBucketModel
@@ -35,7 +35,7 @@ class SemaphoreSafety(Check):
     """A semaphore has at most n holders, grants permits in order of arrival, and fences writes with a lost permit."""
 
     name = "semaphores"
-    source = "huton/kv/semaphores.py"
+    source = "huton/kv/coordination/semaphores.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -140,7 +140,7 @@ class RateLimitSafety(Check):
     """In any interval, a limiter allows at most its burst plus its refill. It denies no hit that it has tokens for."""
 
     name = "rate-limits"
-    source = "huton/kv/rate_limits.py"
+    source = "huton/kv/coordination/rate_limits.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -23,7 +23,7 @@ from huton.kv.commands import (
     decode_command,
 )
 from huton.kv.conditions import LockHeld
-from huton.kv.locks import get_lock, is_abandoned
+from huton.kv.coordination.locks import get_lock, is_abandoned
 from huton.kv.results import ChangeResult, LockResult, TransactionResult, decode_result
 from huton.raft.effects import Persist
 from huton.raft.state import RaftState
@@ -122,7 +122,7 @@ class LockSafety(Check):
     """A lock is granted, and a write that requires the lock succeeds, exactly when the lock's rules allow it."""
 
     name = "locks"
-    source = "huton/kv/locks.py"
+    source = "huton/kv/coordination/locks.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

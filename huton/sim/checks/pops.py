@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from huton.kv.calls import Call, evaluate_call
 from huton.kv.keyspace import scan
 from huton.kv.receipts import scan_receipts
+from huton.kv.redis.calls import Call, evaluate_call
 from huton.sim.checks.base import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState

@@ -22,7 +22,7 @@ from huton.kv.commands import (
     Sweep,
     TransactionCommand,
 )
-from huton.kv.refusals import REFUSALS_ABORT_SINCE
+from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
 
 __all__ = ["BrokenRule", "CachedKey", "ReferenceCache"]
 

@@ -1,6 +1,7 @@
 """Simple reference models of a semaphore and of a token bucket, against which the state machine is checked.
 
-The models step through time, whereas ``huton.kv.semaphores`` and ``huton.kv.rate_limits`` compute deadlines.
+The models step through time, whereas ``huton.kv.coordination.semaphores`` and ``huton.kv.coordination.rate_limits``
+compute deadlines.
 """
 
 from __future__ import annotations
@@ -11,9 +12,9 @@ from typing import Final
 
 import attr
 
-from huton.kv.rate_limits import Hit
+from huton.kv.coordination.rate_limits import Hit
+from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.results import HitResult
-from huton.kv.semaphores import AcquirePermit
 from huton.sim.options import SECOND
 
 __all__ = ["PermitModel", "SemaphoreModel", "TokenBucketModel"]

@@ -7,8 +7,8 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Final, cast
 
 from huton.kv.commands import ENCODED_SWEEP, LockCommand, SetSizeLimit
+from huton.kv.coordination.rate_limits import Hit
 from huton.kv.declarations import LogCommand, declared
-from huton.kv.rate_limits import Hit
 from huton.kv.values.pops import PutBack
 from huton.raft.types import Index, RecoveredState, Snapshot
 from huton.replica.sessions.table import Session

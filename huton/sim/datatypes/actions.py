@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from huton.errors import CommandFailed
-from huton.kv.calls import Call, evaluate_call
 from huton.kv.commands import Clear, Command, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
 from huton.kv.conditions import AtRevision
 from huton.kv.keyspace import get_record
 from huton.kv.queries import CallQuery, EntryQuery, PreviewQuery, ReadContext
-from huton.kv.replies import FailureReply, decode_reply, encode_reply, error_text
+from huton.kv.redis.calls import Call, evaluate_call
+from huton.kv.redis.replies import FailureReply, decode_reply, encode_reply, error_text
 from huton.kv.scratch import ScratchState
 from huton.kv.transactions import evaluate_reads, is_read_only
 from huton.sim.datatypes.generator import BUCKETS, KEYS, UNIX_TIME_NS, CommandGenerator

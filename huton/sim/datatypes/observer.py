@@ -11,12 +11,12 @@ import attrs
 
 from huton.errors import CommandFailed, ValueTooLarge, command_failed
 from huton.kv.bucket_writer import BUCKET_CLEARED, DELETED, EXPIRED, TTL
-from huton.kv.calls import Call
 from huton.kv.commands import Clear, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
 from huton.kv.conditions import AtRevision
 from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_revisions, record_value, scan_with_expired
-from huton.kv.refusals import REFUSALS_ABORT_SINCE
-from huton.kv.replies import FailureReply, KeyedReply, PairsReply, SetReply, decode_reply, error_text
+from huton.kv.redis.calls import Call
+from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.kv.redis.replies import FailureReply, KeyedReply, PairsReply, SetReply, decode_reply, error_text
 from huton.kv.results import CallResult, FailureResult
 from huton.kv.scratch import ScratchState
 from huton.kv.size_limit import read_account

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from huton.kv.replies import NULL_ARRAY, KeyedReply
+from huton.kv.redis.replies import NULL_ARRAY, KeyedReply
 from huton.sim.datatypes.generator import UNIX_TIME_NS
 from huton.sim.datatypes.store import LAST_ID, ModelCall, Refused, at_least, has, models, option
 from huton.sim.option_types import MS

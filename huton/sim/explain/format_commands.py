@@ -11,10 +11,11 @@ from typing import Any, Final
 import msgspec
 
 from huton.errors import CommandFailed, RemoteError, RequestError
-from huton.kv import commands, conditions, rate_limits, results, semaphores
+from huton.kv import commands, conditions, results
 from huton.kv.commands import decode_command
+from huton.kv.coordination import rate_limits, semaphores
+from huton.kv.coordination.locks import FREED
 from huton.kv.keyspace import record_expiry, record_value
-from huton.kv.locks import FREED
 from huton.kv.queues.commands import PutJobs, SettleJobs, TakeJobs, TakeJobsApart
 from huton.kv.queues.state import QUEUE_NAMESPACE
 from huton.kv.ttl import unpack_time

@@ -11,9 +11,9 @@ from huton.api.lock_lease import local_lease
 from huton.api.rate_limits import submit_hit
 from huton.errors import NotUpgraded, Overloaded, RequestError
 from huton.kv.conditions import LockHeld
-from huton.kv.rate_limits import Hit
+from huton.kv.coordination.rate_limits import Hit
+from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, RenewPermit
 from huton.kv.results import ChangeResult, LockResult
-from huton.kv.semaphores import AcquirePermit, ForceReleasePermit, RenewPermit
 from huton.sim.options import MS, SECOND
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.workloads.locks import ACQUIRE_TIMEOUT_MAX_NS, LATE_WRITE_NUMBER, TTLS_NS, LockClient, run_in_background

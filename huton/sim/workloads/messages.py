@@ -16,8 +16,8 @@ from huton.api.message_cursor import MessageCursor, MessagePosition
 from huton.api.publishing import publish_command
 from huton.errors import CommandFailed, MessagesLost, NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.calls import Call
 from huton.kv.commands import VALUE_BYTES_MAX, TransactionCommand, decode_command
+from huton.kv.redis.calls import Call
 from huton.kv.results import CallResult
 from huton.replica.channels import Publication
 from huton.replica.watchers import Watcher

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from huton.errors import OutcomeUnknown
 from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
-from huton.kv.calls import Call
 from huton.kv.commands import decode_command
 from huton.kv.keyspace import get_record, record_revisions
 from huton.kv.receipts import SettleReceipts
+from huton.kv.redis.calls import Call
 from huton.replica import CommandSource
 from huton.server.redis.handler import handle_connection
 from huton.server.redis.resp import encode

@@ -8,7 +8,7 @@ from huton.api.backend import WriteBackend
 from huton.errors import CommandFailed, NoLeader, OutcomeUnknown
 from huton.eventloop.coroutines import CallbackFuture
 from huton.kv.commands import VALUE_BYTES_MAX, LockCommand, decode_command
-from huton.kv.rate_limits import Hit
+from huton.kv.coordination.rate_limits import Hit
 from huton.replica import Answer, CommandSource, LocalReadReady, Overtaken, Replica
 from huton.replica.change_history import ChangeHistory
 from huton.replica.watchers import Watcher, Watchers

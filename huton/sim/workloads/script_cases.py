@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from huton.kv.replies import FailureReply, SetReply
+from huton.kv.redis.replies import FailureReply, SetReply
 from huton.kv.scripts.store import digest
 
 __all__ = ["BUCKET", "CASES", "COUNT", "LOADED_SCRIPT", "REFUSALS", "Step"]

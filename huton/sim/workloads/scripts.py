@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from huton.api.backend import submit
 from huton.errors import CommandFailed, command_failed
 from huton.kv.commands import TransactionCommand
-from huton.kv.refusals import REFUSALS_ABORT_SINCE
-from huton.kv.replies import FailureReply, decode_reply, error_text
+from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.kv.redis.replies import FailureReply, decode_reply, error_text
 from huton.kv.results import RESULT_TOO_LONG, CallResult, FailureResult, TransactionResult
 from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
 from huton.kv.scripts.store import digest

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 from huton.access.policy import Permissions, Role
 from huton.errors import RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.calls import Call
 from huton.kv.commands import decode_result, encode_command
-from huton.kv.replies import decode_reply
+from huton.kv.redis.calls import Call
+from huton.kv.redis.replies import decode_reply
 from huton.kv.results import CallResult
 from huton.replica import Replica
 from huton.replica.sessions.table import SESSION_OWNERS_SINCE

@@ -7,9 +7,9 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from huton.errors import CommandFailed
-from huton.kv.calls import Call
-from huton.kv.command_table import CALLS_SINCE
 from huton.kv.commands import Command, encode_command
+from huton.kv.redis.calls import Call
+from huton.kv.redis.command_table import CALLS_SINCE
 from huton.replica import Answer
 from huton.sim.checks.value_model import ValueModelCheck
 from huton.sim.datatypes.actions import GROUPS, Actor

@@ -10,7 +10,7 @@ import pytest
 from huton.access.policy import Permissions, Role
 from huton.errors import CommandFailed, PermissionDenied
 from huton.kv.commands import TransactionCommand
-from huton.kv.replies import FailureReply
+from huton.kv.redis.replies import FailureReply
 from huton.kv.results import FailureResult
 from huton.kv.scripts import store
 from huton.kv.scripts.operation import ENTRY_WORK_MAX, NO_SCRIPT

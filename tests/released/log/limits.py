@@ -5,7 +5,9 @@ from __future__ import annotations
 from huton.kv.buckets import SetSizeLimit
 from huton.kv.commands import Sweep, TransactionCommand
 from huton.kv.conditions import RangeUnchanged
-from huton.kv.locks import Acquire
+from huton.kv.coordination.locks import Acquire
+from huton.kv.coordination.rate_limits import Hit
+from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.queues.commands import (
     DeleteDeadJobs,
     JobSettings,
@@ -15,10 +17,8 @@ from huton.kv.queues.commands import (
     Settlement,
     TakeJobs,
 )
-from huton.kv.rate_limits import Hit
 from huton.kv.receipts import PopWithReceipt
 from huton.kv.scripts.operation import ScriptCall
-from huton.kv.semaphores import AcquirePermit
 from huton.kv.values.keys import Clear, Delete, Get
 from huton.kv.values.pops import Popped, PutBack
 from huton.kv.values.strings import Set, SetMany, SetWithOptions

@@ -1,8 +1,9 @@
 """Record the log of a release, as ``tests/released/format-N/log.zip``.
 
-Always record with the release's own package, never with later code:
+Always record with the release's own package, never with later code. The recorder imports private modules, so run it
+from a commit in which they have the same paths as in the release:
 
-    git worktree add --detach ../release 8d4e31dd
+    git worktree add --detach ../release RELEASE
     PYTHONPATH=../release:. python -P -m tests.released.log.record
 """
 

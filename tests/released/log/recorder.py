@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 
 from huton.errors import CommandFailed
-from huton.kv.calls import Call
 from huton.kv.commands import Sweep, TransactionCommand, decode_result
-from huton.kv.replies import FailureReply, decode_reply
+from huton.kv.redis.calls import Call
+from huton.kv.redis.replies import FailureReply, decode_reply
 from huton.kv.results import CallResult, FailureResult, TransactionResult
 from huton.kv.scripts.operation import ScriptCall
 from huton.raft.types import DATA_VERSION

@@ -16,8 +16,8 @@ from zlib import crc32
 import attrs
 import msgspec
 
-from huton.kv.calls import Call
 from huton.kv.machine import KeyValueMachine
+from huton.kv.redis.calls import Call
 from huton.replica.change_history import ChangeHistory
 from huton.replica.driver_interface import ReplicaConfig
 from huton.replica.revisions import Revisions

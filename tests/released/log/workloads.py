@@ -10,11 +10,11 @@ from typing import Any
 from msgspec import inspect
 from msgspec.structs import replace
 
-from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE, Sweep, TransactionCommand
 from huton.kv.declarations import Operation
 from huton.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, QueueOperation, SettleJobs, Settlement, TakeJobs
 from huton.kv.receipts import PopWithReceipt, SettleReceipts
+from huton.kv.redis.command_table import TABLE
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.scripts.store import digest
 from huton.kv.values.strings import SetWithOptions

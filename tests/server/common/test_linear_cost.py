@@ -16,7 +16,7 @@ import pytest
 
 from huton.config import parse_address
 from huton.errors import HutonError
-from huton.kv.patterns import compile_pattern
+from huton.kv.redis.patterns import compile_pattern
 from huton.server.http.messages import HeaderWhitespaceCheck, HttpProblem, split_target
 from huton.server.http.preconditions import parse_preconditions
 from huton.server.http.server import HEADER_BYTES_MAX

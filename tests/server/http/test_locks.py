@@ -16,7 +16,7 @@ from huton.api.node import make_server_context
 from huton.cli.http_client import HttpClient as Agent
 from huton.errors import LockLost
 from huton.kv.commands import Acquire, Release
-from huton.kv.locks import LockRecord, get_lock
+from huton.kv.coordination.locks import LockRecord, get_lock
 from huton.kv.results import ChangeResult
 from tests.node.cluster import DEADLINE_S, until
 from tests.server.harness import in_thread, open_servers

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from huton.errors import CorruptRecord, Overloaded, RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, Coroutine, gather_in_order
-from huton.kv.command_table import CALLS_SINCE
 from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.redis.command_table import CALLS_SINCE
 from huton.kv.results import DeleteResult, encode_result
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 from huton.server.redis import handler

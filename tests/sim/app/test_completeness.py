@@ -11,10 +11,10 @@ import pytest
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.transaction_bucket import TransactionBucket
-from huton.kv.command_table import TABLE
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
 from huton.kv.conditions import Condition
 from huton.kv.queries import Query
+from huton.kv.redis.command_table import TABLE
 from huton.server.redis.command_table import listed_commands
 from huton.sim.app.arguments import ARGUMENTS, FIELDS
 from huton.sim.app.client import METHODS

@@ -12,7 +12,7 @@ from urllib.parse import quote_from_bytes
 from huton.access.policy import DATA_ACCESS, Role
 from huton.errors import InvalidRequest, NoLeader
 from huton.kv.buckets import bucket_usage
-from huton.kv.patterns import compile_pattern
+from huton.kv.redis.patterns import compile_pattern
 from huton.server.redis.command_spec import ADMIN, ALWAYS, CONNECTION, GENERIC, HIDDEN, SERVER, LocalCommand
 from huton.server.redis.commands.info import DATABASES, REDIS_VERSION, redis_role
 from huton.server.redis.numbers import parse_integer

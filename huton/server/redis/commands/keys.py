@@ -8,7 +8,6 @@ from typing import Final
 from huton.api.backend import linearizable_state, require_version, submit
 from huton.errors import InvalidRequest
 from huton.kv import keyspace
-from huton.kv.arguments import SCAN_COUNT_MAX, parse_scan_options
 from huton.kv.commands import (
     Clear,
     Delete,
@@ -18,7 +17,8 @@ from huton.kv.commands import (
 from huton.kv.entry import string_size
 from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.machine import KeyValue
-from huton.kv.patterns import compile_pattern
+from huton.kv.redis.arguments import SCAN_COUNT_MAX, parse_scan_options
+from huton.kv.redis.patterns import compile_pattern
 from huton.kv.values.elements import make_cursor, parse_cursor
 from huton.kv.values.key_commands import check_flush_mode
 from huton.server.common.paging import PAGE_BYTES_MAX, KeyRange, read_page

@@ -14,10 +14,10 @@ from huton.api.backend import require_version, submit
 from huton.api.waiters import Waiter
 from huton.errors import NoLeader
 from huton.eventloop.coroutines import call_when_done
-from huton.kv.calls import Call
-from huton.kv.command_table import TABLE
 from huton.kv.commands import decode_result, encode_command
-from huton.kv.replies import NULL_ARRAY, decode_reply
+from huton.kv.redis.calls import Call
+from huton.kv.redis.command_table import TABLE
+from huton.kv.redis.replies import NULL_ARRAY, decode_reply
 from huton.kv.results import CallResult
 from huton.kv.values.pops import BLOCKING_POPS, PLAIN_POPS, parse_blocking_pop
 from huton.replica import Overtaken

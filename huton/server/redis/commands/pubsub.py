@@ -10,8 +10,8 @@ from huton.access.policy import Role
 from huton.api.backend import linearizable_state, require_version
 from huton.api.subscriber_counts import ReceiverEstimate, count_subscribers
 from huton.errors import InvalidRequest, NoLeader, Overloaded
-from huton.kv.command_table import CALLS_SINCE, TABLE
-from huton.kv.patterns import compile_pattern
+from huton.kv.redis.command_table import CALLS_SINCE, TABLE
+from huton.kv.redis.patterns import compile_pattern
 from huton.kv.values.messages import CHANNEL_BYTES_MAX, PUBLISH
 from huton.server.redis.calls import submit_call
 from huton.server.redis.command_spec import CommandGroup, CommandKind, LocalCommand, WriteCommand, alone

@@ -7,11 +7,11 @@ from functools import partial
 from huton.api.backend import WatchBackend, linearizable_state, require_version
 from huton.api.waiters import WAITED_KEYS_MAX
 from huton.errors import InvalidRequest
-from huton.kv.calls import evaluate_call
-from huton.kv.command_table import TABLE
 from huton.kv.keyspace import get_record
 from huton.kv.limits import check_key
-from huton.kv.replies import NULL_ARRAY
+from huton.kv.redis.calls import evaluate_call
+from huton.kv.redis.command_table import TABLE
+from huton.kv.redis.replies import NULL_ARRAY
 from huton.kv.values.streams import ReadRequest, last_id, parse_read
 from huton.replica.watchers import Watcher
 from huton.server.redis.blocked import BlockedClient

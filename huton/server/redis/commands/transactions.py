@@ -7,9 +7,9 @@ Commands after MULTI are validated and queued. EXEC then works in three steps:
 3. It resumes each command with the result of its operation, and the command builds its reply.
 
 Commands therefore behave the same inside and outside a transaction. If the cluster supports it, a command of
-``huton.kv.command_table`` submits a ``Call``, and a transaction whose calls only read is not written to the log.
+``huton.kv.redis.command_table`` submits a ``Call``, and a transaction whose calls only read is not written to the log.
 
-A refusal (``huton.kv.refusals``) in step 1 or 2 aborts the transaction.
+A refusal (``huton.kv.redis.refusals``) in step 1 or 2 aborts the transaction.
 """
 
 from __future__ import annotations
@@ -21,8 +21,6 @@ from typing import Final, NoReturn
 from huton.api.backend import ReadWriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
 from huton.errors import CommandFailed, InvalidRequest, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.arguments import is_redis_cursor
-from huton.kv.command_table import CALLS_SINCE, TABLE
 from huton.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
@@ -34,6 +32,8 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import Condition
 from huton.kv.keyspace import KeyValue, remaining_ns
+from huton.kv.redis.arguments import is_redis_cursor
+from huton.kv.redis.command_table import CALLS_SINCE, TABLE
 from huton.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
 from huton.kv.scripts.operation import SCRIPT_COMMANDS
 from huton.kv.transactions import TransactionPart, evaluate_reads, is_read_only

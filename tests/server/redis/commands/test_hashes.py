@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from huton.errors import WrongType
-from huton.kv.command_table import TABLE
+from huton.kv.redis.command_table import TABLE
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers, read_until
 

@@ -8,8 +8,8 @@ from threading import Thread
 import pytest
 import redis
 
-from huton.kv.calls import Call
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.kv.redis.calls import Call
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers
 

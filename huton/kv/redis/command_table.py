@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton.kv.replies import Reply, command_error
+from huton.kv.redis.replies import Reply, command_error
 
 __all__ = [
     "ALL_KEYS",

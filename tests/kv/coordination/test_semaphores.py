@@ -7,12 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton.errors import CommandFailed
-from huton.kv import locks
 from huton.kv.commands import Acquire, Release, TransactionCommand
 from huton.kv.conditions import LockHeld
-from huton.kv.locks import CLAIM_WINDOW_NS, QUEUE_FULL, SWEEP_INTERVAL_NS_MAX
-from huton.kv.results import BAD_COMMAND, ChangeResult, LockResult
-from huton.kv.semaphores import (
+from huton.kv.coordination import locks
+from huton.kv.coordination.locks import CLAIM_WINDOW_NS, QUEUE_FULL, SWEEP_INTERVAL_NS_MAX
+from huton.kv.coordination.semaphores import (
     PERMITS_MAX,
     AcquirePermit,
     ForceReleasePermit,
@@ -21,6 +20,7 @@ from huton.kv.semaphores import (
     permit_available_at,
     scan_semaphores,
 )
+from huton.kv.results import BAD_COMMAND, ChangeResult, LockResult
 from huton.sim.checks.reference_limiters import SemaphoreModel
 from tests.kv.test_machine import MachineHarness
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from huton.kv.locks import is_abandoned, scan_locks
+from huton.kv.coordination.locks import is_abandoned, scan_locks
 from huton.statemachine import StateReader
 
 __all__ = ["TURN_PREFIX", "Subject", "contended_locks", "turn_lock_name"]

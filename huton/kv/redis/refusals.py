@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger, WrongType
-from huton.kv.replies import INVALID_ARGUMENT
+from huton.kv.redis.replies import INVALID_ARGUMENT
 from huton.kv.results import NOT_A_NUMBER
 
 __all__ = ["REFUSALS_ABORT_SINCE", "Unsupported", "argument_error", "is_refusal"]

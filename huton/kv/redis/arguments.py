@@ -7,11 +7,11 @@ from typing import Final
 
 import attrs
 
-from huton.kv.command_table import Words, arity_error
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX
-from huton.kv.patterns import GlobPattern, MeteredPattern, compile_pattern
-from huton.kv.refusals import Unsupported
-from huton.kv.replies import command_error
+from huton.kv.redis.command_table import Words, arity_error
+from huton.kv.redis.patterns import GlobPattern, MeteredPattern, compile_pattern
+from huton.kv.redis.refusals import Unsupported
+from huton.kv.redis.replies import command_error
 from huton.kv.work import WorkMeter
 
 __all__ = [

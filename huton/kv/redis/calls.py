@@ -1,4 +1,4 @@
-"""The operation that runs a command of ``huton.kv.command_table``, and its evaluation outside the log."""
+"""The operation that runs a command of ``huton.kv.redis.command_table``, and its evaluation outside the log."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from huton.kv.call_context import CallEnvironment, run_command
-from huton.kv.command_table import CALLS_SINCE, DELETE, TABLE
 from huton.kv.declarations import Operation
 from huton.kv.field_types import Revision, Size
 from huton.kv.limits import INTEGER_MAX, KEYS_MAX, VALUE_BYTES_MAX
-from huton.kv.replies import encode_reply
+from huton.kv.redis.call_context import CallEnvironment, run_command
+from huton.kv.redis.command_table import CALLS_SINCE, DELETE, TABLE
+from huton.kv.redis.replies import encode_reply
 from huton.kv.results import CallResult, check_result_size
 from huton.kv.scratch import ScratchState
 from huton.kv.work import WorkMeter

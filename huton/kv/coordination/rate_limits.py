@@ -21,10 +21,10 @@ import msgspec
 
 from huton.errors import CommandFailed
 from huton.kv.bucket_writer import schedule_expiry
+from huton.kv.coordination.locks import round_up
 from huton.kv.declarations import LogCommand
 from huton.kv.field_types import LockName, Revision, Ttl
 from huton.kv.limits import INTEGER_MAX, TTL_NS_MAX
-from huton.kv.locks import round_up
 from huton.kv.results import BAD_COMMAND, HitResult
 from huton.statemachine import ApplyContext, StateWriter
 

@@ -22,7 +22,7 @@ from huton.kv.commands import (
     encode_command,
 )
 from huton.kv.conditions import LockHeld
-from huton.kv.locks import (
+from huton.kv.coordination.locks import (
     CLAIM_WINDOW_NS,
     LEGACY_SWEEP_INTERVAL_NS,
     QUEUE_FULL,

@@ -223,7 +223,7 @@ def count_claim_windows(requesters: Sequence[LockRequester]) -> int:
 
 
 class LockCommand(LogCommand, frozen=True):
-    """A command on a single lock. The subclasses in ``huton.kv.semaphores`` replace ``execute``."""
+    """A command on a single lock. The subclasses in ``huton.kv.coordination.semaphores`` replace ``execute``."""
 
     name: LockName
 

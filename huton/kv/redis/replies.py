@@ -1,4 +1,4 @@
-"""The replies of the commands in ``huton.kv.command_table``, and their encoding in results.
+"""The replies of the commands in ``huton.kv.redis.command_table``, and their encoding in results.
 
 A reply is a plain value that does not depend on the client's protocol:
 

@@ -7,9 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from huton.errors import CommandFailed
-from huton.kv import call_context, results
+from huton.kv import results
 from huton.kv.commands import Command, SetSizeLimit, TransactionCommand
-from huton.kv.refusals import REFUSALS_ABORT_SINCE
+from huton.kv.redis import call_context
+from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.transactions import evaluate_reads
 from tests.kv.call_harness import BUCKET, CallHarness, make_call

@@ -4,7 +4,7 @@
     "s" name        a ``SemaphoreRecord``, as a MessagePack array
 
 A semaphore is a lock with several holders, each of which has a *permit*. The leases, the fencing tokens and the claim
-windows are those of ``huton.kv.locks``. A request gets a permit in one of two ways:
+windows are those of ``huton.kv.coordination.locks``. A request gets a permit in one of two ways:
 
 - There are enough free permits for the request and for all waiters ahead of it.
 - A permit is free, and the claim windows of the waiters ahead have passed. Those waiters are dropped from the queue.
@@ -24,10 +24,9 @@ import msgspec
 from msgspec.structs import replace
 
 from huton.errors import CommandFailed
-from huton.kv import locks
 from huton.kv.bucket_writer import schedule_expiry
-from huton.kv.keyspace import prefix_end
-from huton.kv.locks import (
+from huton.kv.coordination import locks
+from huton.kv.coordination.locks import (
     CLAIM_WINDOW_NS,
     FREED,
     LOCK_NAMESPACE,
@@ -41,6 +40,7 @@ from huton.kv.locks import (
     lazy_sweep_time,
     queue_position,
 )
+from huton.kv.keyspace import prefix_end
 from huton.kv.results import ChangeResult, LockResult
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 

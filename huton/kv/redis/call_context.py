@@ -1,4 +1,4 @@
-"""Run one command of ``huton.kv.command_table`` atomically, and give its function access to the data."""
+"""Run one command of ``huton.kv.redis.command_table`` atomically, and give its function access to the data."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from contextlib import contextmanager
 from typing import Final, TypeVar, cast
 
 from huton.errors import CommandFailed
-from huton.kv.arguments import parse_key
 from huton.kv.bucket_writer import BucketWriter
-from huton.kv.command_table import Words, find_row
 from huton.kv.keyspace import record_expiry, record_kind, wrong_type
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX, RESULT_BYTES_MAX
-from huton.kv.replies import Reply, command_error
+from huton.kv.redis.arguments import parse_key
+from huton.kv.redis.command_table import Words, find_row
+from huton.kv.redis.replies import Reply, command_error
 from huton.kv.results import VALUE_TOO_LONG
 from huton.kv.scratch import ScratchState
 from huton.kv.trees.collection import Collection, CollectionType

@@ -7,11 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from huton.errors import CommandFailed, InvalidRequest, NotAnInteger, ValueTooLarge, WrongType
-from huton.kv import call_context
 from huton.kv.buckets import bucket_usage
-from huton.kv.call_context import CallContext
-from huton.kv.calls import evaluate_call
-from huton.kv.command_table import CALLS_SINCE, TABLE, WRITE, TableRow, Words
 from huton.kv.commands import (
     AddDecimal,
     Append,
@@ -32,7 +28,19 @@ from huton.kv.commands import (
 from huton.kv.conditions import ValueIs
 from huton.kv.keyspace import count_keys, get_entry, get_value
 from huton.kv.queries import CallQuery, ReadContext, encode_query, evaluate_query
-from huton.kv.replies import NULL_ARRAY, FailureReply, PairsReply, SetReply, decode_reply, encode_reply, format_double
+from huton.kv.redis import call_context
+from huton.kv.redis.call_context import CallContext
+from huton.kv.redis.calls import evaluate_call
+from huton.kv.redis.command_table import CALLS_SINCE, TABLE, WRITE, TableRow, Words
+from huton.kv.redis.replies import (
+    NULL_ARRAY,
+    FailureReply,
+    PairsReply,
+    SetReply,
+    decode_reply,
+    encode_reply,
+    format_double,
+)
 from huton.kv.results import FailureResult
 from huton.kv.scratch import ScratchState
 from huton.kv.trees.audit import audit_collections

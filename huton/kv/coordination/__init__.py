@@ -1,0 +1,1 @@
+"""The state and the commands of locks, semaphores, rate limits and the turns of transactions."""

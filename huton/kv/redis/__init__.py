@@ -1,0 +1,1 @@
+"""The table of Redis commands, with their arguments and replies."""
