@@ -11,7 +11,7 @@ from huton.raft.data_version import maybe_upgrade_data_version
 from huton.raft.events import PeerRestarted, PeerUnreachable, Propose, Receive, Timeout
 from huton.raft.follower_commit import is_commit_blocked_by_full_disks
 from huton.raft.leader_transfer import abort_transfer, transfer_if_disk_full, transfer_if_disk_slow
-from huton.raft.legacy_prevote import grant_legacy_pre_vote, yield_to_legacy_voter
+from huton.raft.legacy import grant_legacy_pre_vote, yield_to_legacy_voter
 from huton.raft.membership import expire_change, handle_removal_notice, maybe_promote_learner, track_non_member
 from huton.raft.messages import (
     AppendEntries,

@@ -62,7 +62,7 @@ class RequestVote:
 
     Attributes:
         handed_over: whether voters must consider the request even if they are in contact with a leader. It is set in a
-            leadership transfer, and in an election that needs an older member (see ``huton.raft.legacy_prevote``).
+            leadership transfer, and in an election that needs an older member (see ``huton.raft.legacy``).
     """
 
     term: Term
@@ -134,7 +134,7 @@ class TimeoutNow:
     """Sent by the leader of ``term`` to make a fully caught-up follower campaign immediately (thesis §3.10).
 
     A candidate also sends it to a voter that runs an older version and has a longer log; see
-    ``huton.raft.legacy_prevote``.
+    ``huton.raft.legacy``.
     """
 
     term: Term

@@ -124,7 +124,7 @@ class RaftState:
         heartbeat_timeout_ns: how long this member tolerates a silent leader; drawn with each election timeout.
         election_deadline: when to campaign.
         votes: replies to this node's PreVote or RequestVote, including its own vote once that counts.
-        legacy_grants: voters whose refusal of the last PreVote counts as a grant; see ``huton.raft.legacy_prevote``.
+        legacy_grants: voters whose refusal of the last PreVote counts as a grant; see ``huton.raft.legacy``.
         matched: highest entry known to match this term's leader, durable or not.
         ack_pending: whether the leader awaits an acknowledgement of entries that are still being written.
         round_seen: the latest round received from this term's leader.

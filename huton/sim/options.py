@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton.raft.legacy_prevote import FAST_FAILOVER_SINCE
+from huton.raft.legacy import FAST_FAILOVER_SINCE
 from huton.sim.limits import LimitOptions
 from huton.sim.option_types import (
     MS,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from huton.raft.events import PeerRestarted, PeerUnreachable, SnapshotReceived
 from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
-from huton.raft.legacy_prevote import FAST_FAILOVER_SINCE
+from huton.raft.legacy import FAST_FAILOVER_SINCE
 from huton.raft.messages import AppendEntries, PreVoteReply, RequestVoteReply, TimeoutNow
 from huton.raft.state import RaftState
 from huton.raft.types import NodeId, RecoveredState, Role, Term
@@ -47,7 +47,7 @@ class LegacyPreVote(Check):
     """
 
     name = "overruled"
-    source = "huton/raft/legacy_prevote.py"
+    source = "huton/raft/legacy.py"
     received_types = (AppendEntries, PreVoteReply, RequestVoteReply)
     event_types = (SnapshotReceived, PeerUnreachable, PeerRestarted)
 
