@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from huton import testing as testing
     from huton.api.bucket import Bucket as Bucket
     from huton.api.bucket_view import BucketView as BucketView
-    from huton.api.changes import Batch as Batch
-    from huton.api.changes import Change as Change
     from huton.api.codecs import Codec as Codec
     from huton.api.codecs import Entry as Entry
     from huton.api.coded_bucket import CodedBucket as CodedBucket
@@ -36,14 +34,10 @@ if TYPE_CHECKING:
     from huton.api.collections.views_and_transactions import TransactionDict as TransactionDict
     from huton.api.collections.views_and_transactions import TransactionRanking as TransactionRanking
     from huton.api.collections.views_and_transactions import TransactionSet as TransactionSet
-    from huton.api.fencing import JobToken as JobToken
     from huton.api.locks import Lock as Lock
     from huton.api.memoize import AsyncMemoized as AsyncMemoized
     from huton.api.memoize import Memoized as Memoized
     from huton.api.memoize import Memoizer as Memoizer
-    from huton.api.metrics import ClientMetrics as ClientMetrics
-    from huton.api.metrics import Histogram as Histogram
-    from huton.api.metrics import Metrics as Metrics
     from huton.api.mirror import Mirror as Mirror
     from huton.api.node import Node as Node
     from huton.api.open import connect as connect
@@ -67,17 +61,23 @@ if TYPE_CHECKING:
     from huton.api.queues.status import JobStatus as JobStatus
     from huton.api.queues.transaction_queue import TransactionQueue as TransactionQueue
     from huton.api.rate_limits import RateLimitResult as RateLimitResult
-    from huton.api.simulation_hook import process_local as process_local
-    from huton.api.status import BackupStatus as BackupStatus
-    from huton.api.status import MemberReport as MemberReport
-    from huton.api.status import MemberStatus as MemberStatus
-    from huton.api.status import NodeStatus as NodeStatus
     from huton.api.subscriptions import Message as Message
     from huton.api.subscriptions import Subscription as Subscription
     from huton.api.transaction_bucket import TransactionBucket as TransactionBucket
     from huton.api.transactions import Transaction as Transaction
     from huton.api.views import View as View
     from huton.api.watch import Watch as Watch
+    from huton.backend.changes import Batch as Batch
+    from huton.backend.changes import Change as Change
+    from huton.backend.fencing import JobToken as JobToken
+    from huton.backend.monitoring.metrics import ClientMetrics as ClientMetrics
+    from huton.backend.monitoring.metrics import Histogram as Histogram
+    from huton.backend.monitoring.metrics import Metrics as Metrics
+    from huton.backend.monitoring.status import BackupStatus as BackupStatus
+    from huton.backend.monitoring.status import MemberReport as MemberReport
+    from huton.backend.monitoring.status import MemberStatus as MemberStatus
+    from huton.backend.monitoring.status import NodeStatus as NodeStatus
+    from huton.backend.simulation_hook import process_local as process_local
     from huton.config import Address as Address
     from huton.config import Config as Config
     from huton.errors import AdminRequestRefused as AdminRequestRefused
@@ -135,14 +135,14 @@ _HOMES = {
     "Address": "huton.config",
     "AdminRequestRefused": "huton.errors",
     "AsyncMemoized": "huton.api.memoize",
-    "BackupStatus": "huton.api.status",
-    "Batch": "huton.api.changes",
+    "BackupStatus": "huton.backend.monitoring.status",
+    "Batch": "huton.backend.changes",
     "Bucket": "huton.api.bucket",
     "BucketProtocol": "huton.api.protocols",
     "BucketUsage": "huton.kv.buckets",
     "BucketView": "huton.api.bucket_view",
-    "Change": "huton.api.changes",
-    "ClientMetrics": "huton.api.metrics",
+    "Change": "huton.backend.changes",
+    "ClientMetrics": "huton.backend.monitoring.metrics",
     "Closed": "huton.eventloop.thread_guard",
     "Codec": "huton.api.codecs",
     "CodedBucket": "huton.api.coded_bucket",
@@ -163,12 +163,12 @@ _HOMES = {
     "FencedBucketProtocol": "huton.api.protocols",
     "FormatTooNew": "huton.errors",
     "FrameError": "huton.errors",
-    "Histogram": "huton.api.metrics",
+    "Histogram": "huton.backend.monitoring.metrics",
     "HutonError": "huton.errors",
     "InvalidRequest": "huton.errors",
     "Job": "huton.api.queues.job",
     "JobStatus": "huton.api.queues.status",
-    "JobToken": "huton.api.fencing",
+    "JobToken": "huton.backend.fencing",
     "KeyValue": "huton.kv.machine",
     "LeaseLost": "huton.errors",
     "LocalReadsProtocol": "huton.api.protocols",
@@ -178,13 +178,13 @@ _HOMES = {
     "LockTaken": "huton.errors",
     "LocksProtocol": "huton.api.protocols",
     "MemberRemoved": "huton.errors",
-    "MemberReport": "huton.api.status",
-    "MemberStatus": "huton.api.status",
+    "MemberReport": "huton.backend.monitoring.status",
+    "MemberStatus": "huton.backend.monitoring.status",
     "Memoized": "huton.api.memoize",
     "Memoizer": "huton.api.memoize",
     "Message": "huton.api.subscriptions",
     "MessagesLost": "huton.errors",
-    "Metrics": "huton.api.metrics",
+    "Metrics": "huton.backend.monitoring.metrics",
     "Mirror": "huton.api.mirror",
     "NameTaken": "huton.errors",
     "NoLeader": "huton.errors",
@@ -192,7 +192,7 @@ _HOMES = {
     "NoSpace": "huton.errors",
     "Node": "huton.api.node",
     "NodeProtocol": "huton.api.protocols",
-    "NodeStatus": "huton.api.status",
+    "NodeStatus": "huton.backend.monitoring.status",
     "NotAnInteger": "huton.errors",
     "NotCertified": "huton.errors",
     "NotShared": "huton.errors",
@@ -245,7 +245,7 @@ _HOMES = {
     "connect": "huton.api.open",
     "open": "huton.api.open",
     "open_node": "huton.api.open",
-    "process_local": "huton.api.simulation_hook",
+    "process_local": "huton.backend.simulation_hook",
 }
 
 # Without ``open``, so that a star import does not hide the built-in function.

@@ -42,7 +42,6 @@ from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, keys_bytes
-from huton.api.changes import Batch, K
 from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
 from huton.api.collections.deques import StoredDeque
 from huton.api.collections.dicts import StoredDict
@@ -59,11 +58,9 @@ from huton.api.collections.views_and_transactions import (
     TransactionRanking,
     TransactionSet,
 )
-from huton.api.fencing import FencingToken, JobToken
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
 from huton.api.locks import as_leadership_term
-from huton.api.metrics import Metrics
 from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.open import make_client_config
 from huton.api.publishing import Patterns, encode_message
@@ -76,9 +73,12 @@ from huton.api.queues.slots import TimeZone
 from huton.api.queues.status import JobStatus
 from huton.api.queues.worker import StopEvent
 from huton.api.rate_limits import RateLimitResult
-from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.subscriptions import Message
 from huton.api.transact import call_async
+from huton.backend.changes import Batch, K
+from huton.backend.fencing import FencingToken, JobToken
+from huton.backend.monitoring.metrics import Metrics
+from huton.backend.monitoring.status import MemberReport, MemberStatus, NodeStatus
 from huton.base.declined import DECLINED
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext

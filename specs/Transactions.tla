@@ -1,7 +1,7 @@
 ---------------------------- MODULE Transactions ----------------------------
 (***************************************************************************)
 (* Optimistic transactions with range conditions are strictly              *)
-(* serializable: huton/api/transaction_buffer.py, and the conditions in    *)
+(* serializable: huton/backend/transactions/transaction_buffer.py, and the conditions in    *)
 (* huton/kv/transactions.py.                                               *)
 (*                                                                         *)
 (* One transaction runs while other clients change any keys. This covers   *)

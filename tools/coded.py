@@ -27,7 +27,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
-from huton.api.changes import Batch, K
+from huton.backend.changes import Batch, K
 from huton.api.codecs import Coder, Entry
 from huton.api.collections.dicts import StoredDict
 from huton.api.collections.sets import StoredSet
@@ -36,7 +36,7 @@ from huton.api.collections.rankings import StoredRanking
 from huton.api.collections.views_and_transactions import DequeView, DictView, RankingView, SetView
 from huton.api.collections.views_and_transactions import TransactionDeque, TransactionDict
 from huton.api.collections.views_and_transactions import TransactionRanking, TransactionSet
-from huton.api.fencing import FencingToken
+from huton.backend.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.iteration import AsyncMap
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror

@@ -141,9 +141,9 @@ from huton.api import transaction_bucket as inner_transaction_bucket
 from huton.api import views as inner_views
 from huton.api.collections.access import BlockingAccess
 from huton.api.codecs import Entry
-from huton.api.fencing import JobToken
+from huton.backend.fencing import JobToken
 from huton.api.arguments import ExpireWhen, Items, Ttl, item_bytes, key_bytes, keys_bytes
-from huton.api.metrics import Metrics
+from huton.backend.monitoring.metrics import Metrics
 from huton.api.rate_limits import RateLimitResult
 from huton.api.mirror import MIRROR_BYTES_MAX
 from huton.api.queues import job as inner_job
@@ -153,7 +153,7 @@ from huton.api.queues.slots import TimeZone
 from huton.api.queues.status import JobStatus
 from huton.api.queues.worker import StopEvent
 from huton.kv.queues.reads import QueueCounts
-from huton.api.status import MemberReport, MemberStatus, NodeStatus
+from huton.backend.monitoring.status import MemberReport, MemberStatus, NodeStatus
 """
 """The imports that the copied signatures need, in addition to those of the templates. ruff removes the unused ones."""
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final, Literal, TypeVar
 
-from huton.api.ttl import ttl_ns
+from huton.backend.ttl import ttl_ns
 from huton.base.address import Address
 from huton.base.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest

@@ -20,8 +20,6 @@ from huton.api.arguments import (
     parse_write_ttl,
     scan_query,
 )
-from huton.api.backend import put, submit
-from huton.api.changes import check_cluster_id
 from huton.api.collections.access import AsyncAccess
 from huton.api.collections.deques import StoredDeque
 from huton.api.collections.dicts import StoredDict
@@ -29,13 +27,15 @@ from huton.api.collections.handle import NO_CODEC
 from huton.api.collections.rankings import StoredRanking
 from huton.api.collections.sets import StoredSet
 from huton.api.collections.target import make_target
-from huton.api.fencing import FencingToken
-from huton.api.interface import Backend, NodeBackend
 from huton.api.iteration import AsyncPageIterator, item_of, key_of, page_query, read_page, value_of
-from huton.api.key_conditions import submit_if
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
-from huton.api.ttl import ttl_ns
 from huton.api.watch import Watch
+from huton.backend.changes import check_cluster_id
+from huton.backend.fencing import FencingToken
+from huton.backend.interface import Backend, NodeBackend
+from huton.backend.key_conditions import submit_if
+from huton.backend.submit import put, submit
+from huton.backend.ttl import ttl_ns
 from huton.base.declined import DECLINED, Declined
 from huton.base.public import public
 from huton.errors import CompareFailed, InvalidRequest

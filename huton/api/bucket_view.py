@@ -10,8 +10,8 @@ from huton.api.collections.access import ViewAccess
 from huton.api.collections.handle import NO_CODEC
 from huton.api.collections.target import make_target
 from huton.api.collections.views_and_transactions import DequeView, DictView, RankingView, SetView
-from huton.api.interface import Reader
 from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, value_of
+from huton.backend.interface import Reader
 from huton.base.public import public
 from huton.errors import WrongType
 from huton.kv.commands import check_key

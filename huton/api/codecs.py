@@ -15,8 +15,8 @@ import attrs
 import msgspec
 
 from huton.api.arguments import Items, Key, item_bytes, key_bytes
-from huton.api.changes import Batch, Change, K
 from huton.api.pydantic_models import dump_model, is_model, load_model
+from huton.backend.changes import Batch, Change, K
 from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.entry import CollectionEntry

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
-from huton.api.changes import Batch, K
 from huton.api.codecs import Coder, Entry
 from huton.api.collections.deques import StoredDeque
 from huton.api.collections.dicts import StoredDict
@@ -26,12 +25,13 @@ from huton.api.collections.views_and_transactions import (
     TransactionRanking,
     TransactionSet,
 )
-from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.iteration import AsyncMap
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.watch import Watch
+from huton.backend.changes import Batch, K
+from huton.backend.fencing import FencingToken
 from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage

@@ -11,10 +11,10 @@ from typing import Final
 import attrs
 import trio
 
-from huton.api.local import LocalBackend
 from huton.api.node import Node
 from huton.api.pickling import allow_pickling
-from huton.api.remote.handlers import install_rpc_handler, serve_inspection_socket
+from huton.backend.local import LocalBackend
+from huton.backend.remote.handlers import install_rpc_handler, serve_inspection_socket
 from huton.config import (
     Address,
     Config,
@@ -74,7 +74,7 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
                 if listeners:
                     warn_if_clients_can_join(config)
                 if config.backup_dir is not None:
-                    from huton.api.backup_scheduler import run_scheduled_backups
+                    from huton.backend.backup_scheduler import run_scheduled_backups
 
                     core.start_soon(run_scheduled_backups, backend, config)
                 async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):

@@ -14,7 +14,7 @@ from typing import Final, Generic, TypeVar
 from msgspec.structs import replace
 
 from huton.api.arguments import Key, scan_query
-from huton.api.interface import Backend, Reader
+from huton.backend.interface import Backend, Reader
 from huton.errors import InvalidRequest
 from huton.kv.keyspace import KeyValue
 from huton.kv.queries import Page, PageQuery, ScanQuery

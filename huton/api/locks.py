@@ -14,10 +14,10 @@ from weakref import WeakSet, ref
 import trio
 
 from huton.api.arguments import Seconds, check_timeout
-from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import current_guard, guard_exit
-from huton.api.lock_lease import TRANSIENT_ERRORS, LockLease
-from huton.api.lock_tasks import RELEASE_TIMEOUT_S, TOKEN_BYTES, acquire_within
+from huton.backend.interface import NodeBackend
+from huton.backend.leases.lock_lease import TRANSIENT_ERRORS, LockLease
+from huton.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, TOKEN_BYTES, acquire_within
 from huton.base.public import public
 from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest, LockLost, LockTaken

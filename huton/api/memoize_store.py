@@ -21,11 +21,11 @@ from weakref import WeakValueDictionary
 import attrs
 import trio
 
-from huton.api.backend import put, submit, submit_transaction
-from huton.api.fencing import fencing_condition
-from huton.api.interface import NodeBackend
 from huton.api.iteration import AsyncPageIterator, key_of, page_query, read_page
 from huton.api.locks import Lock
+from huton.backend.fencing import fencing_condition
+from huton.backend.interface import NodeBackend
+from huton.backend.submit import put, submit, submit_transaction
 from huton.base.text import quote_bytes
 from huton.errors import (
     InvalidRequest,

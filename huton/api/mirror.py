@@ -14,12 +14,12 @@ from weakref import finalize
 import trio
 
 from huton.api.arguments import Key
-from huton.api.changes import Batch, K
 from huton.api.codecs import Coder, make_coder
-from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
-from huton.api.simulation_hook import simulated_process
 from huton.api.watch import Watch
+from huton.backend.changes import Batch, K
+from huton.backend.interface import NodeBackend
+from huton.backend.simulation_hook import simulated_process
 from huton.base.public import public
 from huton.errors import HutonError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed

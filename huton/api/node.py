@@ -8,26 +8,26 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
 import trio
 
 from huton.api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout
-from huton.api.backend import submit
 from huton.api.bucket import Bucket
-from huton.api.changes import K
 from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedBucket
-from huton.api.fencing import FencingToken
-from huton.api.interface import NodeBackend
 from huton.api.locks import Lock, as_leadership_term, leadership_terms
-from huton.api.metrics import Metrics
 from huton.api.publishing import Patterns, check_subscription, encode_message, publish_command
 from huton.api.queues.arguments import Backoff, QueueOptions
 from huton.api.queues.job import Job
 from huton.api.queues.queue import Queue, list_queues
 from huton.api.rate_limits import RateLimitResult, hit_command, submit_hit
 from huton.api.retries import RetryPolicy, run_with_retries
-from huton.api.status import MemberReport, MemberStatus, NodeStatus
 from huton.api.subscriptions import Subscription
 from huton.api.transactions import Transaction
-from huton.api.ttl import ttl_ns
 from huton.api.views import View
+from huton.backend.changes import K
+from huton.backend.fencing import FencingToken
+from huton.backend.interface import NodeBackend
+from huton.backend.monitoring.metrics import Metrics
+from huton.backend.monitoring.status import MemberReport, MemberStatus, NodeStatus
+from huton.backend.submit import submit
+from huton.backend.ttl import ttl_ns
 from huton.base.public import public
 from huton.config import Address
 from huton.kv.commands import check_bucket_name
@@ -38,8 +38,8 @@ from huton.kv.queues.reads import QueueCounts
 from huton.kv.results import CallResult
 
 if TYPE_CHECKING:
-    from huton.api.local import LocalBackend
-    from huton.api.server_context import ServerContext
+    from huton.backend.local import LocalBackend
+    from huton.backend.server_context import ServerContext
     from huton.rpc.shared_directory import SharedDirectory
 from huton.config import NO_ADDRESS
 
@@ -590,7 +590,7 @@ def make_server_context(node: Node) -> ServerContext:
 
 async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None:
     """Serve *node* to other processes that open its data *directory* with ``shared=True``, until the node stops."""
-    from huton.api.remote.handlers import serve_unix_socket
+    from huton.backend.remote.handlers import serve_unix_socket
     from huton.node.transport.handshake_policy import rpc_clients_max
     from huton.rpc.shared_directory import SOCKET_FILE
 
@@ -601,7 +601,7 @@ async def serve_shared_directory(node: Node, directory: SharedDirectory) -> None
 
 async def serve_shared_stream(node: Node, connection: trio.socket.SocketType, stream: trio.abc.Stream) -> None:
     """Serve a client of the shared directory's socket until the connection ends; see ``serve_local_client``."""
-    from huton.api.remote.handlers import serve_local_client
+    from huton.backend.remote.handlers import serve_local_client
 
     backend = _local_backend(node)
     backend.core.direct_reads.publish_in(backend.core.config.data_dir)
@@ -609,7 +609,7 @@ async def serve_shared_stream(node: Node, connection: trio.socket.SocketType, st
 
 
 def _local_backend(node: Node) -> LocalBackend:
-    from huton.api.local import LocalBackend
+    from huton.backend.local import LocalBackend
 
     assert isinstance(node._backend, LocalBackend), "only a node that runs in this process can serve clients"
     return node._backend

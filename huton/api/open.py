@@ -18,8 +18,8 @@ import trio
 from huton.api.arguments import TIMEOUT_S_MAX
 from huton.api.node import Node
 from huton.api.pickling import allow_pickling
-from huton.api.simulation_hook import simulated_process
 from huton.api.unopened import explains_misuse
+from huton.backend.simulation_hook import simulated_process
 from huton.base.durations import Seconds, to_seconds
 from huton.config import (
     Address,
@@ -41,7 +41,7 @@ from huton.rpc.client_config import ClientConfig
 from huton.rpc.shared_config import describe_settings
 
 if TYPE_CHECKING:
-    from huton.api.remote.backend import RpcBackend
+    from huton.backend.remote.backend import RpcBackend
 
 __all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
 
@@ -89,7 +89,7 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
             yield node
     finally:
         if is_real and config.shared:
-            from huton.api.remote.open import release_directory
+            from huton.backend.remote.open import release_directory
 
             await release_directory(config)
 
@@ -136,7 +136,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             yield Node(simulated)
         return
     if config.shared:
-        from huton.api.remote.open import open_shared
+        from huton.backend.remote.open import open_shared
 
         async with open_shared(config) as shared:
             if shared.name != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
@@ -216,7 +216,7 @@ async def _connect(config: ClientConfig) -> AsyncIterator[Node]:
         async with open_node(Config(name="client", data_dir="client", expect=1)) as node:
             yield node
         return
-    from huton.api.remote.open import open_cluster
+    from huton.backend.remote.open import open_cluster
 
     async with open_cluster(config) as backend:
         allow_pickling(backend, config)

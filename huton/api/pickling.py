@@ -19,7 +19,6 @@ import attrs
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.collections.access import TransactionAccess, ViewAccess
-from huton.api.interface import NodeBackend
 from huton.api.locks import Lock
 from huton.api.mirror import Mirror
 from huton.api.node_handle import NodeHandle
@@ -30,6 +29,7 @@ from huton.api.transaction_bucket import TransactionBucket
 from huton.api.transactions import Transaction
 from huton.api.views import View
 from huton.api.watch import Watch
+from huton.backend.interface import NodeBackend
 from huton.config import NO_ADDRESS, Config
 from huton.errors import NoLeader
 from huton.rpc.client_config import ClientConfig
@@ -131,7 +131,7 @@ def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHan
 
 def _describe_cluster(backend: NodeBackend, timeout_s: float) -> tuple[str, tuple[str, ...]]:
     """Return the cluster's id and its members' addresses. Wait up to *timeout_s* for a node that is bootstrapping."""
-    from huton.api.remote.backend import RpcBackend
+    from huton.backend.remote.backend import RpcBackend
 
     if isinstance(backend, RpcBackend) and (welcome := backend.connection.client.welcome).cluster_id:
         return welcome.cluster_id, welcome.members

@@ -13,8 +13,8 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl
-from huton.api.changes import Batch
-from huton.api.fencing import FencingToken
+from huton.backend.changes import Batch
+from huton.backend.fencing import FencingToken
 from huton.base.public import public
 from huton.kv.commands import OnlyIf
 from huton.kv.machine import KeyValue

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Final
 
 from huton.api.codecs import make_coder
-from huton.api.message_cursor import NAMES_MAX
+from huton.backend.waiting.message_cursor import NAMES_MAX
 from huton.errors import InvalidRequest
 from huton.kv.limits import check_lock_name, describe_value, to_builtin
 from huton.kv.redis.calls import Call

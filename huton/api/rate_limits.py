@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 
 from huton.api.arguments import Seconds
-from huton.api.backend import WriteBackend, submit
-from huton.api.ttl import ttl_ns
+from huton.backend.submit import WriteBackend, submit
+from huton.backend.ttl import ttl_ns
 from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.coordination.rate_limits import Hit

@@ -1,9 +1,9 @@
 """The retry policy of ``transact``, which trio, asyncio and threads all use.
 
 A conflict normally leads to a random backoff. After a second conflict, the caller instead queues with the other callers
-that contend for the changed key, and retries when its *turn* comes (``huton.api.turns``). An attempt that is about to
-overwrite a key on which other callers are taking turns is *deferred*: it does not commit, and its caller joins the
-queue.
+that contend for the changed key, and retries when its *turn* comes (``huton.backend.transactions.turns``). An attempt
+that is about to overwrite a key on which other callers are taking turns is *deferred*: it does not commit, and its
+caller joins the queue.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Any, Final
 import trio
 
 from huton.api.arguments import Seconds, check_timeout
-from huton.api.fencing import Fence, FencingToken
-from huton.api.interface import NodeBackend, TransactionBackend
 from huton.api.transact import call_async
-from huton.api.transaction_buffer import TransactionBuffer
 from huton.api.transactions import Transaction
-from huton.api.turns import POLL_INTERVAL_NS, Turn, Turns
+from huton.backend.fencing import Fence, FencingToken
+from huton.backend.interface import NodeBackend, TransactionBackend
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
+from huton.backend.transactions.turns import POLL_INTERVAL_NS, Turn, Turns
 from huton.errors import Conflict
 from huton.kv.coordination.turns import Subject, turn_lock_name
 

@@ -13,8 +13,8 @@ import attrs
 import trio
 
 from huton.api.codecs import Coder
-from huton.api.interface import NodeBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
+from huton.backend.interface import NodeBackend
 from huton.base.public import public
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed

@@ -15,9 +15,9 @@ from huton.api.collections.views_and_transactions import (
     TransactionRanking,
     TransactionSet,
 )
-from huton.api.key_conditions import check_presence
-from huton.api.transaction_buffer import TransactionBuffer
-from huton.api.ttl import ttl_ns
+from huton.backend.key_conditions import check_presence
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
+from huton.backend.ttl import ttl_ns
 from huton.base.public import public
 from huton.errors import CompareFailed
 from huton.kv.commands import (

@@ -7,18 +7,18 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
 from huton.api.arguments import Seconds
-from huton.api.changes import K
 from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedTransactionBucket
-from huton.api.fencing import Fence, FencingToken, fencing_condition
-from huton.api.interface import TransactionBackend
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.publishing import encode_message, publish_command
 from huton.api.queues.arguments import Backoff, QueueOptions
 from huton.api.queues.job import unwrap_job
 from huton.api.queues.transaction_queue import TransactionQueue
 from huton.api.transaction_bucket import TransactionBucket
-from huton.api.transaction_buffer import TransactionBuffer
+from huton.backend.changes import K
+from huton.backend.fencing import Fence, FencingToken, fencing_condition
+from huton.backend.interface import TransactionBackend
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.base.public import public
 from huton.kv.commands import (
     check_bucket_name,

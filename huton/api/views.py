@@ -11,12 +11,12 @@ from weakref import finalize
 
 from huton.api.arguments import check_error
 from huton.api.bucket_view import BucketView
-from huton.api.changes import K
 from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.coded_bucket import CodedBucketView
-from huton.api.interface import Snapshot
 from huton.api.interrupt_cleanup import closes_on_interrupt
-from huton.api.simulation_hook import simulated_process
+from huton.backend.changes import K
+from huton.backend.interface import Snapshot
+from huton.backend.simulation_hook import simulated_process
 from huton.base.public import public
 from huton.kv.commands import check_bucket_name
 from huton.kv.queries import BucketsQuery

@@ -9,9 +9,9 @@ from typing import Literal
 
 import trio
 
-from huton.api.changes import Batch
-from huton.api.interface import Cursor
 from huton.api.interrupt_cleanup import closes_on_interrupt
+from huton.backend.changes import Batch
+from huton.backend.interface import Cursor
 from huton.base.public import public
 from huton.eventloop.thread_guard import Closed
 

@@ -14,8 +14,8 @@ from typing import Final, NoReturn
 import attrs
 import trio
 
-from huton.api.lock_tasks import HeldLeases
-from huton.api.remote.backend import RpcBackend
+from huton.backend.leases.lock_tasks import HeldLeases
+from huton.backend.remote.backend import RpcBackend
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.eventloop.thread_guard import Closed
 from huton.node.request_waiters import TaskWaiter

@@ -105,7 +105,7 @@ class NodeAttachment:
 
     def _connect(self) -> None:
         """Connect to the node from this forked child, and make existing buckets use the new connection."""
-        from huton.api.remote.backend import RpcBackend
+        from huton.backend.remote.backend import RpcBackend
 
         assert isinstance(self._backend, RpcBackend), "a shared node runs in another process"
         runner, child_backend = open_runner(open_or_connect, self._config)

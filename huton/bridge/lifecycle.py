@@ -19,7 +19,7 @@ from huton.node.system import system_env
 from huton.rpc.client_config import ClientConfig
 
 if TYPE_CHECKING:
-    from huton.api.remote.backend import RpcBackend
+    from huton.backend.remote.backend import RpcBackend
 
 __all__ = ["NodeRunner", "open_runner"]
 
@@ -117,7 +117,7 @@ def open_runner(opener: Opener, config: Config | ClientConfig) -> tuple[NodeRunn
         runner.loop.cancel(pending)
         runner.release()
         raise
-    from huton.api.remote.backend import RpcBackend
+    from huton.backend.remote.backend import RpcBackend
 
     assert isinstance(backend, RpcBackend), "the node runs in another process"
     return runner, backend

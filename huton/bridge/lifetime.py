@@ -21,8 +21,8 @@ from typing import Final, Generic, Self, TypeVar
 from huton.api.arguments import Seconds, check_timeout
 from huton.api.node import Node
 from huton.api.open import open_or_connect
-from huton.api.simulation_hook import simulated_process
 from huton.api.unopened import Unopened
+from huton.backend.simulation_hook import simulated_process
 from huton.bridge import threads as from_threads
 from huton.bridge.forks import NodeAttachment, NodeLoop
 from huton.bridge.lifecycle import NodeRunner

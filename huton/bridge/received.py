@@ -18,8 +18,8 @@ import attrs
 
 from huton.api.node import Node
 from huton.api.node_handle import NodeHandle
-from huton.api.remote.backend import RpcBackend
-from huton.api.remote.open import open_cluster, open_shared, release_directory
+from huton.backend.remote.backend import RpcBackend
+from huton.backend.remote.open import open_cluster, open_shared, release_directory
 from huton.base.declined import Declined
 from huton.base.secret_files import read_secret
 from huton.bridge.foreign_trio import backend_for_caller

@@ -22,8 +22,8 @@ from typing import Final, Generic, ParamSpec, Protocol, TypeVar
 
 import trio
 
-from huton.api.blocking import on_discard
-from huton.api.simulation_hook import simulated_process
+from huton.backend.blocking import on_discard
+from huton.backend.simulation_hook import simulated_process
 from huton.base.fork_safety import check_fork
 from huton.bridge.call_queue import CallQueue
 from huton.errors import HutonError, WrongProcess

@@ -1,7 +1,7 @@
 """A client that reaches a running node through its data directory, with or without an HTTP port.
 
-The client sends the usual HTTP requests over one of the node's Unix sockets; see ``huton.api.remote.local_clients``.
-It never starts a node, and creates nothing in the data directory.
+The client sends the usual HTTP requests over one of the node's Unix sockets; see
+``huton.backend.remote.local_clients``. It never starts a node, and creates nothing in the data directory.
 """
 
 from __future__ import annotations

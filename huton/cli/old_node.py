@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 import msgspec
 
-from huton.api.status import NodeStatus
+from huton.backend.monitoring.status import NodeStatus
 from huton.cli.http_client import PAGE_KEYS, KeyValuePair
 from huton.errors import InvalidRequest
 from huton.kv.queries import ScanQuery, ValueQuery, encode_query

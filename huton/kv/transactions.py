@@ -95,7 +95,7 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
 
     *then* and *otherwise* may each use at most ``KEYS_MAX`` keys. The same limit applies to the total number of keys in
     the ranges that the conditions check. Nothing is written if the result would exceed ``RESULT_BYTES_MAX``.
-    ``huton.api.backend.submit_transaction`` submits this command.
+    ``huton.backend.submit.submit_transaction`` submits this command.
     """
 
     conditions: Annotated[tuple[Condition, ...], AtMostKeysMax]

@@ -1,4 +1,4 @@
-"""A node's two implementations of the read and write interface in ``huton.api.backend``.
+"""A node's two implementations of the read and write interface in ``huton.backend.submit``.
 
 One serves trio tasks. The other serves coroutines that run outside trio's scheduler, in the node's own I/O loop (the
 reactor).

@@ -242,7 +242,7 @@ class Watchers:
         cluster_id: the cluster that the revisions belong to, in hexadecimal; set by the driver.
         closed: whether the replica has stopped, so that there will be no more changes.
         batch_cache: a cache in which consumers share their decoded form of recent batches. They limit its size.
-        wait_queues: the queues in which callers wait for elements; see ``huton.api.waiters``.
+        wait_queues: the queues in which callers wait for elements; see ``huton.backend.waiting.waiters``.
         channels: the subscribers to published messages; see ``huton.replica.subscribers``.
         census: counts the subscribers on all members; set by the replica.
     """

@@ -9,7 +9,7 @@ from functools import partial
 import attrs
 import trio
 
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
 from huton.config import Address
 from huton.errors import ConfigError
 from huton.eventloop.env import Env

@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 import trio
 
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
 from huton.config import Config, DirectoryConfig, load_server_tls
 from huton.errors import ConfigError
 from huton.node.core import NodeCore

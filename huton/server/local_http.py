@@ -1,4 +1,4 @@
-"""Serve the HTTP routes to clients of a node's Unix sockets; see ``huton.api.remote.local_clients``."""
+"""Serve the HTTP routes to clients of a node's Unix sockets; see ``huton.backend.remote.local_clients``."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
-from huton.api.local import LocalBackend
-from huton.api.server_context import NodeAdmin, ServerContext
+from huton.backend.local import LocalBackend
+from huton.backend.server_context import NodeAdmin, ServerContext
 from huton.node.core import NodeCore
 from huton.server.http.server import serve_trusted_stream
 

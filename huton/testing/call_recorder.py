@@ -27,7 +27,7 @@ from huton.api.collections import pages
 from huton.api.interrupt_cleanup import _GuardedExit
 from huton.api.queues.consumer import log as queue_log
 from huton.api.queues.queue import Queue
-from huton.api.simulation_hook import simulated_process
+from huton.backend.simulation_hook import simulated_process
 from huton.base.public import DEFINED_IN
 from huton.bridge.trio_thread import LoopCall
 from huton.errors import LeaseLost, LockLost, LockTaken

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVa
 from huton import aio, sync
 from huton.api.bucket import Bucket
 from huton.api.codecs import Codec, CodecName
-from huton.api.interface import NodeBackend
 from huton.api.open import open_node
 from huton.api.queues.arguments import Backoff, QueueOptions
 from huton.api.queues.queue import Queue
-from huton.api.replica_backend import ReplicaBackend
+from huton.backend.interface import NodeBackend
+from huton.backend.replica_backend import ReplicaBackend
 from huton.base.durations import Seconds, to_seconds
 from huton.base.public import public
 from huton.config import Config

@@ -11,7 +11,7 @@ from typing import Final, ParamSpec, TypeVar
 
 import trio
 
-from huton.api.simulation_hook import SimulationHook, simulated_process
+from huton.backend.simulation_hook import SimulationHook, simulated_process
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current

@@ -9,8 +9,8 @@ from typing import Any, Final, NoReturn
 import attrs
 import trio
 
-from huton.api.local import InProcessBackend
-from huton.api.lock_lease import LockLease
+from huton.backend.leases.lock_lease import LockLease
+from huton.backend.local import InProcessBackend
 from huton.base.text import quote_bytes
 from huton.config import Config
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, SessionExpired, StorageFull
@@ -173,7 +173,7 @@ class _SimulatedPeers:
 
 
 class SimulatedBackend(InProcessBackend):
-    """The backend (see ``huton.api.interface``) of a simulated node."""
+    """The backend (see ``huton.backend.interface``) of a simulated node."""
 
     def __init__(self, core: SimulatedNodeCore) -> None:
         super().__init__(core, _MemberReplica(core))

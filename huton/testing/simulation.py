@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton.api.simulation_hook import simulated_process
+from huton.backend.simulation_hook import simulated_process
 from huton.base.public import public
 from huton.config import Config, DirectoryConfig
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull

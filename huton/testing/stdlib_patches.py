@@ -21,7 +21,7 @@ from typing import Any, Final, NoReturn
 
 import trio
 
-from huton.api.local import LocalBackend
+from huton.backend.local import LocalBackend
 from huton.bridge.trio_thread import TrioLoop
 from huton.testing.cooperative_thread import CooperativeThread, NotSimulated, current
 from huton.testing.loops import VirtualTimeLoop, trio_scheduler_rng

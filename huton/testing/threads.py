@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol, cast
 import outcome
 import trio
 
-from huton.api.simulation_hook import SimulationHook, simulated_process
+from huton.backend.simulation_hook import SimulationHook, simulated_process
 from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
 
 __all__ = ["THREAD_FUNCTIONS", "THREAD_METHODS", "SimulatedLock"]

@@ -18,7 +18,7 @@ import trio
 import huton
 from huton.access.policy import declaration_rule, redis_rule, route_rule, rpc_rule
 from huton.api.bucket import Bucket
-from huton.api.remote import handlers
+from huton.backend.remote import handlers
 from huton.errors import CompareFailed, ConfigError, InvalidRequest, OrderRefused, PermissionDenied
 from huton.kv.commands import COMMAND_SINCE
 from huton.kv.conditions import Condition

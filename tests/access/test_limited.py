@@ -14,7 +14,7 @@ import trio
 import huton
 import huton.sync
 from huton.access.policy import DATA_ACCESS, Permissions, Role
-from huton.api.backend import submit_transaction
+from huton.backend.submit import submit_transaction
 from huton.errors import NotCertified, NotShared, NotUpgraded, PermissionDenied
 from huton.kv.commands import Delete, Get, Set, TransactionCommand, encode_command
 from huton.kv.conditions import LockHeld, ValueIs

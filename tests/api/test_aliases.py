@@ -9,10 +9,10 @@ import pytest
 
 import huton
 from huton.api.bucket import Bucket
-from huton.api.replica_backend import ReplicaBackend
+from huton.backend.replica_backend import ReplicaBackend
 from huton.kv.commands import decode_command
 from huton.rpc.errors import error_reply
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 
 pytestmark = pytest.mark.real_time
 

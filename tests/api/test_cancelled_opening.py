@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import huton
-from huton.api.remote import handlers
+from huton.backend.remote import handlers
 from huton.rpc.blocking_client import BlockingClient
 from tests.node.cluster import local_cluster, single_node_config, until
 from tests.server.harness import in_thread

@@ -10,8 +10,8 @@ import trio
 from trio.testing import MockClock
 
 import huton
-from huton.api.lock_lease import local_lease
-from huton.api.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
+from huton.backend.leases.lock_lease import local_lease
+from huton.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
 from huton.kv.coordination.locks import get_lock
 from tests.node.cluster import single_node_config, until
 

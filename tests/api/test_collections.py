@@ -20,13 +20,13 @@ from huton.api.bucket import Bucket
 from huton.api.codecs import make_coder
 from huton.api.coded_bucket import CodedBucket
 from huton.api.collections import pages
-from huton.api.replica_backend import ReplicaBackend
 from huton.api.transactions import Transaction
+from huton.backend.replica_backend import ReplicaBackend
 from huton.errors import CommandFailed, Conflict, InvalidRequest, NotUpgraded, WrongType
 from huton.kv.queries import PreviewQuery, Query
 from huton.kv.redis.calls import Call
 from huton.kv.redis.command_table import CALLS_SINCE
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 
 Step = tuple[Any, ...]
 """The name of a method, and its arguments."""

@@ -12,9 +12,9 @@ import trio
 
 from huton.api.bucket import Bucket
 from huton.api.open import open_node
-from huton.api.replica_backend import ReplicaBackend
+from huton.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, InvalidRequest, LockLost, NotUpgraded
-from tests.api.fake_backend import FakeBackend
+from tests.backend.fake_backend import FakeBackend
 from tests.node.cluster import local_cluster, single_node_config, until, wait_caught_up
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

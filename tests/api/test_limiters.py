@@ -15,8 +15,8 @@ import pytest
 import trio
 
 import huton
-from huton.api.backend import submit
 from huton.api.rate_limits import hit_command, submit_hit
+from huton.backend.submit import submit
 from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.results import LockResult
 from tests.api.test_expiry import FakeBackend

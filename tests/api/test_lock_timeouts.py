@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import huton
-from huton.api.client_locks import ClientLockService
+from huton.backend.leases.client_locks import ClientLockService
 from huton.kv.commands import Acquire
 from huton.testing import Cluster, simulate
 

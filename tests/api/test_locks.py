@@ -13,7 +13,7 @@ import trio.lowlevel
 
 import huton
 from huton import InvalidRequest, LockLost, LockTaken, Node, open_node
-from huton.api.backend import submit
+from huton.backend.submit import submit
 from huton.kv.commands import Release
 from huton.kv.coordination.locks import get_lock
 from huton.kv.results import ChangeResult

@@ -18,8 +18,8 @@ import trio.testing
 import huton
 import huton.sync
 import huton.testing
-from huton.api.changes import Batch, Change
 from huton.api.mirror import Mirror
+from huton.backend.changes import Batch, Change
 from tests.node.cluster import DEADLINE_S, single_node_config
 
 

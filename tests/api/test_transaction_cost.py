@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 
 import huton
 from huton.api.bucket import Bucket
-from huton.api.read_set import ReadSet
-from huton.api.replica_backend import ReplicaBackend
 from huton.api.transactions import Transaction
+from huton.backend.replica_backend import ReplicaBackend
+from huton.backend.transactions.read_set import ReadSet
 from huton.kv import queries
 from huton.kv.conditions import AtRevision, RangeUnchanged
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 
 READS = {
     "absent keys": lambda bucket, number: bucket.get(f"absent {number}"),

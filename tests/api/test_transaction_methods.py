@@ -12,12 +12,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from huton.api.bucket import Bucket
-from huton.api.replica_backend import ReplicaBackend
 from huton.api.transactions import Transaction
+from huton.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotAnInteger
 from huton.kv.limits import KEYS_MAX
 from huton.kv.queries import Query
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 
 Call = tuple[str, tuple[Any, ...], dict[str, Any]]
 

@@ -14,14 +14,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton.api.bucket import Bucket
-from huton.api.replica_backend import ReplicaBackend
 from huton.api.retries import ATTEMPTS_MAX
 from huton.api.transactions import Transaction
+from huton.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown
 from huton.eventloop.thread_guard import Closed
 from huton.kv.keyspace import KeyValue, scan
 from huton.statemachine import StateReader
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 from tests.node.cluster import local_cluster
 
 # ------------------------------------------------------------------------- against a model

@@ -14,10 +14,10 @@ import trio
 import trio.testing
 
 import huton
-from huton.api.changes import Batch, Change
 from huton.api.codecs import make_coder
 from huton.api.open import open_node
 from huton.api.watch import ThreadConsumer
+from huton.backend.changes import Batch, Change
 from huton.cli.agent_process import wait_for
 from tests.node.cluster import DEADLINE_S, local_cluster, single_node_config
 

@@ -28,7 +28,7 @@ class Injection:
     """Calls *action* once, before the line with the index *number*.
 
     Args:
-        under: only lines of files whose path in the package starts with this count.
+        under: only lines of files whose path in the package starts with one of these count.
         is_caller: whether the task under test is running, and not another one in the same thread.
 
     Attributes:
@@ -36,12 +36,16 @@ class Injection:
     """
 
     def __init__(
-        self, number: int, action: Callable[[], object], under: str = "", is_caller: Callable[[], bool] = lambda: True
+        self,
+        number: int,
+        action: Callable[[], object],
+        under: tuple[str, ...] = ("",),
+        is_caller: Callable[[], bool] = lambda: True,
     ) -> None:
         self.where: str | None = None
         self._left = number
         self._action = action
-        self._prefix = PACKAGE + under
+        self._prefix = tuple(PACKAGE + folder for folder in under)
         self._is_caller = is_caller
 
     @contextmanager

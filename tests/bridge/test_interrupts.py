@@ -191,7 +191,9 @@ def test_asyncio(config: huton.Config, server: Any, kind: str, cancel: bool) -> 
                 trial.keep(error)
 
         task = asyncio.create_task(block())
-        injection = Injection(number, task.cancel if cancel else interrupt, "", lambda: asyncio.current_task() is task)
+        injection = Injection(
+            number, task.cancel if cancel else interrupt, is_caller=lambda: asyncio.current_task() is task
+        )
         with suppress(asyncio.CancelledError):
             await task
         return injection
@@ -215,7 +217,9 @@ def test_trio(config: huton.Config, server: Any, kind: str, cancel: bool) -> Non
             return trio.lowlevel.in_trio_task() and trio.lowlevel.current_task() is task
 
         with trio.CancelScope() as scope:
-            injection = Injection(number, scope.cancel if cancel else interrupt, "" if cancel else "api/", is_caller)
+            injection = Injection(
+                number, scope.cancel if cancel else interrupt, ("",) if cancel else ("api/", "backend/"), is_caller
+            )
             try:
                 with injection.active():
                     await run_async(trial)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.api.backend import submit
+from huton.backend.submit import submit
 from huton.bridge import threads
 from huton.bridge.asyncio import call
 from huton.kv.commands import Release

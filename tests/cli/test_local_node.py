@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 import huton
-import huton.api.remote.handlers
+import huton.backend.remote.handlers
 import huton.server.http.buckets
 from huton.cli import main
 
@@ -34,7 +34,7 @@ def test_an_older_node_answers_only_three_reads(tmp_path: Path, monkeypatch: pyt
     async def never(_connection: object) -> bool:
         return False
 
-    monkeypatch.setattr(huton.api.remote.handlers, "wants_http", never)
+    monkeypatch.setattr(huton.backend.remote.handlers, "wants_http", never)
     with huton.sync.open(tmp_path, shared=False) as node:
         node.bucket("0").set("k", b"v")
 

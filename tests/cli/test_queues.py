@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from click.testing import _NamedTextIOWrapper as Stdin
 from prometheus_client.parser import text_string_to_metric_families
 
-from huton.api import status_builder
+from huton.backend.monitoring import status_builder
 from huton.cli import main
 from huton.cli.http_client import HttpClient
 from huton.errors import NoLeader

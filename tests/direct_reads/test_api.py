@@ -16,7 +16,7 @@ import pytest
 import huton
 import huton.aio
 import huton.sync
-from huton.api.remote.backend import RpcBackend
+from huton.backend.remote.backend import RpcBackend
 from huton.base.declined import DECLINED
 from huton.rpc.client_protocol import PendingCalls
 from huton.rpc.shared_directory import OWNER_FILE

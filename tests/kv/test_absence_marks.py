@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.api.backend import submit, submit_transaction
+from huton.backend.submit import submit, submit_transaction
 from huton.errors import CommandFailed
 from huton.kv.commands import (
     ENCODED_SWEEP,
@@ -28,7 +28,7 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import StayedAbsent
 from huton.kv.results import DeleteResult, RevisionResult
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 
 TTL = 1_000
 

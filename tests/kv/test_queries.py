@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from huton.api.backend import put
+from huton.backend.submit import put
 from huton.errors import InvalidRequest
 from huton.kv import queries
 from huton.kv.conditions import AtRevision
 from huton.kv.queries import Query, ReadContext, encode_query, evaluate_query
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 
 INF = float("inf")
 KEPT, BRIEF = [b"kept", b"1", 1, 1, 1, INF], [b"brief", b"2", 2, 2, 1, 5.0]

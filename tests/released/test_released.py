@@ -31,9 +31,9 @@ import attrs
 import pytest
 import trio
 
-from huton.api.backend import submit
 from huton.api.node import Node, make_server_context
 from huton.api.open import open_node
+from huton.backend.submit import submit
 from huton.errors import FormatTooNew
 from huton.kv.commands import Release, Renew
 from huton.kv.coordination.locks import get_lock, scan_locks

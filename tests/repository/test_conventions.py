@@ -30,7 +30,7 @@ IO_MODULES: Final = (
     # The simulator has its own storage.
     *("storage/lmdb.py", "storage/directory.py"),
     # Configuration and system access: the simulator uses only their types.
-    *("api/interface.py", "config.py", "base/tls.py", "eventloop/env.py", "base/text.py", "base/cli_output.py"),
+    *("backend/interface.py", "config.py", "base/tls.py", "eventloop/env.py", "base/text.py", "base/cli_output.py"),
     *("base/settings_table.py", "base/durations.py"),
     # The socket code for Redis and HTTP clients: again only the types are used.
     *(
@@ -41,15 +41,21 @@ IO_MODULES: Final = (
     ),
     *("server/redis/client_io.py", "server/redis/server.py"),
     # ``Bucket`` imports these for ``watch`` and ``mirror``, which the simulator does not call.
-    *("api/watch.py", "api/mirror.py", "api/codecs.py", "api/interrupt_cleanup.py", "api/simulation_hook.py"),
+    *("api/watch.py", "api/mirror.py", "api/codecs.py", "api/interrupt_cleanup.py", "backend/simulation_hook.py"),
     *("api/pydantic_models.py", "base/fork_safety.py", "eventloop/thread_guard.py"),
     # ``Queue`` and ``Transaction`` import these for their trio tasks and codecs, which the simulator does not run.
-    *("api/blocking.py", "api/coded_bucket.py", "api/lock_tasks.py", "eventloop/wakeup.py", "node/error_log.py"),
+    *(
+        "backend/blocking.py",
+        "api/coded_bucket.py",
+        "backend/leases/lock_tasks.py",
+        "eventloop/wakeup.py",
+        "node/error_log.py",
+    ),
     *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
     # The simulator uses ``Job`` and ``ending_after``, but not the block and the waits that need trio.
     *("api/queues/job.py", "api/queues/failures.py", "api/queues/child_signals.py"),
     # These modules use ``datetime.timedelta``, which is not a clock.
-    "api/ttl.py",
+    "backend/ttl.py",
     "api/arguments.py",
 )
 
@@ -58,11 +64,21 @@ SIMULATED: Final = sorted(
     for place in (
         *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access", "lua"),
         *("server/redis", "server/common", "rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/errors.py"),
-        *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "api/read_set.py"),
-        *("api/collections", "api/message_cursor.py", "api/pending_operations.py", "api/publishing.py"),
-        *("api/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
-        *("api/job_ledger.py", "api/queues/queue.py", "api/queues/status.py", "api/queues/waiter.py"),
-        *("api/queues/transaction_queue.py", "api/subscriber_counts.py"),
+        *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "backend/transactions/read_set.py"),
+        *(
+            "api/collections",
+            "backend/waiting/message_cursor.py",
+            "backend/transactions/pending_operations.py",
+            "api/publishing.py",
+        ),
+        *("backend/waiting/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
+        *(
+            "backend/leases/job_ledger.py",
+            "api/queues/queue.py",
+            "api/queues/status.py",
+            "backend/waiting/job_waiter.py",
+        ),
+        *("api/queues/transaction_queue.py", "backend/subscriber_counts.py"),
         *(
             "statemachine/context.py",
             "statemachine/protocols.py",
@@ -72,23 +88,23 @@ SIMULATED: Final = sorted(
             "base/log_limiter.py",
             "base/public.py",
             "errors.py",
-            "api/changes.py",
-            "api/watch_cursor.py",
-            "api/backend.py",
+            "backend/changes.py",
+            "backend/waiting/watch_cursor.py",
+            "backend/submit.py",
             "api/bucket.py",
             "api/bucket_view.py",
             "api/iteration.py",
-            "api/key_conditions.py",
+            "backend/key_conditions.py",
             "api/transaction_bucket.py",
-            "api/replica_backend.py",
-            "api/metrics.py",
+            "backend/replica_backend.py",
+            "backend/monitoring/metrics.py",
             "api/rate_limits.py",
-            "api/restricted.py",
-            "api/status.py",
-            "api/connection_stats.py",
-            "api/lock_lease.py",
-            "api/fencing.py",
-            "api/transaction_buffer.py",
+            "backend/restricted.py",
+            "backend/monitoring/status.py",
+            "backend/monitoring/connection_stats.py",
+            "backend/leases/lock_lease.py",
+            "backend/fencing.py",
+            "backend/transactions/transaction_buffer.py",
             "eventloop/coroutines.py",
         ),
     )

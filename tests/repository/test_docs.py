@@ -571,7 +571,12 @@ def test_the_page_on_new_commands_has_all_places() -> None:
         path
         for path in places
         if not path.startswith(
-            ("huton/sim/", "huton/kv/scripts/", "huton/api/transaction_buffer.py", "huton/kv/values/key_commands.py")
+            (
+                "huton/sim/",
+                "huton/kv/scripts/",
+                "huton/backend/transactions/transaction_buffer.py",
+                "huton/kv/values/key_commands.py",
+            )
         )
     )
     for path, example in zip(named, re.findall(r"(?s)```py\n(.*?)```", page), strict=True):

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.real_time
 def test_unauthenticated_clients_use_all_slots_and_lock_out_no_client(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("huton.api.remote.handlers.rpc_clients_max", lambda: 8)
+    monkeypatch.setattr("huton.backend.remote.handlers.rpc_clients_max", lambda: 8)
     monkeypatch.setattr("huton.rpc.server.AUTH_TIMEOUT_S", 600.0)
     token = "a token of the tests"
     config = huton.Config(name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, client_token=token)

@@ -117,7 +117,7 @@ def test_non_member_certificate_is_enough_without_other_restrictions(tmp_path: P
 
 def test_remote_clients_have_their_own_connection_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Further clients are refused, and the connected ones keep working."""
-    monkeypatch.setattr("huton.api.remote.handlers.rpc_clients_max", lambda: 2)
+    monkeypatch.setattr("huton.backend.remote.handlers.rpc_clients_max", lambda: 2)
     config = huton.Config(name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1)
     with huton.sync.open_node(config) as node, ExitStack() as stack:
         node.wait_ready()
@@ -202,7 +202,7 @@ def test_a_view_on_an_older_member_refuses_collections(tmp_path: Path, monkeypat
 
 def test_oversized_watch_batch_is_never_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Earlier batches are delivered, and then every call raises."""
-    monkeypatch.setattr("huton.api.remote.handlers.BATCH_BYTES_MAX", 1_000)
+    monkeypatch.setattr("huton.backend.remote.handlers.BATCH_BYTES_MAX", 1_000)
     config = huton.Config(name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1)
     with huton.sync.open_node(config) as node, huton.sync.connect(str(node.address)) as far:
         bucket = far.bucket("b")

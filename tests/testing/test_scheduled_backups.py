@@ -13,7 +13,7 @@ import pytest
 import trio
 
 import huton
-from huton.api.backup_scheduler import BackupScheduler
+from huton.backend.backup_scheduler import BackupScheduler
 from huton.kv.backup import BackupReader
 from huton.kv.backup_schedule import ClaimBackup, ScheduleRecord, read_schedule
 from huton.kv.commands import COMMAND_SINCE

@@ -35,7 +35,6 @@ from huton.api import subscriptions as inner_subscriptions
 from huton.api import transactions as inner_transactions
 from huton.api import watch as inner_watch
 from huton.api.arguments import Key, Seconds
-from huton.api.changes import Batch, K
 from huton.api.codecs import Codec, CodecName, Coder, make_coder
 from huton.api.collections.handle import NO_CODEC
 from huton.api.collections.views_and_transactions import (
@@ -48,7 +47,6 @@ from huton.api.collections.views_and_transactions import (
     TransactionRanking,
     TransactionSet,
 )
-from huton.api.fencing import FencingToken
 from huton.api.interrupt_cleanup import current_guard
 from huton.api.iteration import AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
 from huton.api.locks import as_leadership_term
@@ -59,6 +57,8 @@ from huton.api.queues import queue as inner_queue
 from huton.api.queues import transaction_queue as inner_transaction_queue
 from huton.api.subscriptions import Message
 from huton.api.transact import call_async
+from huton.backend.changes import Batch, K
+from huton.backend.fencing import FencingToken
 from huton.base.declined import DECLINED
 from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
 from huton.bridge.asyncio_lifetime import AsyncNodeContext

@@ -14,11 +14,11 @@ from huton.api import mirror as inner_mirror
 from huton.api.arguments import Key, Seconds, Ttl
 from huton.api.collections.access import BlockingAccess
 from huton.api.collections.handle import NO_CODEC
-from huton.api.fencing import FencingToken
 from huton.api.mirror import KeyT
 from huton.api.open import make_client_config
 from huton.api.subscriptions import Message
 from huton.api.transact import call_blocking
+from huton.backend.fencing import FencingToken
 from huton.base.declined import DECLINED
 from huton.bridge.forks import pin_to_process
 from huton.bridge.lifetime import NodeContext, connect_client

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 import attrs
 
 from huton.api.arguments import Seconds, check_timeout
-from huton.api.backend import require_version, submit, submit_transaction
 from huton.api.collections.arguments import Command
 from huton.api.collections.pages import AsyncElementIterator, ElementIterator, Pager
 from huton.api.collections.target import Target
-from huton.api.fencing import FencingToken, fencing_condition, lock_lost_error
-from huton.api.interface import Backend, Reader
-from huton.api.pending_operations import Elements
+from huton.backend.fencing import FencingToken, fencing_condition, lock_lost_error
+from huton.backend.interface import Backend, Reader
+from huton.backend.submit import require_version, submit, submit_transaction
+from huton.backend.transactions.pending_operations import Elements
 from huton.errors import InvalidRequest
 from huton.kv.commands import TransactionCommand
 from huton.kv.redis.command_table import CALLS_SINCE, TABLE
@@ -34,7 +34,7 @@ from huton.kv.redis.replies import decode_reply
 from huton.kv.results import CallResult
 
 if TYPE_CHECKING:
-    from huton.api.transaction_buffer import TransactionBuffer
+    from huton.backend.transactions.transaction_buffer import TransactionBuffer
 
 __all__ = ["AsyncAccess", "BlockingAccess", "TransactionAccess", "ViewAccess"]
 
@@ -105,7 +105,7 @@ class AsyncAccess:
         if holding is not None:
             raise InvalidRequest("a pop cannot both wait and be fenced: pass either timeout= or holding=")
         # Imported here, because the simulator uses buckets without trio.
-        from huton.api.blocking import blocking_pop
+        from huton.backend.blocking import blocking_pop
 
         reply = await blocking_pop(self.backend, self.target.bucket, (b"B" + name, self.target.key, b"0"), timeout)
         return _as_list(reply)[1:]  # The reply begins with the key.

@@ -13,7 +13,7 @@ from huton.api.collections.access import AsyncAccess
 from huton.api.collections.arguments import element_words, index_word, range_words
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ListPager
-from huton.api.fencing import FencingToken
+from huton.backend.fencing import FencingToken
 from huton.base.public import public
 from huton.errors import CommandFailed
 from huton.kv.limits import check_integer

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from huton.api.changes import K
 from huton.api.codecs import Coder, make_coder
 from huton.api.collections.target import Target
+from huton.backend.changes import K
 from huton.kv.limits import COMMAND_BYTES_MAX, check_value, to_builtin
 
 __all__ = ["NO_CODEC", "Handle"]

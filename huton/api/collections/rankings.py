@@ -14,7 +14,7 @@ from huton.api.collections.access import AsyncAccess
 from huton.api.collections.arguments import ScoreCondition, batch, pair_list, range_words, score_options, score_word
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import score_pager
-from huton.api.fencing import FencingToken
+from huton.backend.fencing import FencingToken
 from huton.base.public import public
 from huton.kv.limits import INTEGER_MAX, check_integer, check_limit
 

@@ -10,7 +10,7 @@ from huton.api.collections.access import AsyncAccess
 from huton.api.collections.arguments import batch, element_words
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ScanPager
-from huton.api.fencing import FencingToken
+from huton.backend.fencing import FencingToken
 from huton.base.public import public
 
 __all__ = ["StoredSet"]

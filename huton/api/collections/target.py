@@ -8,7 +8,7 @@ import attrs
 
 from huton.api.arguments import Key, Seconds, key_bytes
 from huton.api.collections.arguments import Command, batch
-from huton.api.ttl import ttl_ns
+from huton.backend.ttl import ttl_ns
 from huton.kv.commands import Expire, Operation
 from huton.kv.limits import INTEGER_MAX, KEY_BYTES_MAX, check_integer, check_key, check_value
 from huton.kv.queries import CallQuery

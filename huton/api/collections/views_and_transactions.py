@@ -9,7 +9,6 @@ from math import inf
 from typing import Any, Generic, TypeVar, overload
 
 from huton.api.arguments import Items, Key, check_flag
-from huton.api.changes import K
 from huton.api.codecs import Coder
 from huton.api.collections.access import TransactionAccess, ViewAccess
 from huton.api.collections.arguments import (
@@ -25,6 +24,7 @@ from huton.api.collections.arguments import (
 )
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ListPager, ScanPager, score_pager
+from huton.backend.changes import K
 from huton.base.public import public
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv.limits import INTEGER_MAX, check_amount, check_integer, check_limit

@@ -11,7 +11,7 @@ import attrs
 
 from huton.api.arguments import Seconds
 from huton.api.codecs import Coder, make_coder
-from huton.api.ttl import ttl_ns
+from huton.backend.ttl import ttl_ns
 from huton.errors import InvalidRequest
 from huton.kv.limits import INTEGER_MAX, KEY_BYTES_MAX, KEYS_MAX, check_integer, describe_value, to_builtin
 from huton.kv.queues.commands import JobSettings, PutJobs

@@ -12,7 +12,7 @@ import threading  # noqa: TID251  # starts no thread
 from contextvars import ContextVar
 from typing import Final
 
-from huton.api.job_ledger import Lease
+from huton.backend.leases.job_ledger import Lease
 
 __all__ = ["current_lease", "running_workers"]
 

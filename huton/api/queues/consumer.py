@@ -1,7 +1,7 @@
 """The background tasks that take the jobs of one queue for one process, and renew and settle their leases.
 
-``huton.api.job_ledger`` makes the decisions. One task sends its commands, one waits in the node for a ready job, and
-one runs its timer. No caller's cancellation can interrupt a command, so the result of every take is seen.
+``huton.backend.leases.job_ledger`` makes the decisions. One task sends its commands, one waits in the node for a ready
+job, and one runs its timer. No caller's cancellation can interrupt a command, so the result of every take is seen.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Final
 
 import trio
 
-from huton.api.backend import require_version
-from huton.api.blocking import GRACE_S
-from huton.api.interface import NodeBackend
-from huton.api.job_ledger import Batch, Isolation, Lease, Ledger
-from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
-from huton.api.lock_tasks import NODE_CLOSED_REASON
+from huton.backend.blocking import GRACE_S
+from huton.backend.interface import NodeBackend
+from huton.backend.leases.job_ledger import Batch, Isolation, Lease, Ledger
+from huton.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
+from huton.backend.leases.lock_tasks import NODE_CLOSED_REASON
+from huton.backend.submit import require_version
 from huton.base.text import quote_bytes
 from huton.errors import HutonError, NoLeader, RemoteError
 from huton.eventloop.thread_guard import Closed

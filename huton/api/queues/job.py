@@ -11,13 +11,13 @@ import trio
 
 from huton.api.arguments import Seconds
 from huton.api.codecs import Coder
-from huton.api.fencing import JobToken
 from huton.api.interrupt_cleanup import current_guard, guard_exit
-from huton.api.job_ledger import Lease
-from huton.api.lock_tasks import RELEASE_TIMEOUT_S
 from huton.api.queues.arguments import check_reason, decode_name, delay_ns, describe_failure
 from huton.api.queues.child_signals import current_lease
 from huton.api.queues.failures import REFUSALS, failures_in, is_caused_by
+from huton.backend.fencing import JobToken
+from huton.backend.leases.job_ledger import Lease
+from huton.backend.leases.lock_tasks import RELEASE_TIMEOUT_S
 from huton.base.public import public
 from huton.errors import InvalidRequest, OutcomeUnknown
 from huton.eventloop.thread_guard import ThreadGuard

@@ -15,11 +15,11 @@ from typing import Final, Literal
 import msgspec
 import trio
 
-from huton.api.backend import require_version, submit
-from huton.api.interface import NodeBackend
-from huton.api.lock_lease import TRANSIENT_ERRORS
 from huton.api.queues.arguments import check_name
 from huton.api.queues.slots import SECOND_NS, Slots, format_slot
+from huton.backend.interface import NodeBackend
+from huton.backend.leases.lock_lease import TRANSIENT_ERRORS
+from huton.backend.submit import require_version, submit
 from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.eventloop.thread_guard import Closed

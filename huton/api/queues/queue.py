@@ -7,11 +7,6 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from huton.api.arguments import Seconds, check_flag, check_timeout
-from huton.api.backend import submit, submit_transaction
-from huton.api.blocking import on_discard
-from huton.api.fencing import fencing_condition
-from huton.api.interface import Backend, NodeBackend
-from huton.api.job_ledger import Lease
 from huton.api.queues.arguments import QueueOptions, check_job_id, decode_name
 from huton.api.queues.child_signals import current_lease
 from huton.api.queues.consumer import Consumer
@@ -20,6 +15,11 @@ from huton.api.queues.periodic import PeriodicJob
 from huton.api.queues.slots import TimeZone, parse_slots
 from huton.api.queues.status import JobStatus, job_status
 from huton.api.queues.worker import StopEvent, Worker, work_on_trio
+from huton.backend.blocking import on_discard
+from huton.backend.fencing import fencing_condition
+from huton.backend.interface import Backend, NodeBackend
+from huton.backend.leases.job_ledger import Lease
+from huton.backend.submit import submit, submit_transaction
 from huton.base.public import public
 from huton.base.text import quote_bytes
 from huton.errors import StorageFull

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from huton.api.arguments import Seconds
-from huton.api.ttl import ttl_ns
+from huton.backend.ttl import ttl_ns
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
 

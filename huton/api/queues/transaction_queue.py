@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from huton.api.arguments import Seconds
 from huton.api.queues.arguments import QueueOptions, decode_name
-from huton.api.transaction_buffer import TransactionBuffer
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.base.public import public
 from huton.kv.queues.commands import PutJobs
 

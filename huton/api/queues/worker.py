@@ -22,15 +22,15 @@ from typing import Any, Final, Protocol
 import trio
 
 from huton.api.arguments import check_flag
-from huton.api.interface import NodeBackend
-from huton.api.job_ledger import Lease
-from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
-from huton.api.lock_tasks import RELEASE_TIMEOUT_S
 from huton.api.queues.arguments import QueueOptions, delay_ns
 from huton.api.queues.child_signals import current_lease, running_workers
 from huton.api.queues.consumer import Consumer, log
 from huton.api.queues.failures import is_survivable
 from huton.api.queues.job import Job, ending_after
+from huton.backend.interface import NodeBackend
+from huton.backend.leases.job_ledger import Lease
+from huton.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
+from huton.backend.leases.lock_tasks import RELEASE_TIMEOUT_S
 from huton.errors import HutonError, InvalidRequest, LeaseLost
 from huton.eventloop.thread_guard import Closed
 from huton.eventloop.wakeup import Wakeup

@@ -1,4 +1,6 @@
-"""The locks that make transactions run one at a time when they conflict on a key; see ``huton.api.turns``.
+"""The locks that make transactions run one at a time when they conflict on a key.
+
+See ``huton.backend.transactions.turns``.
 
 They are ordinary replicated locks with a reserved name prefix. They are advisory: no write checks whether they are
 held. Lock listings omit them.

@@ -1,7 +1,7 @@
 """Blocking pops as the state machine sees them, and the operation that undoes a pop.
 
 The state machine never waits. Its function for a blocking command pops if it can, and otherwise replies with a null, as
-Redis does inside MULTI. A node waits by running that function again: see ``huton.api.waiters``.
+Redis does inside MULTI. A node waits by running that function again: see ``huton.backend.waiting.waiters``.
 """
 
 from __future__ import annotations

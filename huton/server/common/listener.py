@@ -14,7 +14,7 @@ import trio
 
 from huton.access.credentials import Credentials
 from huton.access.policy import Permissions
-from huton.api.connection_stats import ConnectionStats
+from huton.backend.monitoring.connection_stats import ConnectionStats
 from huton.base.log_limiter import MINUTE_NS, RateLimitedLog
 from huton.config import Address
 from huton.eventloop.env import Clock, Env, PausingListener

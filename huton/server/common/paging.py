@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.api.backend import ReadWriteBackend, linearizable_state
+from huton.backend.submit import ReadWriteBackend, linearizable_state
 from huton.kv.commands import check_range
 from huton.kv.entry import string_size
 from huton.kv.keyspace import KeyValue, scan

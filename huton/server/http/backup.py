@@ -7,7 +7,7 @@ from contextlib import aclosing
 
 import trio
 
-from huton.api.server_context import ServerContext, log
+from huton.backend.server_context import ServerContext, log
 from huton.errors import ViewExpired
 from huton.server.http.messages import Request, Response
 

@@ -16,7 +16,7 @@ import msgspec
 import trio
 
 from huton.access.policy import READ_BUCKET, Role
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
 from huton.errors import RequestError
 from huton.kv.buckets import scan_bucket_counts
 from huton.kv.commands import check_bucket_name, check_key, check_range

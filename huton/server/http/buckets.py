@@ -9,8 +9,8 @@ from typing import Final
 
 import attrs
 
-from huton.api.backend import linearizable_state, submit
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
+from huton.backend.submit import linearizable_state, submit
 from huton.base.text import bytes_to_json_field
 from huton.kv.buckets import SetSizeLimit, bucket_usage
 from huton.kv.keyspace import bucket_key, count_keys, prefix_end

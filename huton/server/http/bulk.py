@@ -9,9 +9,9 @@ from typing import Final, TypeVar
 import msgspec
 import trio
 
-from huton.api.backend import put
-from huton.api.server_context import ServerContext
-from huton.api.ttl import ttl_ns
+from huton.backend.server_context import ServerContext
+from huton.backend.submit import put
+from huton.backend.ttl import ttl_ns
 from huton.base.text import bytes_to_json_field
 from huton.errors import InvalidRequest, OutcomeUnknown, RequestError
 from huton.kv.commands import KEYS_MAX, check_bucket_name, check_items

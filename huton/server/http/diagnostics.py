@@ -7,9 +7,9 @@ from typing import Final
 
 import attrs
 
-from huton.api.metrics import Metrics
-from huton.api.metrics_history import MetricsSample
-from huton.api.status import MemberReport, MemberStatus, StatusDetails
+from huton.backend.monitoring.metrics import Metrics
+from huton.backend.monitoring.metrics_history import MetricsSample
+from huton.backend.monitoring.status import MemberReport, MemberStatus, StatusDetails
 
 __all__ = ["Diagnosis", "diagnose", "seconds_since_contact"]
 

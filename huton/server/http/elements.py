@@ -11,8 +11,8 @@ from typing import Annotated, Final, Literal
 import attrs
 import msgspec
 
-from huton.api.backend import linearizable_state, submit_transaction
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
+from huton.backend.submit import linearizable_state, submit_transaction
 from huton.base.text import bytes_to_json_field
 from huton.errors import WrongType
 from huton.kv.commands import (

@@ -5,7 +5,9 @@ from __future__ import annotations
 from math import inf
 from typing import Literal
 
-from huton.api.backend import (
+from huton.backend.fencing import FencingToken, fencing_condition, lock_lost_error
+from huton.backend.server_context import ServerContext
+from huton.backend.submit import (
     ReadWriteBackend,
     linearizable_state,
     put,
@@ -13,8 +15,6 @@ from huton.api.backend import (
     submit_transaction,
     supports_transactions,
 )
-from huton.api.fencing import FencingToken, fencing_condition, lock_lost_error
-from huton.api.server_context import ServerContext
 from huton.errors import InvalidRequest, WrongType
 from huton.kv.commands import (
     TTL_NS_MAX,

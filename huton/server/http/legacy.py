@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from huton.api.backend import (
+from huton.backend.fencing import FencingToken
+from huton.backend.submit import (
     ReadWriteBackend,
     linearizable_state,
     put,
     submit,
 )
-from huton.api.fencing import FencingToken
 from huton.errors import CompareFailed, Overloaded
 from huton.kv.commands import (
     Expire,

@@ -10,9 +10,9 @@ from operator import itemgetter
 from typing import Final
 
 from huton.access.policy import FULL_ACCESS, Permissions, Role
-from huton.api.backend import linearizable_state, submit
-from huton.api.server_context import ServerContext
-from huton.api.ttl import ttl_ns
+from huton.backend.server_context import ServerContext
+from huton.backend.submit import linearizable_state, submit
+from huton.backend.ttl import ttl_ns
 from huton.base.text import bytes_to_json_field
 from huton.errors import InvalidRequest, LockLost
 from huton.kv.commands import COMMAND_SINCE, Acquire, ForceRelease, Release, Renew

@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from huton.api.server_context import ServerContext
-from huton.api.status import MemberReport
+from huton.backend.monitoring.status import MemberReport
+from huton.backend.server_context import ServerContext
 from huton.errors import RequestError
 from huton.server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 

@@ -12,10 +12,10 @@ from typing import Final, Literal
 
 import attrs
 
-from huton.api.metrics import Histogram, Metrics
-from huton.api.restricted import restrict_metrics
-from huton.api.server_context import ServerContext
-from huton.api.status import BackupStatus
+from huton.backend.monitoring.metrics import Histogram, Metrics
+from huton.backend.monitoring.status import BackupStatus
+from huton.backend.restricted import restrict_metrics
+from huton.backend.server_context import ServerContext
 from huton.kv.queues.reads import QueueCounts
 from huton.kv.queues.state import STATE_NAMES
 from huton.server.http.messages import Request, Response

@@ -10,10 +10,10 @@ from typing import Final
 import attrs
 
 from huton.access.policy import Permissions, Role
-from huton.api.metrics import Histogram, Metrics
-from huton.api.metrics_history import MetricsSample
-from huton.api.restricted import restrict_metrics
-from huton.api.server_context import ServerContext
+from huton.backend.monitoring.metrics import Histogram, Metrics
+from huton.backend.monitoring.metrics_history import MetricsSample
+from huton.backend.restricted import restrict_metrics
+from huton.backend.server_context import ServerContext
 from huton.base.text import escape_controls
 from huton.errors import NoLeader
 from huton.kv.queues.reads import last_failures

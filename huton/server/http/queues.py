@@ -6,8 +6,8 @@ import re
 
 import msgspec
 
-from huton.api.backend import linearizable_state, submit
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
+from huton.backend.submit import linearizable_state, submit
 from huton.base.text import bytes_to_json_field
 from huton.errors import InvalidRequest
 from huton.kv.limits import INTEGER_MAX

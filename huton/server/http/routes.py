@@ -9,8 +9,8 @@ from typing import Final
 import attrs
 import trio
 
-from huton.api.restricted import restrict_backend
-from huton.api.server_context import ServerContext
+from huton.backend.restricted import restrict_backend
+from huton.backend.server_context import ServerContext
 from huton.base.log_limiter import WRONG_PASSWORD, WRONG_TOKEN
 from huton.errors import RequestError
 from huton.server.http.backup import get_backup

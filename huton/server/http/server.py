@@ -17,8 +17,8 @@ import h11
 import trio
 
 from huton.access.policy import DATA_ACCESS
-from huton.api.connection_stats import ConnectionStats, RequestKind
-from huton.api.server_context import ServerContext
+from huton.backend.monitoring.connection_stats import ConnectionStats, RequestKind
+from huton.backend.server_context import ServerContext
 from huton.base.log_limiter import WRONG_TOKEN
 from huton.config import Address
 from huton.eventloop.env import Clock, Env

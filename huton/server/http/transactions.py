@@ -6,10 +6,10 @@ from typing import Final
 
 import msgspec
 
-from huton.api.backend import submit_transaction
-from huton.api.fencing import fencing_condition, lock_lost_error
-from huton.api.server_context import ServerContext
-from huton.api.transaction_buffer import PendingPut, build_operations
+from huton.backend.fencing import fencing_condition, lock_lost_error
+from huton.backend.server_context import ServerContext
+from huton.backend.submit import submit_transaction
+from huton.backend.transactions.transaction_buffer import PendingPut, build_operations
 from huton.base.text import quote_bytes
 from huton.errors import Conflict
 from huton.kv.commands import TransactionCommand, check_bucket_name, check_key, check_revision, check_value

@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 import trio
 
-from huton.api.changes import Batch, Change, check_cluster_id
-from huton.api.server_context import ServerContext
-from huton.api.watch_cursor import KEEP_ALIVE_NS, WatchCursor
+from huton.backend.changes import Batch, Change, check_cluster_id
+from huton.backend.server_context import ServerContext
+from huton.backend.waiting.watch_cursor import KEEP_ALIVE_NS, WatchCursor
 from huton.base.text import bytes_to_json_field
 from huton.errors import NoLeader, Overloaded
 from huton.kv.commands import check_bucket_name, check_range, check_revision

@@ -13,7 +13,7 @@ __all__ = ["BlockedClient"]
 
 
 class Wait(Protocol):
-    """The methods that end a command's wait; see ``huton.api.waiters.Waiter``."""
+    """The methods that end a command's wait; see ``huton.backend.waiting.waiters.Waiter``."""
 
     def expire(self) -> None: ...
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from huton.api.backend import linearizable_state, require_version, submit
+from huton.backend.submit import linearizable_state, require_version, submit
 from huton.errors import InvalidRequest, RequestError
 from huton.kv.commands import COMMAND_SINCE
 from huton.kv.redis.calls import Call, evaluate_call

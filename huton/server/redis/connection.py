@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from huton.access.policy import Role
-from huton.api.connection_stats import RequestKind
+from huton.backend.monitoring.connection_stats import RequestKind
 from huton.errors import RequestError
 from huton.server.redis.authorization import authorize_command
 from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCall, ReadCommand, SetCommand, WriteCommand

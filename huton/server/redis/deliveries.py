@@ -14,7 +14,7 @@ from typing import Any, Final
 import attrs
 import msgspec
 
-from huton.api.backend import ReadWriteBackend
+from huton.backend.submit import ReadWriteBackend
 from huton.errors import NoLeader, Overloaded, RequestError, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.kv import receipts

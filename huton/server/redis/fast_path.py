@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from huton.api.connection_stats import RequestKind
+from huton.backend.monitoring.connection_stats import RequestKind
 from huton.errors import RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.kv.commands import Set, encode_command_unchecked

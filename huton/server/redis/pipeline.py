@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
-from huton.api.backend import linearizable_state, read_entries
+from huton.backend.submit import linearizable_state, read_entries
 from huton.errors import InvalidRequest, RequestError, WrongType
 from huton.kv.commands import check_key, check_keys
 from huton.kv.keyspace import get_entry

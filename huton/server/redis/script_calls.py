@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from huton.access.policy import WRITE
-from huton.api.backend import submit
+from huton.backend.submit import submit
 from huton.errors import CommandFailed, InvalidRequest, StorageFull
 from huton.kv.redis.calls import WORDS_MAX
 from huton.kv.redis.replies import FailureReply, decode_reply

@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
 from huton.config import Address
 from huton.eventloop.coroutines import InTask, gather_in_order
 from huton.eventloop.env import Clock, Env

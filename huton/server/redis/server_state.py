@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 import attrs
 
 from huton.access.credentials import Credentials
-from huton.api.backend import WatchBackend
-from huton.api.status import NodeStatus
+from huton.backend.monitoring.status import NodeStatus
+from huton.backend.submit import WatchBackend
 from huton.errors import (
     CommandFailed,
     NoLeader,

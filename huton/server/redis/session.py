@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from huton.access.policy import DATA_ACCESS, Permissions
-from huton.api.backend import ReadWriteBackend
-from huton.api.restricted import restrict_backend
+from huton.backend.restricted import restrict_backend
+from huton.backend.submit import ReadWriteBackend
 from huton.base.log_limiter import WRONG_PASSWORD
 from huton.kv.commands import check_bucket_name
 from huton.server.redis.deliveries import Delivery

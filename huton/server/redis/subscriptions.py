@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-from huton.api.backend import WatchBackend
+from huton.backend.submit import WatchBackend
 from huton.eventloop.coroutines import call_when_done
 from huton.replica.subscribers import Subscriber
 from huton.server.redis.resp import Reply, encode

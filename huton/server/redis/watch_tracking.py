@@ -16,7 +16,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
-from huton.api.backend import ReadWriteBackend, WatchBackend, linearizable_state, submit_transaction
+from huton.backend.submit import ReadWriteBackend, WatchBackend, linearizable_state, submit_transaction
 from huton.errors import NoLeader, OutcomeUnknown, StorageFull
 from huton.eventloop.coroutines import call_when_done
 from huton.kv.bucket_writer import CHANGED, SET, TTL

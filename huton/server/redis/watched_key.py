@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from huton.api.backend import ReadWriteBackend, linearizable_state
+from huton.backend.submit import ReadWriteBackend, linearizable_state
 from huton.kv.commands import check_key
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs
 from huton.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns, string_value

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import attrs
 
-from huton.api.backend import ReadWriteBackend, put, submit
+from huton.backend.submit import ReadWriteBackend, put, submit
 from huton.errors import InvalidRequest, NoLeader, RequestError
 from huton.kv.commands import RevisionResult, Set, check_key, check_value
 from huton.kv.size_limit import all_fit

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from huton.api.backend import linearizable_state
-from huton.api.replica_backend import ReplicaBackend
+from huton.backend.replica_backend import ReplicaBackend
+from huton.backend.submit import linearizable_state
 from huton.errors import CommandFailed, OutcomeUnknown, RequestError
 from huton.kv.queries import Query, ReadContext, encode_query, evaluate_query
 from huton.replica import CommandSource

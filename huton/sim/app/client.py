@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
-from huton.api.replica_backend import ReplicaBackend
 from huton.api.transaction_bucket import TransactionBucket
-from huton.api.transaction_buffer import TransactionBuffer
+from huton.backend.replica_backend import ReplicaBackend
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.errors import CommandFailed, Conflict, InvalidRequest, LockLost, NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv import commands

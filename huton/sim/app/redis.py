@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from huton.api.connection_stats import ConnectionStats
-from huton.api.status import NodeStatus
+from huton.backend.monitoring.connection_stats import ConnectionStats
+from huton.backend.monitoring.status import NodeStatus
 from huton.errors import CompareFailed
 from huton.eventloop.coroutines import gather_in_order
 from huton.kv import commands
@@ -29,7 +29,7 @@ from huton.sim.app.model import NEVER, BucketModel
 from huton.sim.option_types import MS, SECOND
 
 if TYPE_CHECKING:
-    from huton.api.backend import WatchBackend
+    from huton.backend.submit import WatchBackend
 
 __all__ = ["REDIS_COMMANDS", "RedisCall", "comparable", "draw_redis_calls", "execute_redis"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from huton.api.changes import Batch
+from huton.backend.changes import Batch
 from huton.raft.effects import MessageRefused, Persist
 from huton.raft.events import PersistDeferred
 from huton.raft.state import RaftState

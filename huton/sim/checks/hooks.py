@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from huton.api.changes import Batch
+from huton.backend.changes import Batch
 from huton.raft.effects import MessageRefused, Persist
 from huton.raft.state import RaftState
 from huton.raft.types import HardState, Index, RecoveredState, Snapshot, Term

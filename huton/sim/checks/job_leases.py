@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.api.job_ledger import Lease
+from huton.backend.leases.job_ledger import Lease
 from huton.errors import LeaseLost
 from huton.sim.checks.base import Check
 from huton.sim.checks.jobs import JobsCheck
@@ -26,7 +26,7 @@ class JobLeaseCheck(Check):
     """
 
     name = "job-told"
-    source = "huton/api/job_ledger.py"
+    source = "huton/backend/leases/job_ledger.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Literal
 
-from huton.api.job_ledger import Lease
+from huton.backend.leases.job_ledger import Lease
 from huton.sim.checks.base import Check
 from huton.sim.checks.jobs import JobsCheck
 from huton.sim.queues.model import LOST_WORKER
@@ -28,7 +28,7 @@ class JobTriesCheck(Check):
     """
 
     name = "job-tries"
-    source = "huton/api/job_ledger.py"
+    source = "huton/backend/leases/job_ledger.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -265,7 +265,7 @@ class LockLossDetected(Check):
     """
 
     name = "lock-told"
-    source = "huton/api/lock_lease.py"
+    source = "huton/backend/leases/lock_lease.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

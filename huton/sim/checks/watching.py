@@ -11,7 +11,7 @@ from collections import deque
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from huton.api.changes import Batch
+from huton.backend.changes import Batch
 from huton.errors import CommandFailed
 from huton.kv.commands import ENCODED_SWEEP
 from huton.kv.keyspace import record_revisions, record_value, scan_with_expired
@@ -58,7 +58,7 @@ class WatchCompleteness(Check):
     """
 
     name = "watched-whole"
-    source = "huton/api/watch_cursor.py"
+    source = "huton/backend/waiting/watch_cursor.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -8,12 +8,12 @@ from functools import partial
 from typing import Any, Final, cast
 
 from huton.api.bucket import Bucket
-from huton.api.interface import NodeBackend
-from huton.api.job_ledger import Isolation, Lease
 from huton.api.queues.arguments import QueueOptions
 from huton.api.queues.job import ending_after
 from huton.api.queues.queue import Queue, list_queues
 from huton.api.transactions import Transaction
+from huton.backend.interface import NodeBackend
+from huton.backend.leases.job_ledger import Isolation, Lease
 from huton.errors import Conflict, NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageFull
 from huton.kv.commands import TransactionCommand, decode_command, decode_result
 from huton.kv.conditions import LeaseHeld

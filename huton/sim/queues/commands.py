@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from huton.api.backend import submit, submit_transaction
+from huton.backend.submit import submit, submit_transaction
 from huton.errors import CommandFailed
 from huton.kv import queries
 from huton.kv.commands import Increment, Set, TransactionCommand

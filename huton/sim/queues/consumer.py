@@ -6,12 +6,12 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final, cast
 
-from huton.api.backend import require_version
 from huton.api.codecs import Coder
-from huton.api.job_ledger import NEVER, Isolation, Lease, Ledger
-from huton.api.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.api.queues.job import Job
-from huton.api.queues.waiter import JobWaiter
+from huton.backend.leases.job_ledger import NEVER, Isolation, Lease, Ledger
+from huton.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
+from huton.backend.submit import require_version
+from huton.backend.waiting.job_waiter import JobWaiter
 from huton.errors import RequestError
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.commands import decode_result, encode_command

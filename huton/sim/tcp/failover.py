@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from huton.api.watch_cursor import WatchCursor
+from huton.backend.waiting.watch_cursor import WatchCursor
 from huton.errors import NoLeader, RequestError
 from huton.eventloop.coroutines import CallbackFuture, call_when_done, start_coroutine
 from huton.kv.commands import Set, encode_command

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.api.watch_cursor import WatchCursor
+from huton.backend.waiting.watch_cursor import WatchCursor
 from huton.errors import NoLeader, RequestError
 from huton.eventloop.coroutines import start_coroutine
 from huton.rpc.errors import error_reply

@@ -19,7 +19,7 @@ from huton.sim.tcp.streams import SimTcp
 from huton.sim.workloads.bank import local_backend
 
 if TYPE_CHECKING:
-    from huton.api.interface import TransactionBackend
+    from huton.backend.interface import TransactionBackend
     from huton.sim.base_world import BaseWorld
     from huton.sim.faults.kinds import Fault
     from huton.sim.model.member import SimMember

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 
-from huton.api.status import MemberStatus, NodeStatus
+from huton.backend.monitoring.status import MemberStatus, NodeStatus
 from huton.errors import OutcomeUnknown
 from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
 from huton.kv.commands import VALUE_BYTES_MAX
@@ -223,7 +223,7 @@ class _SimTransport:
 
 
 class SimBackend:
-    """The backend that Redis connection handlers use, for one process of a member; see ``huton.api.backend``."""
+    """The backend that Redis connection handlers use, for one process of a member; see ``huton.backend.submit``."""
 
     value_bytes_max: Final = VALUE_BYTES_MAX
 

@@ -28,7 +28,7 @@ R = TypeVar("R")
 
 
 class RpcTransactionBackend:
-    """The simulated counterpart of ``huton.api.remote.backend``, for one transaction in one client process.
+    """The simulated counterpart of ``huton.backend.remote.backend``, for one transaction in one client process.
 
     Attributes:
         command: the most recently submitted command.

@@ -1,4 +1,4 @@
-"""The backup workload: clients compete for scheduled backups, as ``huton.api.backup_scheduler`` does on each member.
+"""The backup workload: clients compete for scheduled backups, as the backup scheduler does on each member.
 
 They write no files. They outlast their claims, give up without notice, and repeat commands.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.api.backend import submit
+from huton.backend.submit import submit
 from huton.kv.backup_schedule import BackupCommand, ClaimBackup, RecordBackup, RecordBackupFailure, read_schedule
 from huton.kv.results import ChangeResult
 from huton.sim.checks.backup_schedule import BackupScheduleCheck

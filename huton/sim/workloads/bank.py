@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.api.interface import TransactionBackend
-from huton.api.replica_backend import ReplicaBackend
-from huton.api.transaction_buffer import TransactionBuffer
+from huton.backend.interface import TransactionBackend
+from huton.backend.replica_backend import ReplicaBackend
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.errors import Conflict, NotUpgraded, OutcomeUnknown, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.machine import KeyValue

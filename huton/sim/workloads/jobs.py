@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import count
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from huton.api.backend import submit
+from huton.backend.submit import submit
 from huton.errors import NotUpgraded, RequestError
 from huton.kv.queues.commands import Settlement, TakeJobs
 from huton.kv.results import Delivery, TakeResult

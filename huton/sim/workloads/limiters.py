@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from huton.api.backend import submit
-from huton.api.lock_lease import local_lease
 from huton.api.rate_limits import submit_hit
+from huton.backend.leases.lock_lease import local_lease
+from huton.backend.submit import submit
 from huton.errors import NotUpgraded, Overloaded, RequestError
 from huton.kv.conditions import LockHeld
 from huton.kv.coordination.rate_limits import Hit

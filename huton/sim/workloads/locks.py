@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from huton.api.backend import submit, submit_transaction
-from huton.api.lock_lease import LockLease, local_lease
+from huton.backend.leases.lock_lease import LockLease, local_lease
+from huton.backend.submit import submit, submit_transaction
 from huton.errors import NotUpgraded, Overloaded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand

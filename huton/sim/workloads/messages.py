@@ -11,9 +11,9 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
-from huton.api.backend import submit, submit_transaction
-from huton.api.message_cursor import MessageCursor, MessagePosition
 from huton.api.publishing import publish_command
+from huton.backend.submit import submit, submit_transaction
+from huton.backend.waiting.message_cursor import MessageCursor, MessagePosition
 from huton.errors import CommandFailed, MessagesLost, NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.commands import VALUE_BYTES_MAX, TransactionCommand, decode_command

@@ -29,7 +29,7 @@ from huton.sim.workloads.process import ProcessSleeper, process_has_ended
 from huton.statemachine import StateReader
 
 if TYPE_CHECKING:
-    from huton.api.backend import ReadWriteBackend
+    from huton.backend.submit import ReadWriteBackend
     from huton.server.redis.transport import RedisTransport
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember

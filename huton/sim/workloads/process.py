@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
-from huton.api.backend import WriteBackend
+from huton.backend.submit import WriteBackend
 from huton.errors import CommandFailed, NoLeader, OutcomeUnknown
 from huton.eventloop.coroutines import CallbackFuture
 from huton.kv.commands import VALUE_BYTES_MAX, LockCommand, decode_command
@@ -156,7 +156,7 @@ def _is_excluded(world: BaseWorld, member: SimMember) -> bool:
 
 
 class ProcessSleeper:
-    """The clock and timer of a client in one process of *member*; see ``huton.api.lock_lease.Sleeper``."""
+    """The clock and timer of a client in one process of *member*; see ``huton.backend.leases.lock_lease.Sleeper``."""
 
     def __init__(self, world: BaseWorld, member: SimMember) -> None:
         self.now: Final = member.now

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.api.backend import submit
+from huton.backend.submit import submit
 from huton.errors import CommandFailed, command_failed
 from huton.kv.commands import TransactionCommand
 from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from huton.api.subscriber_counts import ReceiverEstimate, count_subscribers
+from huton.backend.subscriber_counts import ReceiverEstimate, count_subscribers
 from huton.errors import RequestError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.server.redis.subscriptions import Subscriptions

@@ -1,7 +1,7 @@
 """The watch workload: watchers resume on other members, read slowly, and must eventually see the final state.
 
-The watchers use the production ``huton.api.watch_cursor``. ``huton/sim/checks/watching.py`` compares each batch of
-changes that a watcher receives with the changes that the committed commands made.
+The watchers use the production ``huton.backend.waiting.watch_cursor``. ``huton/sim/checks/watching.py`` compares each
+batch of changes that a watcher receives with the changes that the committed commands made.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.api.changes import Batch
-from huton.api.watch_cursor import WatchCursor
+from huton.backend.changes import Batch
+from huton.backend.waiting.watch_cursor import WatchCursor
 from huton.errors import RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.replica.watchers import Watcher

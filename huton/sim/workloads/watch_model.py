@@ -6,7 +6,7 @@ from typing import Final
 
 import attr
 
-from huton.api.changes import Batch
+from huton.backend.changes import Batch
 
 __all__ = ["WatchModel"]
 

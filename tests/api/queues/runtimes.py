@@ -17,7 +17,7 @@ from functools import partial
 import trio
 
 import huton
-from tests.api.fake_backend import run_now
+from tests.backend.fake_backend import run_now
 
 DEADLINE_S = 30
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import huton
-from huton.api.transaction_buffer import TransactionBuffer
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
 
 
 @pytest.mark.real_time

@@ -16,7 +16,7 @@ import pytest
 import trio
 
 import huton
-from huton.api import job_ledger
+from huton.backend.leases import job_ledger
 from huton.testing import open_cluster
 from tests.api.queues.runtimes import DEADLINE_S, RUNTIMES
 

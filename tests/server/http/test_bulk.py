@@ -12,7 +12,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.api.backend import ReadWriteBackend
+from huton.backend.submit import ReadWriteBackend
 from huton.errors import NoLeader, OutcomeUnknown, RequestError
 from huton.server.http import bulk
 from huton.server.http.messages import HttpProblem, QueryParameters, Request

@@ -11,8 +11,8 @@ import pytest
 import trio
 import trio.testing
 
-from huton.api.backend import submit
 from huton.api.node import make_server_context
+from huton.backend.submit import submit
 from huton.cli.http_client import HttpClient as Agent
 from huton.errors import LockLost
 from huton.kv.commands import Acquire, Release

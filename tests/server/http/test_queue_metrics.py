@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from huton.api import status_builder
+from huton.backend.monitoring import status_builder
 from tests.server.harness import open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

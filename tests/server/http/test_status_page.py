@@ -15,10 +15,10 @@ import attrs
 import pytest
 import trio
 
-from huton.api.metrics import ClientMetrics, Histogram, Metrics
-from huton.api.metrics_history import SAMPLE_INTERVAL_NS, SAMPLES_MAX, MetricsHistory, MetricsSample
-from huton.api.status import MemberReport, MemberStatus, NodeStatus, StatusDetails
-from huton.api.status_builder import HISTOGRAM_BOUNDS_S
+from huton.backend.monitoring.metrics import ClientMetrics, Histogram, Metrics
+from huton.backend.monitoring.metrics_history import SAMPLE_INTERVAL_NS, SAMPLES_MAX, MetricsHistory, MetricsSample
+from huton.backend.monitoring.status import MemberReport, MemberStatus, NodeStatus, StatusDetails
+from huton.backend.monitoring.status_builder import HISTOGRAM_BOUNDS_S
 from huton.server.http.diagnostics import LOW_SPACE_BYTES, diagnose
 from huton.server.http.server import serve_http
 from tests.server import harness as helpers

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.api.server_context import ServerContext
+from huton.backend.server_context import ServerContext
 from huton.server.http import routes, server
 from huton.server.http.messages import Request, Response
 from huton.server.http.routes import Route

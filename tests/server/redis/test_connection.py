@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.api.backend import put, read_entries
+from huton.backend.submit import put, read_entries
 from huton.kv.keyspace import list_buckets, scan
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.reply_budget import ReplyBudget
@@ -22,7 +22,7 @@ from huton.server.redis.connection import FLUSH_BYTES, FLUSH_INTERVAL_NS, RUN_CO
 from huton.server.redis.resp import Reply
 from huton.server.redis.server_state import ServerState
 from huton.server.redis.session import RedisSession
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 from tests.server.redis.test_resp import packed
 
 

@@ -18,8 +18,8 @@ import redis
 import trio
 from hypothesis import given, settings
 
-from huton.api import backend as port
-from huton.api.status import MemberStatus, NodeStatus
+from huton.backend import submit as port
+from huton.backend.monitoring.status import MemberStatus, NodeStatus
 from huton.errors import NoLeader
 from huton.server.common import listener
 from huton.server.common.listener import ConnectionStats
@@ -30,7 +30,7 @@ from huton.server.redis import server as resp
 from huton.server.redis.command_table import listed_commands
 from huton.server.redis.commands import keys as resp_data
 from huton.server.redis.server_state import LOADING_NS, ServerState
-from tests.api.fake_backend import FakeBackend
+from tests.backend.fake_backend import FakeBackend
 from tests.node.cluster import until
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.redis.model import LONG_KEY, Model, pipelines

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 import redis
 
-from huton.api.backend import submit_transaction
 from huton.api.node import make_server_context
+from huton.backend.submit import submit_transaction
 from huton.eventloop.coroutines import CallbackFuture
 from huton.kv.commands import COMMAND_SINCE, MARKS_SINCE, Delete, MarkAbsent, Set, TransactionCommand
 from huton.raft.types import DATA_VERSION
 from huton.server.redis.watch_tracking import KeyWatches
-from tests.api.fake_backend import FakeBackend, run_now
+from tests.backend.fake_backend import FakeBackend, run_now
 from tests.node.cluster import until
 from tests.server.harness import in_thread, open_servers, read_until
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from huton.api.changes import Batch
-from huton.api.watch_cursor import WatchCursor
+from huton.backend.changes import Batch
+from huton.backend.waiting.watch_cursor import WatchCursor
 from huton.replica.change_history import ChangeHistory
 from huton.sim.options import MS, WorkloadOptions
 from huton.sim.runner import simulate

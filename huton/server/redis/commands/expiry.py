@@ -5,7 +5,7 @@ The receiving node converts Unix timestamps to TTLs, because the cluster has no 
 
 from __future__ import annotations
 
-from huton.api.backend import remaining_ttl_ns, submit
+from huton.backend.submit import remaining_ttl_ns, submit
 from huton.eventloop.env import Clock
 from huton.kv.commands import TTL_NS_MAX, ChangeResult, Expire, check_key
 from huton.kv.limits import ExpireCondition

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from huton.api.backend import linearizable_state, require_version, submit
+from huton.backend.submit import linearizable_state, require_version, submit
 from huton.errors import InvalidRequest
 from huton.kv import keyspace
 from huton.kv.commands import (

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from huton.api.backend import linearizable_state, put, submit_transaction
+from huton.backend.submit import linearizable_state, put, submit_transaction
 from huton.errors import CompareFailed, InvalidRequest, Overloaded
 from huton.kv.commands import (
     Delete,

@@ -1,8 +1,8 @@
 """The commands that pop from lists and sorted sets, such as LPOP and BLPOP, outside MULTI.
 
-A blocking pop joins the node's queue for its keys (``huton.api.waiters``). Whenever it has a turn, it submits the
-command's function in ``huton.kv.values.pops``, which does not wait. Meanwhile the connection reads from its socket, so
-that it notices a client that hangs up. On a broker, every pop has a receipt (``huton.kv.receipts``).
+A blocking pop joins the node's queue for its keys (``huton.backend.waiting.waiters``). Whenever it has a turn, it
+submits the command's function in ``huton.kv.values.pops``, which does not wait. Meanwhile the connection reads from its
+socket, so that it notices a client that hangs up. On a broker, every pop has a receipt (``huton.kv.receipts``).
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from huton.api.backend import require_version, submit
-from huton.api.waiters import Waiter
+from huton.backend.submit import require_version, submit
+from huton.backend.waiting.waiters import Waiter
 from huton.errors import NoLeader
 from huton.eventloop.coroutines import call_when_done
 from huton.kv.commands import decode_result, encode_command

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final
 
 from huton.access.policy import Role
-from huton.api.backend import linearizable_state, require_version
-from huton.api.subscriber_counts import ReceiverEstimate, count_subscribers
+from huton.backend.submit import linearizable_state, require_version
+from huton.backend.subscriber_counts import ReceiverEstimate, count_subscribers
 from huton.errors import InvalidRequest, NoLeader, Overloaded
 from huton.kv.redis.command_table import CALLS_SINCE, TABLE
 from huton.kv.redis.patterns import compile_pattern

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from huton.api.backend import WatchBackend, linearizable_state, require_version
-from huton.api.waiters import WAITED_KEYS_MAX
+from huton.backend.submit import WatchBackend, linearizable_state, require_version
+from huton.backend.waiting.waiters import WAITED_KEYS_MAX
 from huton.errors import InvalidRequest
 from huton.kv.keyspace import get_record
 from huton.kv.limits import check_key

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from huton.api.backend import put, submit, submit_transaction, supports_transactions
+from huton.backend.submit import put, submit, submit_transaction, supports_transactions
 from huton.errors import CompareFailed, InvalidRequest, RemoteError
 from huton.kv.commands import (
     AddDecimal,

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn
 
-from huton.api.backend import ReadWriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
+from huton.backend.submit import ReadWriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
 from huton.errors import CommandFailed, InvalidRequest, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.commands import (

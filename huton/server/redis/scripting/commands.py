@@ -6,7 +6,7 @@ left. A later command of the same pipeline could otherwise overtake it.
 
 from __future__ import annotations
 
-from huton.api.backend import linearizable_state, require_version
+from huton.backend.submit import linearizable_state, require_version
 from huton.errors import StorageFull
 from huton.kv.scripts.store import digest
 from huton.server.redis.command_spec import ADMIN, SCRIPTING, SLOW_READ, WRITE, alone

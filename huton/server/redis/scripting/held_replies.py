@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from huton.api.backend import WriteBackend
+from huton.backend.submit import WriteBackend
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.replica import CommandSource

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from huton.api.backend import submit
+from huton.backend.submit import submit
 from huton.errors import InvalidRequest
 from huton.kv.commands import KEYS_MAX, Delete, DeleteResult, check_keys
 from huton.kv.scripts.store import digest

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from huton.api.backend import linearizable_state, submit_transaction
+from huton.backend.submit import linearizable_state, submit_transaction
 from huton.errors import InvalidRequest, Overloaded
 from huton.kv.commands import (
     TTL_NS_MAX,

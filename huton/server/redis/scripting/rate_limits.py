@@ -7,7 +7,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from huton.api.backend import WriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
+from huton.backend.submit import WriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
 from huton.errors import Overloaded, RemoteError, StorageFull
 from huton.kv.commands import (
     TTL_NS_MAX,

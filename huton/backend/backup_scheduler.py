@@ -1,0 +1,241 @@
+"""Scheduled backups: decide when this member writes one, and record the outcome in the replicated state.
+
+Wall-clock time is divided into intervals that start at multiples of ``backup_interval``, as with cron. A backup is due
+while the current interval has none. Every member derives that from the replicated record of the last backup, so a
+restart or a failover does not shift the schedule. ``huton.kv.backup_schedule`` has the commands.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterable, Awaitable, Callable
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import Final, NoReturn, Protocol
+
+import trio
+
+from huton.backend.local import InProcessBackend
+from huton.backend.submit import submit
+from huton.config import Config
+from huton.errors import HutonError, NoLeader, NotUpgraded, RequestError, StorageError, ViewExpired
+from huton.kv.backup_schedule import (
+    REASON_CHARACTERS_MAX,
+    BackupCommand,
+    ClaimBackup,
+    RecordBackup,
+    RecordBackupFailure,
+    ScheduleRecord,
+    read_schedule,
+)
+from huton.kv.results import ChangeResult
+from huton.node.backup_directory import BackupDirectory, BackupFile
+
+__all__ = ["BackupScheduler", "BackupTarget", "run_scheduled_backups"]
+
+log: Final = logging.getLogger("huton.backup")
+
+POLL_NS: Final = 1_000_000_000
+"""How often a member checks whether a backup is due. An interval below 10 s shortens this."""
+
+TAKEOVER_DELAY_NS: Final = 5_000_000_000
+"""How long the other members leave a due backup to the member that wrote the last one; at most 1/4 of the interval."""
+
+CLAIM_TTL_NS: Final = 10_000_000_000
+"""How long the claim of a crashed member delays a backup; at most 1/4 of the interval, but at least 1 s."""
+
+RETRY_DELAY_NS: Final = 60_000_000_000
+"""How long a member waits after a failed backup, and leaves the backup to the others; at most 1/2 of the interval."""
+
+CLOCK_SKEW_NS_MAX: Final = 60_000_000_000
+"""If the last backup lies further than this after the current interval, a clock is wrong, and a backup is due."""
+
+
+class BackupTarget(Protocol):
+    """Where backups are stored. ``BackupDirectory`` documents the methods."""
+
+    @property
+    def path(self) -> Path: ...
+
+    async def remove_incomplete(self, member: str | None = None) -> None: ...
+
+    async def find(self, start_ns: int, stop_ns: int) -> BackupFile | None: ...
+
+    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile: ...
+
+    async def prune(self, newest: BackupFile) -> None: ...
+
+
+class _TakenOver(Exception):
+    """Another member has taken the claim, or has already written the backup."""
+
+
+async def run_scheduled_backups(backend: InProcessBackend, config: Config) -> None:
+    """Write the backups that *config* schedules, until the node is closed. No failure of a backup ends the node."""
+    with suppress(trio.ClosedResourceError):
+        await backend.wait_ready()
+        directory = BackupDirectory(config, backend.status().cluster_id or "")
+        await BackupScheduler(backend, directory, round(config.backup_interval * 1e9)).run()
+
+
+class BackupScheduler:
+    """Writes one backup per *interval_ns* to *target*, unless another member writes it."""
+
+    def __init__(self, backend: InProcessBackend, target: BackupTarget, interval_ns: int) -> None:
+        self._backend = backend
+        self._clock = backend.clock
+        self._target = target
+        self._interval_ns = interval_ns
+        self._poll_ns = min(POLL_NS, interval_ns // 10)
+        self._claim_ttl_ns = max(10**9, min(CLAIM_TTL_NS, interval_ns // 4))
+        # The start of the last interval in which this process wrote a backup. Without it, two members whose clocks
+        # disagree would each find the other's backup outdated, and would never stop writing new ones.
+        self._served: int | None = None
+
+    async def run(self) -> NoReturn:
+        """Run until cancelled.
+
+        Raises:
+            ClosedResourceError: the node is closed.
+        """
+        try:
+            await self._target.remove_incomplete(self._backend.name)
+        except OSError as error:
+            log.warning("this member cannot write scheduled backups yet: %s", self._describe(error))
+        while True:
+            delay_ns = min(RETRY_DELAY_NS, self._interval_ns // 2)
+            try:
+                if await self._back_up(await self._wait_for_turn()):
+                    delay_ns = self._poll_ns
+            except trio.ClosedResourceError:
+                raise
+            except NotUpgraded:
+                log.warning("scheduled backups start once all members run this version of huton: upgrade the others")
+            except Exception:
+                log.exception("the scheduled backup failed unexpectedly")
+            await self._sleep(delay_ns)
+
+    async def _wait_for_turn(self) -> ScheduleRecord:
+        """Wait until a backup is due and this member should claim it. Return the local state of the schedule."""
+        name, replica = self._backend.name, self._backend.replica
+        takeover_at = None
+        while True:
+            with suppress(NoLeader):  # The node is receiving a snapshot.
+                schedule, now = read_schedule(replica.state()), self._clock.now()
+                if self._is_due(schedule):
+                    takeover_at = takeover_at or now + min(TAKEOVER_DELAY_NS, self._interval_ns // 4)
+                    has_turn = schedule.last is None or schedule.last.member == name or now >= takeover_at
+                    if has_turn and not schedule.is_claimed_by_other(name, replica.cluster_time):
+                        return schedule
+                else:
+                    takeover_at = None
+            await self._sleep(self._poll_ns)
+
+    def _is_due(self, schedule: ScheduleRecord) -> bool:
+        start = self._interval_start()
+        if schedule.last is None:
+            return True
+        is_covered = start <= schedule.last.written < start + self._interval_ns + CLOCK_SKEW_NS_MAX
+        return not is_covered and start != self._served
+
+    def _interval_start(self) -> int:
+        """Return the wall-clock time at which the current interval began."""
+        return self._clock.utc() // self._interval_ns * self._interval_ns
+
+    async def _back_up(self, schedule: ScheduleRecord) -> bool:
+        """Claim the backup that follows those in *schedule*, and write it. Return False if this member failed.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        name = self._backend.name
+        claim = ClaimBackup(name, schedule.completed, self._claim_ttl_ns, self._interval_ns)
+        if not await self._submit(claim):
+            return True
+        started_at = self._clock.now()
+        outcome: BackupFile | Exception
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._renew, claim)
+            try:
+                outcome = await self._write(claim)
+            except (OSError, HutonError, _TakenOver) as error:
+                outcome = error
+            nursery.cancel_scope.cancel()
+        if isinstance(outcome, trio.ClosedResourceError):
+            raise outcome
+        if isinstance(outcome, _TakenOver | NoLeader):
+            log.info("abandoned a scheduled backup: %s", outcome)
+            return True
+        if isinstance(outcome, Exception):
+            reason = self._describe(outcome)
+            log.error("the scheduled backup failed: %s", reason)
+            await self._submit(RecordBackupFailure(name, reason[-REASON_CHARACTERS_MAX:]))
+            return False
+        await self._finish(schedule, outcome, self._clock.now() - started_at)
+        return True
+
+    async def _write(self, claim: ClaimBackup) -> BackupFile:
+        """Return a verified backup of the current interval. The member holds *claim*."""
+
+        async def confirm() -> None:
+            if not await self._submit(claim):
+                raise _TakenOver("another member has taken over")
+
+        await self._target.remove_incomplete()
+        # A member may have crashed after it named its file, and before it recorded the backup.
+        start = self._interval_start()
+        if found := await self._target.find(start, start + self._interval_ns):
+            return found
+        async with aclosing(self._backend.backup(local=False)) as blocks:
+            return await self._target.save(blocks, confirm)
+
+    async def _finish(self, schedule: ScheduleRecord, file: BackupFile, duration_ns: int) -> None:
+        """Record the good backup *file*, and then delete old backups."""
+        self._served = file.written_ns // self._interval_ns * self._interval_ns
+        seconds = duration_ns / 1e9
+        log.info("wrote %s: %d keys, %d bytes, in %.1f s", self._target.path / file.name, file.keys, file.size, seconds)
+        if duration_ns > self._interval_ns:
+            log.warning("the backup took %.1f s, which is longer than backup_interval: is its disk slow?", seconds)
+        details = (file.name, file.written_ns, duration_ns, file.size, file.keys, file.revision)
+        await self._submit(RecordBackup(self._backend.name, schedule.completed, *details))
+        try:
+            await self._target.prune(file)
+        except OSError as error:
+            log.warning("cannot delete old backups: %s", self._describe(error))
+
+    async def _renew(self, claim: ClaimBackup) -> None:
+        with suppress(trio.ClosedResourceError):
+            while True:
+                await self._sleep(claim.ttl // 3)
+                if not await self._submit(claim):
+                    return
+
+    async def _submit(self, command: BackupCommand) -> bool:
+        """Submit *command* until the cluster answers, and return whether the command took effect.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        while True:
+            try:
+                return (await submit(self._backend, command, ChangeResult)).changed
+            except (NotUpgraded, trio.ClosedResourceError):
+                raise
+            except RequestError as error:
+                log.debug("retrying %s: %s", type(command).__name__, error)
+            await self._sleep(self._poll_ns)
+
+    async def _sleep(self, duration_ns: int) -> None:
+        await self._clock.sleep_until(self._clock.now() + duration_ns)
+
+    def _describe(self, error: Exception) -> str:
+        """Return the reason for a failure, as text that can be encoded in UTF-8."""
+        if isinstance(error, FileNotFoundError) and error.filename == str(self._target.path):
+            reason = "the directory does not exist: create it, or mount its disk"
+        elif isinstance(error, ViewExpired):
+            reason = "the disk is too slow: one write took longer than view_age_max"
+        elif isinstance(error, StorageError):
+            reason = f"verification failed: {error}"
+        else:
+            reason = getattr(error, "strerror", None) or str(error)
+        return f"{self._target.path}: {reason}".encode(errors="backslashreplace").decode()

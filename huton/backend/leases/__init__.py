@@ -1,0 +1,1 @@
+"""Acquire, renew and release the leases of locks and jobs."""

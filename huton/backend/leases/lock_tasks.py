@@ -1,0 +1,130 @@
+"""Helpers for the trio tasks that acquire and renew locks: a timer, and the release of locks when the node closes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+import trio
+
+from huton.backend.leases.lock_lease import LockLease
+from huton.backend.submit import WatchBackend
+from huton.eventloop.env import Clock
+from huton.eventloop.thread_guard import Closed
+from huton.replica.watchers import Watcher
+
+__all__ = ["RELEASE_TIMEOUT_S", "TOKEN_BYTES", "HeldLeases", "TaskSleeper", "acquire_within"]
+
+TOKEN_BYTES: Final = 16
+
+RELEASE_TIMEOUT_S: Final = 1.0
+"""How long ``Lock.release`` waits for the cluster to confirm. After that, the release continues in the background."""
+
+NODE_CLOSED_REASON: Final = "the node was closed"
+
+
+class _Consumer(Protocol):
+    def close(self) -> None: ...
+
+
+class HeldLeases:
+    """The locks, turns and jobs that are held or awaited through one node. Closing the node releases them.
+
+    Attributes:
+        turns: the queues in which conflicting transactions wait (``huton.backend.transactions.turns.Turns``). These
+            queues use locks, which are registered here too. None until ``transact`` first needs the queues.
+        consumers: the objects that hold the leases of jobs (``huton.api.queues.consumer``), by the name of the queue.
+    """
+
+    def __init__(self) -> None:
+        self.turns: object = None
+        self.consumers: dict[bytes, _Consumer] = {}
+        self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
+        self._writes: dict[trio.Event, None] = {}
+        self._closing = False
+
+    def check_open(self) -> None:
+        """Check that the node is not closing.
+
+        Raises:
+            Closed: the node is closing or closed.
+        """
+        if self._closing:
+            raise Closed("this node is closed")
+
+    def add(self, lease: LockLease, cancel_scope: trio.CancelScope) -> None:
+        """Register *lease*, whose task runs in *cancel_scope*. Raises ``Closed`` if the node is closing."""
+        self.check_open()
+        self._leases[lease] = cancel_scope, trio.Event()
+
+    def remove(self, lease: LockLease) -> None:
+        """Unregister *lease* after it has been released."""
+        if lease in self._leases:
+            self._leases.pop(lease)[1].set()
+
+    def delay_close(self) -> Callable[[], None]:
+        """Make ``release_all`` wait for a background write too. Return the function to call when the write ends."""
+        done = trio.Event()
+        self._writes[done] = None
+
+        def finish() -> None:
+            del self._writes[done]
+            done.set()
+
+        return finish
+
+    async def release_all(self, has_leader: Callable[[], object]) -> None:
+        """Release all locks and jobs, even if the calling task is cancelled.
+
+        Stop waiting for the releases after ``RELEASE_TIMEOUT_S``, or if the cluster has no leader.
+        """
+        self._closing = True
+        for lease, (cancel_scope, _) in tuple(self._leases.items()):
+            cancel_scope.cancel()
+            lease.mark_lost(NODE_CLOSED_REASON)
+        for consumer in tuple(self.consumers.values()):
+            consumer.close()
+        with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
+            while self._leases and has_leader():
+                await next(iter(self._leases.values()))[1].wait()
+            while self._writes and has_leader():
+                await next(iter(self._writes)).wait()
+
+
+class TaskSleeper:
+    """The ``Sleeper`` for leases that run in trio tasks. *backend* is None if the node is in another process."""
+
+    def __init__(self, backend: WatchBackend | None, clock: Clock) -> None:
+        self.now: Final = clock.now
+        self._backend = backend
+        self._clock = clock
+
+    async def wake_at(self, deadline_ns: int, watcher: Watcher | None = None) -> None:
+        if watcher is None:
+            await self._clock.sleep_until(deadline_ns)
+        else:
+            assert self._backend is not None, "only a node in this process has watchers"
+            with trio.move_on_after(max(0, deadline_ns - self.now()) / 1e9):
+                await self._backend.wait_for_wakeup(watcher)
+
+
+async def acquire_within(lease: LockLease, clock: Clock, wait_s: float) -> None:
+    """Try to acquire the lock, waiting in its queue for at most *wait_s* seconds.
+
+    This function requests the lock before and after that wait. The timeout does not apply to those requests, because
+    only a reply can show that the lock is taken. So if the function returns without the lock, the cluster has just
+    confirmed that another caller holds it.
+
+    Raises:
+        RequestError: see ``LockLease.acquire``.
+    """
+    started = clock.now()
+    if await lease.acquire(wait=False):
+        return
+    remaining_s = wait_s - (clock.now() - started) / 1e9
+    if remaining_s <= 0:
+        return
+    with trio.move_on_after(remaining_s):
+        await lease.wait_in_queue()
+    if not lease.fence:
+        await lease.acquire(wait=False)

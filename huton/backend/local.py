@@ -1,0 +1,232 @@
+"""The backend of a node that runs in this process; see ``huton.backend.interface``."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from huton.backend.interface import Membership
+from huton.backend.leases.client_locks import ClientLockService
+from huton.backend.leases.lock_lease import LockLease, local_lease
+from huton.backend.leases.lock_tasks import HeldLeases, TaskSleeper
+from huton.backend.monitoring.connection_stats import ConnectionStats
+from huton.backend.monitoring.metrics import Metrics
+from huton.backend.monitoring.metrics_history import MetricsHistory
+from huton.backend.monitoring.status import MemberReport, NodeStatus
+from huton.backend.monitoring.status_builder import (
+    add_storage_metrics,
+    build_member_reports,
+    build_status,
+    build_status_details,
+    collect_metrics,
+)
+from huton.backend.replica_backend import LocalReplica, ReplicaBackend
+from huton.backend.server_context import NodeAdmin, ServerContext, log
+from huton.backend.waiting.job_waiter import JobWaiter
+from huton.backend.waiting.waiters import Waiter
+from huton.base.log_limiter import RateLimitedLog
+from huton.config import Address, parse_address
+from huton.errors import NoLeader, Overloaded
+from huton.kv.commands import Acquire, Command, encode_command
+from huton.kv.queries import Query, ReadContext
+from huton.node.admin import MembershipAdmin
+from huton.node.backend import ReactorBackend, TaskBackend
+from huton.node.backup import stream_backup
+from huton.node.core import NodeCore
+from huton.node.interface import Core
+from huton.node.lifecycle import run_in_background
+from huton.node.read_snapshots import ReadSnapshot
+from huton.node.request_waiters import Result
+from huton.statemachine import StateReader
+
+__all__ = ["InProcessBackend", "LocalBackend"]
+
+R = TypeVar("R")
+
+
+class InProcessBackend(ReplicaBackend, ABC):
+    """The part of ``NodeBackend`` that a real and a simulated node have in common."""
+
+    is_remote: Final = False
+
+    def __init__(self, core: Core, replica: LocalReplica) -> None:
+        super().__init__(replica)
+        self.name: Final = core.config.name
+        self.guard: Final = core.guard
+        self.clock: Final = core.env.clock
+        self.random: Final = core.env.random
+        self.held_leases: Final = HeldLeases()
+        self.start_soon: Final = core.start_soon
+        self._core = core
+
+    @asynccontextmanager
+    async def run(self, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> AsyncIterator[None]:
+        """Run the node in the background during the block, and release its locks at the end."""
+        async with run_in_background(self._core, listeners):
+            try:
+                yield
+            finally:
+                if self.guard.is_open:
+                    await self.held_leases.release_all(lambda: self.guard.is_open and self.status().leader)
+
+    @property
+    def address(self) -> Address:
+        return parse_address(self._core.me.address)
+
+    def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
+        return local_lease(self.replica, TaskSleeper(self.replica, self.clock), command, on_lost)
+
+    def new_waiter(self, bucket: bytes, keys: Sequence[bytes], kind: int) -> Waiter:
+        return Waiter(self.replica, bucket, keys, kind)
+
+    def new_job_waiter(self, name: bytes) -> JobWaiter:
+        return JobWaiter(self.replica, name)
+
+    def new_snapshot(self) -> _LocalSnapshot:
+        return _LocalSnapshot(self._core)
+
+    def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
+        return stream_backup(self._core, local=local)
+
+    async def wait_ready(self) -> None:
+        core = self._core
+        core.guard.check_task()
+        try:
+            await core.bootstrapped.wait()
+            while True:
+                driver = await core.wait_for_driver()
+                try:
+                    await driver.confirm_read()
+                except (NoLeader, Overloaded):
+                    await trio.sleep(core.config.heartbeat_interval)
+                else:
+                    return
+        except trio.Cancelled as cancelled:
+            cancelled.add_note(f"still waiting for {core.report_not_ready()}")
+            raise
+
+    def status(self) -> NodeStatus:
+        self.guard.check_process()
+        status = build_status(self._core)
+        # In another thread the state can change while the status is built, so repeat until two results agree.
+        while not self.guard.in_loop_thread and status != (again := build_status(self._core)):
+            status = again
+        return status
+
+    @abstractmethod
+    async def metrics(self) -> Metrics: ...
+
+    @abstractmethod
+    async def report(self) -> dict[str, MemberReport]: ...
+
+    @abstractmethod
+    async def membership(self) -> Membership: ...
+
+
+class LocalBackend(InProcessBackend):
+    """The backend of *core*, a real (not simulated) node that runs in this process.
+
+    Attributes:
+        warning_log, connection_stats: used by the node's Redis and HTTP servers, if there are any.
+    """
+
+    def __init__(self, core: NodeCore) -> None:
+        super().__init__(core, TaskBackend(core))
+        self.core: Final = core
+        self._token = trio.lowlevel.current_trio_token()
+        self.warning_log: Final = RateLimitedLog(log.warning)
+        self.connection_stats: Final[dict[str, ConnectionStats]] = {}
+        self.try_get = core.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
+
+    def server_context(self, admin: NodeAdmin) -> ServerContext:
+        """Return the interface to this node that the Redis and HTTP servers use."""
+        core = self.core
+        return ServerContext(
+            admin,
+            self.replica,
+            core.reactor,
+            ReactorBackend(core),
+            partial(build_status_details, core),
+            self.warning_log,
+            self.connection_stats,
+            MetricsHistory(self.clock, self.collect_metrics),
+            ClientLockService(core, self.replica).acquire,
+            core.credentials,
+        )
+
+    def start_write_from_thread(self, command: Command, on_result: Callable[[Result | None], object]) -> None:
+        """Start to write *command* without a task. Any thread may call this method.
+
+        *on_result* is called exactly once, in any thread. Its argument is the result, the error, or None if the node is
+        not serving and the write has not started.
+        """
+
+        def start() -> None:
+            driver = self.core.driver
+            if driver is not None and driver.is_open and self.guard.is_open:
+                driver.start_write(partial(encode_command, command), on_result)
+            else:
+                on_result(None)
+
+        if self.guard.is_open:  # In a forked child, the token still accepts functions, but no thread runs them.
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(start)
+                return
+        on_result(None)
+
+    async def metrics(self) -> Metrics:
+        return await add_storage_metrics(self.core, self.collect_metrics())
+
+    def collect_metrics(self) -> Metrics:
+        """Return the node's counters, without accessing its disk or data."""
+        return collect_metrics(self.core, self.connection_stats, self.warning_log)
+
+    async def report(self) -> dict[str, MemberReport]:
+        return build_member_reports(await (await self.membership()).query_progress())
+
+    async def membership(self) -> MembershipAdmin:
+        await self.core.wait_for_driver()
+        return self.core.members
+
+
+class _LocalSnapshot:
+    """Holds the point-in-time state that a ``View`` reads from *core*, a node in this process."""
+
+    def __init__(self, core: Core) -> None:
+        self.revision = 0
+        self._core = core
+        self._snapshot: ReadSnapshot | None = None
+        self._token: trio.lowlevel.TrioToken | None = None
+
+    def open(self) -> None:
+        self._snapshot = self._core.open_read_snapshot()
+        self._token = trio.lowlevel.current_trio_token()
+        self.revision = self._snapshot.revision
+
+    def state(self) -> StateReader:
+        assert self._snapshot is not None, "the snapshot was opened"
+        return self._snapshot.state()
+
+    def query_local(self, query: Query[R]) -> R:
+        assert self._snapshot is not None, "the snapshot was opened"
+        return query.evaluate(ReadContext(self._snapshot.state(), self._snapshot.cluster_time))
+
+    def close(self, error: Exception | None = None) -> None:
+        if self._snapshot is not None:
+            self._snapshot.close(error)
+
+    def close_soon(self) -> None:
+        guard = self._core.guard
+
+        def close() -> None:
+            if guard.is_open:
+                self.close()
+
+        if guard.is_open and self._token is not None:
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(close)

@@ -1,0 +1,140 @@
+"""The types that describe the status of a node and its cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from huton.base.public import public
+
+__all__ = ["BackupStatus", "MemberReport", "MemberStatus", "NodeStatus", "StatusDetails"]
+
+
+@public("huton")
+@attrs.frozen
+class MemberStatus:
+    """One member of the cluster, as this node sees it.
+
+    Attributes:
+        name: the member's name, unique in the cluster.
+        address: its last known ``host:port``.
+        incarnation: 32 hexadecimal digits that identify its data directory.
+        leader: whether it is the leader, as far as this node knows.
+        reachable: whether this node can reach it, directly or through another member. True for this node itself.
+        part: the older name of ``role``.
+    """
+
+    name: str
+    address: str
+    incarnation: str
+    leader: bool
+    reachable: bool = True
+    part: str = "voter"
+
+    @property
+    def role(self) -> str:
+        """The member's role: "voter", "learner", "joining" or "leaving".
+
+        A learner replicates all data but does not vote. A joining member becomes a voter once it has caught up. A
+        member is leaving until its removal is committed.
+        """
+        return self.part
+
+
+@public("huton")
+@attrs.frozen
+class MemberReport:
+    """The leader's information about one member.
+
+    Attributes:
+        behind: the number of committed entries that the member lacks.
+        silent: seconds since the leader last received a message from it; up to 0.25 is normal. None if the leader's
+            version does not report this.
+        full: whether its disk or quota is full, so that it accepts only deletions.
+        match_index: the highest index up to which its stored log is known to match the leader's.
+    """
+
+    behind: int
+    silent: float | None
+    full: bool = False
+    match_index: int = 0
+
+
+@public("huton")
+@attrs.frozen
+class NodeStatus:
+    """The status of a node at one moment.
+
+    Attributes:
+        name: this node's name.
+        role: "unborn" until the node belongs to a cluster, then "follower", "pre-candidate", "candidate" or "leader". A
+            closed node reports "closed", with the last known values in the other attributes.
+        term: the highest Raft term that the node has seen; 0 before the first.
+        leader: the name of this term's leader, or None if it is unknown.
+        commit_index: the highest log index that the node knows to be committed.
+        applied_index: the highest log index that the node has applied.
+        cluster_id: 32 hexadecimal digits; None before bootstrap.
+        members: all members, sorted by name; empty before bootstrap.
+        data_version: the cluster's data format version; 0 before bootstrap. It increases once all members support a
+            newer format. After that, older versions of huton cannot be members.
+    """
+
+    name: str
+    role: str
+    term: int
+    leader: str | None
+    commit_index: int
+    applied_index: int
+    cluster_id: str | None
+    members: tuple[MemberStatus, ...]
+    data_version: int = 0
+
+
+@public("huton")
+@attrs.frozen(kw_only=True)
+class BackupStatus:
+    """The state of the cluster's scheduled backups. It is replicated, so every member reports the same backup.
+
+    Times are in seconds, and points in time are Unix times. The attributes that describe the last good backup are None
+    until there is one.
+
+    Attributes:
+        enabled: whether this member has a ``Config.backup_dir``.
+        interval: the time between backups.
+        written_at: when the snapshot of the last good backup was taken.
+        age: the time since ``written_at``, by this member's clock.
+        member, file: the member that wrote that backup, and the file's name in its backup directory.
+        size, keys, revision: the backup's length in bytes, its number of keys, and the revision of its last write.
+        duration: how long it took to write and verify the backup.
+        failures: the number of failed attempts since the cluster was created.
+        error: the member and the reason of the last failed attempt; None if a backup has succeeded since then.
+    """
+
+    enabled: bool
+    interval: float
+    written_at: float | None = None
+    age: float | None = None
+    member: str | None = None
+    file: str | None = None
+    size: int | None = None
+    keys: int | None = None
+    revision: int | None = None
+    duration: float | None = None
+    failures: int = 0
+    error: str | None = None
+
+
+@attrs.frozen
+class StatusDetails:
+    """Human-readable details of a node's status.
+
+    Attributes:
+        not_ready_reason: what the node is waiting for before it can serve requests; None if it is ready.
+        events: recent events, oldest first, as pairs of Unix time in seconds and a description.
+        unreachable_s: by member name, for how many seconds that member has been unreachable.
+    """
+
+    not_ready_reason: str | None
+    events: tuple[tuple[float, str], ...]
+    unreachable_s: Mapping[str, float]

@@ -1,0 +1,44 @@
+"""Accept both protocols on a node's Unix sockets: RPC for programs, and HTTP for the ``huton`` command.
+
+A client that wants HTTP first sends ``HTTP_PREFACE``, and the node echoes it. A node of version 0.2 or earlier sends
+a ``ClientRefusal`` instead, so the client finds out before it has sent a request.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from typing import Final
+
+import trio
+
+from huton.backend.local import LocalBackend
+from huton.backend.server_context import NodeAdmin
+from huton.rpc.shared_directory import HTTP_PREFACE
+
+__all__ = ["serve_http_client", "wants_http"]
+
+HTTP_MODULE: Final = "huton.server.local_http"
+"""The module that serves HTTP. It is on a higher layer, and a node loads it only when the first HTTP client arrives."""
+
+
+async def wants_http(connection: trio.socket.SocketType) -> bool:
+    """Wait for the client's first message without consuming it, and return whether it is ``HTTP_PREFACE``."""
+    with suppress(OSError):
+        # A Unix socket delivers one short write in one piece.
+        return await connection.recv(len(HTTP_PREFACE), trio.socket.MSG_PEEK) == HTTP_PREFACE
+    return False
+
+
+async def serve_http_client(backend: LocalBackend, admin: NodeAdmin, stream: trio.abc.Stream) -> None:
+    """Read the preface from *stream*, and then serve HTTP requests with full rights until the connection ends.
+
+    Raises:
+        BrokenResourceError, ClosedResourceError: the connection broke, or the node is closed.
+    """
+    await stream.receive_some(len(HTTP_PREFACE))
+    # In the event loop, the import would delay heartbeats and the program's own tasks.
+    module = await backend.core.env.offload.run_sync(partial(import_module, HTTP_MODULE))
+    await stream.send_all(HTTP_PREFACE)
+    await module.serve_local_http(backend, admin, stream)

@@ -1,0 +1,119 @@
+"""Connect to a node in another process: the node of a shared data directory, or any member of a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from socket import socket  # noqa: TID251  # used only as a type
+from typing import Final
+
+import trio
+
+from huton.backend.remote.backend import RpcBackend
+from huton.backend.remote.connection import RpcConnection
+from huton.config import Config
+from huton.errors import HutonError, NoLeader
+from huton.eventloop.thread_guard import check_trio
+from huton.node.system import stream_from_socket, system_clock, system_network
+from huton.rpc.blocking_client import BlockingClient
+from huton.rpc.client import RpcClient, SharedNodeClient
+from huton.rpc.endpoints import ClientConfig, make_clients
+from huton.rpc.mapped_reader import MappedReader
+from huton.rpc.shared_directory import AGENT_FILE, RELEASE_FILE, SharedDirectory
+
+__all__ = ["open_cluster", "open_shared", "release_directory"]
+
+CONNECT_RETRY_S: Final = 0.005
+"""The delay between connection attempts while the node's process is starting, or is replacing one that exited."""
+
+RELEASE_TIMEOUT_S: Final = 4.0
+"""How long the last client waits for the node's process to exit. The process then finishes closing by itself."""
+
+
+@asynccontextmanager
+async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
+    """Connect to the node that owns the data directory of *config*, and start its process if necessary.
+
+    Raises:
+        HutonError: see ``open_node``.
+    """
+    directory, clock = SharedDirectory(config.data_dir), system_clock()
+
+    def connect() -> socket | None:
+        connection = directory.connect()
+        if connection is None and not directory.is_agent_owned:
+            directory.ensure_process(config)
+        return connection
+
+    async def dial() -> trio.abc.Stream:
+        deadline = clock.now() + config.request_timeout * 1e9
+        while True:
+            connection = connect()
+            if connection is not None:
+                return stream_from_socket(trio.socket.from_stdlib_socket(connection))
+            if directory.is_agent_owned and clock.now() >= deadline:
+                raise NoLeader(
+                    f"{directory.path} belongs to an agent that is not running: start the agent, or remove "
+                    f"{AGENT_FILE} from that directory"
+                )
+            await trio.sleep(CONNECT_RETRY_S)
+
+    client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
+    blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
+    async with _run_backend(client, blocking_client, MappedReader(directory.path)) as backend:
+        yield backend
+
+
+async def release_directory(config: Config) -> None:
+    """Ask the background process that serves a shared data directory to exit, and wait until it has exited.
+
+    If other clients still use that process, return at once.
+    """
+    with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True), suppress(HutonError, OSError):
+        connection = SharedDirectory(config.data_dir).connect(RELEASE_FILE)
+        if connection is not None:
+            with trio.socket.from_stdlib_socket(connection) as request:
+                await request.recv(1)
+
+
+@asynccontextmanager
+async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
+    """Connect to a member of *cluster*.
+
+    Raises:
+        HutonError: as ``huton.connect``.
+    """
+    check_trio("huton.connect")
+    client, blocking_client = make_clients(cluster, system_network(), system_clock())
+    async with _run_backend(client, blocking_client, None) as backend:
+        yield backend
+
+
+@asynccontextmanager
+async def _run_backend(
+    client: RpcClient, blocking_client: BlockingClient, mapped_reader: MappedReader | None
+) -> AsyncIterator[RpcBackend]:
+    """Keep the async and the blocking RPC client connected during the block, then release this process's locks."""
+    errors: list[BaseException] = []
+    try:
+        async with trio.open_nursery() as nursery:
+            try:
+                await nursery.start(client.run)
+                connection = RpcConnection(client, blocking_client, nursery, mapped_reader)
+                try:
+                    yield RpcBackend(connection)
+                finally:
+                    await connection.held_leases.release_all(lambda: client.is_connected)
+            except BaseException as error:
+                errors.append(error)
+                raise
+            finally:
+                nursery.cancel_scope.cancel()
+                if mapped_reader is not None:
+                    mapped_reader.close()
+                blocking_client.close()
+    except BaseExceptionGroup as group:
+        # Unwrap the error of the block or of the startup from the nursery's exception group.
+        if group.split(trio.Cancelled)[1] is None or not errors:
+            raise
+        raise errors[0] from errors[0].__cause__

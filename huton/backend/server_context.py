@@ -1,0 +1,80 @@
+"""The interface through which the Redis and HTTP servers use a node: data, status and administration."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Final, Protocol
+
+import attrs
+
+from huton.access.credentials import Credentials
+from huton.backend.monitoring.connection_stats import ConnectionStats
+from huton.backend.monitoring.metrics import Metrics
+from huton.backend.monitoring.metrics_history import MetricsHistory
+from huton.backend.monitoring.status import MemberReport, NodeStatus, StatusDetails
+from huton.backend.submit import WatchBackend
+from huton.base.log_limiter import RateLimitedLog
+from huton.config import Address
+from huton.eventloop.reactor import Reactor
+from huton.kv.commands import Acquire
+
+__all__ = ["NodeAdmin", "ServerContext"]
+
+log: Final = logging.getLogger("huton.frontends")
+
+
+class NodeAdmin(Protocol):
+    """The status and administration methods of ``huton.Node``, which documents them."""
+
+    @property
+    def address(self) -> Address: ...
+
+    def status(self) -> NodeStatus: ...
+
+    def backup(self, *, local: bool = False) -> AsyncGenerator[bytes, None]: ...
+
+    async def wait_ready(self) -> None: ...
+
+    async def metrics(self) -> Metrics: ...
+
+    async def report(self) -> dict[str, MemberReport]: ...
+
+    async def add_member(self, address: str | Address, *, learner: bool = False) -> str: ...
+
+    async def remove_member(self, name: str) -> None: ...
+
+    async def replace_member(self, name: str, by: str) -> None: ...
+
+    async def promote_member(self, name: str) -> None: ...
+
+    async def transfer_leadership(self, to: str | None = None) -> None: ...
+
+
+@attrs.frozen
+class ServerContext:
+    """The parts of a node that its servers use. Created by ``LocalBackend.server_context``.
+
+    Attributes:
+        admin: status and administration methods.
+        backend: the backend for callers in trio tasks.
+        reactor: the node's reactor.
+        reactor_backend: the backend for coroutines that the reactor drives.
+        status_details: returns human-readable status information.
+        warning_log: the rate-limited log for warnings about clients.
+        connection_stats: each server's counters, by protocol name.
+        metrics_history: recent metrics samples; updated only while a task runs it.
+        acquire_lock: acquires a lock for a client; see ``ClientLockService.acquire``.
+        credentials: the named credentials, if the node has a credentials file.
+    """
+
+    admin: NodeAdmin
+    backend: WatchBackend
+    reactor: Reactor
+    reactor_backend: WatchBackend
+    status_details: Callable[[], StatusDetails]
+    warning_log: RateLimitedLog
+    connection_stats: dict[str, ConnectionStats]
+    metrics_history: MetricsHistory
+    acquire_lock: Callable[[Acquire, float, Callable[[], Awaitable[object]]], Awaitable[int]]
+    credentials: Credentials | None = None

@@ -1,0 +1,1 @@
+"""Wait for changes, messages, elements and jobs."""

@@ -1,0 +1,97 @@
+"""``blocking_pop``, which serves the blocking pops of the Python API, on local and remote backends."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import huton
+from huton.backend.blocking import blocking_pop
+from huton.backend.remote import waiters
+from huton.backend.submit import submit
+from huton.bridge.trio_thread import LoopCall
+from huton.errors import WrongType
+from huton.kv.queries import CallQuery
+from huton.kv.results import CallResult
+from huton.kv.trees.collection import LIST
+from tests.kv.call_harness import BUCKET, make_call
+from tests.node.cluster import DEADLINE_S, local_cluster, until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+BLPOP = (b"BLPOP", b"q", b"0")
+
+
+async def write(backend: Any, *words: object) -> None:
+    await submit(backend, make_call(*words), CallResult)
+
+
+def count_waiters(node: huton.Node) -> int:
+    return sum(len(queue._waiters) for queue in node._backend.replica.watchers.wait_queues.values())
+
+
+async def wait_for_list(backend: Any, expected: list[bytes]) -> None:
+    with trio.fail_after(DEADLINE_S):
+        while await backend.query(CallQuery(BUCKET, (b"LRANGE", b"q", b"0", b"-1"))) != expected:
+            await trio.sleep(0.01)
+
+
+async def test_local_and_remote_callers_share_one_queue(tmp_path: Path) -> None:
+    """Each element costs one write, and a caller that has timed out leaves the queue."""
+    async with local_cluster(tmp_path, 1) as cluster, huton.connect(str(cluster.node("n1").address)) as client:
+        node, replies = cluster.node("n1"), {}
+
+        async def pop(number: int, backend: Any) -> None:
+            replies[number] = await blocking_pop(backend, BUCKET, BLPOP, None)
+
+        await write(client._backend, "SET", "s", 1)
+        for backend in (node._backend, client._backend):
+            assert await blocking_pop(backend, BUCKET, BLPOP, 0.01) is None
+            with pytest.raises(WrongType):
+                await blocking_pop(backend, BUCKET, (b"BLPOP", b"s", b"0"), None)
+        await until(lambda: not count_waiters(node), "an empty queue")
+        async with trio.open_nursery() as nursery:
+            for number, owner in enumerate([client, node, client, node]):
+                nursery.start_soon(pop, number, owner._backend)
+                await until(lambda: count_waiters(node) == number + 1, "the waiter")  # noqa: B023
+            for number in range(4):
+                revision = node._backend.replica.revision
+                await write(node._backend, "RPUSH", "q", number)
+                await until(lambda: number in replies, "the pop")  # noqa: B023
+                assert node._backend.replica.revision == revision + 2
+        assert replies == {number: [b"q", b"%d" % number] for number in range(4)}
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_abandoned_call_loses_no_element(tmp_path: Path, is_remote: bool) -> None:
+    """The call is cancelled while its pop is in flight, or its caller in another thread discards the result."""
+    async with local_cluster(tmp_path, 1) as cluster, huton.connect(str(cluster.node("n1").address)) as client:
+        backend: Any = (client if is_remote else cluster.node("n1"))._backend
+        await write(backend, "RPUSH", "q", "a", "b")
+        replica = cluster.node("n1")._backend.replica
+        revision, original = replica.revision, backend.submit
+        with trio.CancelScope() as scope:
+            backend.submit = lambda command: scope.cancel() or original(command)
+            await blocking_pop(backend, BUCKET, BLPOP, None)
+        assert scope.cancelled_caught
+        await until(lambda: replica.revision == revision + 2, "the pop and its reversal")
+        await wait_for_list(backend, [b"a", b"b"])
+
+        call = LoopCall(lambda: blocking_pop(backend, BUCKET, BLPOP, None), lambda: None)
+        await call.run()
+        assert call.result() == [b"q", b"a"]
+        call.abandon()
+        await wait_for_list(backend, [b"a", b"b"])
+
+
+async def test_stalled_remote_client_does_not_block_the_queue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client gets a turn, but neither pops nor leaves."""
+    monkeypatch.setattr(waiters, "CLAIM_S", 0.05)
+    async with local_cluster(tmp_path, 1) as cluster, huton.connect(str(cluster.node("n1").address)) as client:
+        await write(client._backend, "RPUSH", "q", "a")
+        assert await client._backend.new_waiter(BUCKET, [b"q"], LIST.tag).wait_for_turn()
+        with trio.fail_after(DEADLINE_S):
+            assert await blocking_pop(cluster.node("n1")._backend, BUCKET, BLPOP, None) == [b"q", b"a"]
