@@ -85,7 +85,7 @@ class Collector:
         """Return the metrics of one node, or an empty list if it does not reply. Log each outage once."""
         from prometheus_client.parser import text_string_to_metric_families
 
-        from huton.cli.local_node import LocalNodeClient
+        from huton.cli.client.local_node import LocalNodeClient
 
         try:
             families = list(text_string_to_metric_families(LocalNodeClient(path, timeout=self._timeout).metrics()))

@@ -20,7 +20,7 @@ import click
 from huton.bench.clusters import START_TIMEOUT_S, BenchCluster, BenchError, cpu_seconds, huton_cluster
 from huton.bench.load import build_generator, keep_writing, make_key
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
-from huton.cli.http_client import KeyValuePair
+from huton.cli.client.http_client import KeyValuePair
 from huton.errors import HutonError
 from huton.kv.backup import BackupKey, BackupReader
 

@@ -16,7 +16,7 @@ from typing import Final
 
 import attrs
 
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.config import Address
 from huton.errors import HutonError
 

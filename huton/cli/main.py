@@ -12,21 +12,21 @@ from collections.abc import Iterator
 import click
 
 from huton.base.cli_output import OutputCheckedGroup
-from huton.cli.agent import agent
-from huton.cli.backup import backup
-from huton.cli.buckets import buckets
+from huton.cli.commands.agent import agent
+from huton.cli.commands.backup import backup
+from huton.cli.commands.buckets import buckets
+from huton.cli.commands.import_export import export, import_
+from huton.cli.commands.keys import delete, get, scan, set_, stat
+from huton.cli.commands.locks import locks
+from huton.cli.commands.members import members, transfer
+from huton.cli.commands.queues import queues
+from huton.cli.commands.recover import recover
+from huton.cli.commands.size_limit import size_limit
+from huton.cli.commands.status import status
+from huton.cli.commands.ui import ui
+from huton.cli.commands.watch import watch
 from huton.cli.env_vars import unknown_variable_warnings
-from huton.cli.import_export import export, import_
-from huton.cli.keys import delete, get, scan, set_, stat
-from huton.cli.locks import locks
-from huton.cli.members import members, transfer
 from huton.cli.options import EXIT_OUTPUT_FAILED
-from huton.cli.queues import queues
-from huton.cli.recover import recover
-from huton.cli.size_limit import size_limit
-from huton.cli.status import status
-from huton.cli.ui import ui
-from huton.cli.watch import watch
 
 __all__ = ["main"]
 

@@ -12,8 +12,8 @@ import click
 
 from huton.base.cli_output import exit_with_error
 from huton.base.secret_files import read_secret
-from huton.cli.failover import FailoverClient
-from huton.cli.http_client import HttpClient
+from huton.cli.client.failover import FailoverClient
+from huton.cli.client.http_client import HttpClient
 from huton.cli.options import (
     EXIT_OUTCOME_UNKNOWN,
     EXIT_UNAVAILABLE,
@@ -75,7 +75,7 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     ) -> None:
         with _exit_on_error():
             if data_dir is not None:
-                from huton.cli.local_node import LocalNodeClient  # slow to import
+                from huton.cli.client.local_node import LocalNodeClient  # slow to import
 
                 command(LocalNodeClient(data_dir), **kwargs)
                 return

@@ -21,7 +21,7 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
 from typing import Any, Final
 
-from huton.cli.local_node import LocalNodeClient
+from huton.cli.client.local_node import LocalNodeClient
 from huton.errors import HutonError
 from huton.server.http.auth import is_allowed_host
 

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 import huton
-from huton.cli.http_client import HttpClient, Unreachable
+from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.replica import contact
 from huton.server.http import watch as watching
 from tests.node.cluster import DEADLINE_S, free_address, local_cluster, until
@@ -151,7 +151,7 @@ async def test_wakeups_without_a_batch_do_not_delay_the_keep_alive(
 
 async def test_the_http_client_gives_up_on_a_silent_stream(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watching, "KEEP_ALIVE_INTERVAL_S", 600)
-    monkeypatch.setattr("huton.cli.http_client.STREAM_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("huton.cli.client.http_client.STREAM_TIMEOUT_S", 0.1)
     async with open_servers(tmp_path) as servers:
         with pytest.raises(Unreachable, match="TimeoutError"):
             await in_thread(lambda: list(HttpClient(servers.http["n1"], timeout=600).watch("b")))

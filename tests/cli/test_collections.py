@@ -11,9 +11,10 @@ import pytest
 import redis
 from click.testing import CliRunner, Result
 
-from huton.cli import duplicate_keys, main
+from huton.cli import main
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit
-from huton.cli.element_rows import read_element_rows
+from huton.cli.tables import duplicate_keys
+from huton.cli.tables.element_rows import read_element_rows
 from tests.support.command import TIMEOUT
 from tests.support.mixed_bucket import dump, fill
 

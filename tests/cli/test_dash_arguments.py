@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from huton.cli import main
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 
 Written = list[tuple[str, bytes, bytes, float | None]]
 

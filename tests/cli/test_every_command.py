@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 import huton
-import huton.cli.watch
+import huton.cli.commands.watch
 from huton.cli import main
 from huton.errors import MemberRemoved
 from tests.rpc.test_shared import wait_for
@@ -138,7 +138,9 @@ def running(kind: str, path: Path) -> Iterator[tuple[huton.sync.Node, str]]:
     ],
 )
 def test_every_command(kind: str, option: str, as_json: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(huton.cli.watch, "_is_stdout_closed", lambda: True)  # End the watch after its first batch.
+    monkeypatch.setattr(
+        huton.cli.commands.watch, "_is_stdout_closed", lambda: True
+    )  # End the watch after its first batch.
     (tmp_path / "table.csv").write_text("key,value\nx,1\ny,2\n")
     with ExitStack() as stack:
         node, http = stack.enter_context(running(kind, tmp_path / "a"))

@@ -14,14 +14,14 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
-import huton.cli.agent
+import huton.cli.commands.agent
 import huton.cli.demo.tour
 import huton.kv.backup
 import huton.node.recovery.force_new_cluster
 import huton.server.agent
 from huton.cli import main
-from huton.cli.http_client import NodeClient
-from huton.cli.local_node import LocalNodeClient
+from huton.cli.client.http_client import NodeClient
+from huton.cli.client.local_node import LocalNodeClient
 
 SOURCE: Final = Path(huton.__file__).parent
 PORTS: Final = {"redis-cli": "7421", "curl": "7422"}
@@ -40,7 +40,7 @@ def stub_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         raise Reached
 
     monkeypatch.setattr(NodeClient, "_request", reach)
-    monkeypatch.setattr(huton.cli.agent, "print_settings", reach)
+    monkeypatch.setattr(huton.cli.commands.agent, "print_settings", reach)
     monkeypatch.setattr(NodeClient, "backup", reach)
     monkeypatch.setattr(NodeClient, "watch", reach)
     monkeypatch.setattr(LocalNodeClient, "open_http_socket", reach)

@@ -20,7 +20,7 @@ from click.testing import CliRunner
 
 from huton.cli import main
 from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.server.agent import ListenAddresses
 from tests.support.command import TIMEOUT, huton
 

@@ -17,7 +17,7 @@ import attrs
 import trustme
 
 from huton.cli.agent_process import wait_for
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.config import Address, load_client_tls
 from huton.errors import HutonError
 

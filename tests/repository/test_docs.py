@@ -34,7 +34,7 @@ import attrs
 import pytest
 
 from huton.cli.agent_process import free_addresses, wait_for
-from huton.cli.http_client import HttpClient, Unreachable
+from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.config import load_client_tls, parse_address
 from huton.errors import HutonError
 from huton.raft.core import HANDLERS
@@ -77,8 +77,14 @@ NOT_RUN: Final = {
     ("docs/tutorial.md", INSTALL): "it installs from the network",
     ("docs/http.md", "{"): "a response schema; tests/server/http/test_server.py checks real responses",
     ("docs/testing.md", "$ python -m pytest -q test_payments.py"): "it is slow; test_mistakes.py finds the same bug",
-    ("docs/backup.md", "set -o pipefail"): "it needs an object store; tests/cli/test_backup.py covers the pipes",
-    ("docs/monitoring.md", "$ huton ui --data-dir data/web"): "it runs until Ctrl-C; tests/cli/test_ui.py starts it",
+    (
+        "docs/backup.md",
+        "set -o pipefail",
+    ): "it needs an object store; tests/cli/commands/test_backup.py covers the pipes",
+    (
+        "docs/monitoring.md",
+        "$ huton ui --data-dir data/web",
+    ): "it runs until Ctrl-C; tests/cli/commands/test_ui.py starts it",
     ("docs/security.md", "[prometheus]"): "a configuration file; tests/access/test_credentials.py loads it",
     ("docs/runtimes.md", "[project]"): "a fragment of the reader's pyproject.toml",
     ("docs/deploying.md", "[Unit]"): "tests/deploying/test_systemd.py starts agents from it",

@@ -98,7 +98,7 @@ TESTS_BY_CLAIM: Final = {
     ],
     "A node that is not shared": [
         "rpc/test_shared_directory.py::test_inspection_socket_requires_a_private_directory",
-        "cli/test_status.py::test_data_dir_option_reaches_embedded_node",
+        "cli/commands/test_status.py::test_data_dir_option_reaches_embedded_node",
     ],
     # The Redis port
     "If a password is set": ["server/test_authentication.py::test_commands_before_auth_get_noauth"],

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.cli.local_node import LocalNodeClient
+from huton.cli.client.local_node import LocalNodeClient
 from huton.rpc.shared_directory import LOG_FILE, SOCKET_FILE, SharedDirectory, inspection_socket_location
 from tests.rpc.test_shared import DEADLINE_S, make_config, owner_pid, wait_for
 

@@ -11,7 +11,7 @@ import pytest
 import redis
 import trustme
 
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.config import load_client_tls, load_server_tls
 from huton.errors import ConfigError, InvalidRequest
 from huton.server.common import listener

@@ -19,7 +19,7 @@ import trio
 import trustme
 
 from huton.cli.agent_process import free_addresses, wait_for
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.config import Address, Config, load_client_tls
 from huton.errors import HutonError
 from huton.node.system import system_env

@@ -41,7 +41,7 @@ def test_a_job_survives_its_node(huton_cluster):
 """
 
 PROCESSES = """
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 
 
 def test_three_processes_lose_one(huton_processes):

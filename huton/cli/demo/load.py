@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.errors import HutonError, OutcomeUnknown
 
 __all__ = ["WriteLoad"]

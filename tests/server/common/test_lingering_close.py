@@ -12,7 +12,7 @@ import pytest
 import trio
 import trustme
 
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.errors import InvalidRequest
 from huton.server.common import lingering_close
 from huton.server.http import server as http_server

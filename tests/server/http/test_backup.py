@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.errors import NoLeader
 from huton.kv.backup import BackupReader
 from huton.server.http import server

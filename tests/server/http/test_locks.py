@@ -13,7 +13,7 @@ import trio.testing
 
 from huton.api.node import make_server_context
 from huton.backend.submit import submit
-from huton.cli.http_client import HttpClient as Agent
+from huton.cli.client.http_client import HttpClient as Agent
 from huton.errors import LockLost
 from huton.kv.commands import Acquire, Release
 from huton.kv.coordination.locks import LockRecord, get_lock

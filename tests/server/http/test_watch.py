@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.cli.http_client import HttpClient
+from huton.cli.client.http_client import HttpClient
 from huton.server.http import server, watch
 from tests.node.cluster import DEADLINE_S, until
 from tests.server.harness import in_thread, open_servers, read_until

@@ -1,0 +1,1 @@
+"""The clients through which the subcommands reach a node."""

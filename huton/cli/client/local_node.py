@@ -1,0 +1,190 @@
+"""A client that reaches a running node through its data directory, with or without an HTTP port.
+
+The client sends the usual HTTP requests over one of the node's Unix sockets; see
+``huton.backend.remote.local_clients``. It never starts a node, and creates nothing in the data directory.
+"""
+
+from __future__ import annotations
+
+import http.client
+import os
+import re
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from huton.cli.client.http_client import KeyValuePair, NodeClient, NotSent
+from huton.errors import NotUpgraded, StorageError
+from huton.rpc.shared_directory import (
+    HTTP_PREFACE,
+    SharedDirectory,
+    inspection_socket_location,
+    inspection_socket_name,
+)
+from huton.storage.markers import is_claimed
+from huton.wire.frames import FrameReader
+from huton.wire.rpc import ClientHello, ClientKeepAlive, decode_client_frame
+
+if TYPE_CHECKING:
+    from huton.cli.client.legacy import OldNodeClient
+
+__all__ = ["LocalNodeClient"]
+
+PRIVATE_SUBDIRECTORY: Final = "log"
+"""A part of the data directory that belongs to the user who runs the node."""
+
+
+@attrs.frozen
+class LocalNodeClient(NodeClient):
+    """A client for the running node whose data directory is *path*.
+
+    If that node runs huton 0.2 or earlier, all calls except ``status``, ``get`` and ``scan`` raise ``NotUpgraded``.
+    """
+
+    path: Path
+
+    @property
+    def target(self) -> str:
+        return f"the node that has {self.path} open"
+
+    def open_http_socket(self) -> socket.socket:
+        """Return a new connection on which the node expects HTTP requests, and grants them full rights.
+
+        Raises:
+            NotSent: no node has the directory open, or the node does not respond.
+            NotUpgraded: the node runs an older version.
+            HutonError: the node of a shared directory has failed to start.
+        """
+        connection = self._dial()
+        try:
+            connection.settimeout(self.timeout)
+            if _select_http(connection):
+                return connection
+        except OSError as error:
+            connection.close()
+            raise NotSent(f"no reply from {self.target}: {error.strerror or error}") from error
+        connection.close()
+        # A node also refuses if it failed to start, is stopping or has too many clients. This call then says so.
+        self._old_node().status()
+        raise NotUpgraded(
+            f"{self.target} runs an older version of huton, which offers only status, get and scan through its data "
+            "directory: restart its program with this version, or use --address"
+        )
+
+    def status(self) -> dict[str, Any]:
+        try:
+            return super().status()
+        except NotUpgraded:
+            return self._old_node().status()
+
+    def get(self, bucket: str, key: bytes) -> bytes | None:
+        try:
+            return super().get(bucket, key)
+        except NotUpgraded:
+            return self._old_node().get(bucket, key)
+
+    def scan(self, bucket: str, prefix: bytes = b"", *, limit: int | None = None) -> Iterator[KeyValuePair]:
+        try:
+            self.open_http_socket().close()
+        except NotUpgraded:
+            return self._old_node().scan(bucket, prefix, limit=limit)
+        return super().scan(bucket, prefix, limit=limit)
+
+    def _old_node(self) -> OldNodeClient:
+        from huton.cli.client.legacy import OldNodeClient  # slow to import
+
+        return OldNodeClient(self._dial, self.timeout, self.target)
+
+    def _connect(self) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection("localhost")
+        connection.sock = self.open_http_socket()
+        return connection
+
+    def _dial(self) -> socket.socket:
+        """Connect to a socket of the node: the one in a shared directory, or else the inspection socket.
+
+        Raises:
+            NotSent: no socket accepts the connection. The message gives the most likely cause.
+        """
+        problem = None
+        for connect in (_connect_shared, _connect_inspection, _connect_through_proc):
+            try:
+                if connection := connect(self.path):
+                    return connection
+            except (OSError, StorageError) as error:
+                problem = problem or error
+        try:
+            self.path.stat()
+            if not is_claimed(self.path):
+                raise NotSent(f"{self.path} is not a huton data directory")
+            with suppress(FileNotFoundError):
+                os.close(os.open(self.path / PRIVATE_SUBDIRECTORY, os.O_RDONLY))
+        except PermissionError:
+            raise NotSent(f"{self.path}: Permission denied: run this command as the node's user, or as root") from None
+        except OSError as error:
+            raise NotSent(f"{self.path}: {error.strerror or error}") from None
+        if isinstance(problem, StorageError):
+            raise NotSent(str(problem))
+        raise NotSent(f"no running node has {self.path} open: start the program or agent that uses it")
+
+
+def _select_http(connection: socket.socket) -> bool:
+    """Ask the node to speak HTTP on *connection*, and return whether it agrees.
+
+    Raises:
+        TimeoutError: the node has not answered within the connection's timeout, apart from keep-alives.
+    """
+    reader, deadline = FrameReader(), time.monotonic() + (connection.gettimeout() or 0)
+    with suppress(ConnectionError):
+        connection.sendall(HTTP_PREFACE)
+        while data := connection.recv(4096):
+            reader.feed(data)
+            while (frame := reader.next_frame()) is not None:
+                message = decode_client_frame(frame.kind, frame.payload)
+                # The process of a shared node sends keep-alives until it has opened the node.
+                if not isinstance(message, ClientKeepAlive):
+                    return isinstance(message, ClientHello)
+            if time.monotonic() > deadline:
+                raise TimeoutError("it is still starting")
+    return False
+
+
+def _connect_shared(path: Path) -> socket.socket | None:
+    return SharedDirectory(path).connect()
+
+
+def _connect_inspection(path: Path) -> socket.socket | None:
+    directory, name = inspection_socket_location(path)
+    return directory.connect(name)
+
+
+def _connect_through_proc(path: Path) -> socket.socket | None:
+    """Connect to a node that has another temporary directory, as with ``TMPDIR`` or systemd's ``PrivateTmp``.
+
+    Linux lists each socket under the path that it was bound to, which ``SharedDirectory.listen`` ends with the id of
+    the process. Any user can bind such a path, so the process must hold the socket and run as a user of the directory.
+    """
+    name = inspection_socket_name(path)
+    users = (0, path.stat().st_uid, (path / PRIVATE_SUBDIRECTORY).stat().st_uid)
+    table = os.fsdecode(Path("/proc/net/unix").read_bytes())
+    for inode, directory, pid in re.findall(rf"^(?:\S+ +){{6}}(\d+) /(.+)/{name}\.(\d+)$", table, re.MULTILINE):
+        process = Path("/proc", pid)
+        with suppress(OSError, StorageError):
+            if process.stat().st_uid not in users or not _holds_socket(process, inode):
+                continue
+            if connection := SharedDirectory(process / "root" / directory).connect(name):
+                return connection
+    return None
+
+
+def _holds_socket(process: Path, inode: str) -> bool:
+    for descriptor in (process / "fd").iterdir():
+        with suppress(FileNotFoundError):
+            if descriptor.readlink().name == f"socket:[{inode}]":
+                return True
+    return False

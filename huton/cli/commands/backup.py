@@ -1,0 +1,221 @@
+"""``huton backup``: save all of a cluster's data to one file."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from http.client import IncompleteRead
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from huton.base.cli_output import exit_with_error, set_status_line
+from huton.base.text import escape_controls, open_chunks
+from huton.cli.client.http_client import NodeClient
+from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType
+from huton.cli.output import json_option, print_result
+from huton.cli.progress import Progress
+from huton.cli.requests import client_options
+from huton.cli.streams import open_binary, write_stdout
+from huton.errors import FormatTooNew, HutonError, StorageError
+
+__all__ = ["backup"]
+
+TERMINATION_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+
+
+@click.command(
+    short_help="Back up the cluster's data to a file.",
+    epilog="""\b
+Examples:
+  huton backup cluster.backup
+  huton backup - | gzip > cluster.backup.gz
+  huton backup --verify cluster.backup
+
+\b
+A backup is a point-in-time snapshot of all buckets, taken while the cluster keeps
+serving. It is not encrypted, so the file is made readable only by you. An existing
+file is replaced only once the new backup is complete. FILE may also be a pipe.
+--verify also reads gzip-compressed backups.
+
+\b
+Exit code 2: the backup is corrupt, or the file cannot be written.
+Exit code 3: the agent did not respond, or the transfer was interrupted.""",
+)
+@click.argument("file", type=PathType())
+@click.option("--verify", is_flag=True, help="Check that FILE is a complete backup; needs no agent.")
+@click.option("--local", is_flag=True, help="Back up the agent's local copy, which may be stale; needs no quorum.")
+@json_option
+@client_options
+def backup(client: NodeClient, *, file: Path, verify: bool, local: bool, as_json: bool) -> None:
+    """Back up the cluster's data to FILE; '-' is standard output."""
+    if verify:
+        _print_summary(as_json, _verify_and_summarize(file))
+    elif str(file) == "-" or _is_stdout(file):
+        if as_json:
+            raise click.UsageError("--json cannot be used when the backup goes to standard output")
+        _write_stream(_download(client, local, "the output is incomplete"), write_stdout)
+    else:
+        try:
+            if _is_replaceable(file):
+                chunks = _download(client, local, f"{file} was not changed")
+                _print_summary(as_json, _write_file(Path(os.path.realpath(file)), chunks))
+            else:
+                with file.open("wb") as output:
+                    _write_stream(_download(client, local, "the output is incomplete"), output.write)
+                print_result(as_json, f"written to {file}", file=str(file))
+        except OSError as error:
+            exit_with_error(EXIT_USAGE, escape_controls(f"cannot write {file}: {error.strerror or error}"))
+
+
+def _print_summary(as_json: bool, summary: dict[str, Any]) -> None:
+    keys, written_at = summary["keys"], time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(summary["written_at"]))
+    text = f"{keys:,} {'key' if keys == 1 else 'keys'} at revision {summary['revision']}, written {written_at} UTC"
+    print_result(as_json, text, **summary)
+
+
+def _is_stdout(file: Path) -> bool:
+    """Return whether *file* is another name for standard output, such as /dev/stdout."""
+    try:
+        return sys.stdout is not None and os.path.samestat(file.stat(), os.fstat(sys.stdout.fileno()))
+    except OSError:
+        return False
+
+
+def _is_replaceable(file: Path) -> bool:
+    """Return whether a rename can create or replace *file*. False for a pipe, a device or an unlinked file."""
+    return not file.exists() or Path(os.path.realpath(file)).is_file()
+
+
+def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[bytes]:
+    """Yield the bytes of a backup.
+
+    If the transfer is interrupted, print an error and exit. The error includes *consequence*, a phrase such as "the
+    output is incomplete".
+    """
+    started = False
+    try:
+        with Progress("backup", "keys") as progress:
+            chunks = client.backup(local=local)
+            if progress.enabled:
+                chunks = _counted(chunks, progress)
+                with suppress(HutonError):  # An older agent does not list its buckets.
+                    progress.total_items = 0 if local else sum(bucket["keys"] for bucket in client.buckets())
+            for chunk in chunks:
+                started = True
+                yield chunk
+    except HutonError as error:
+        if not started and not isinstance(error.__cause__, IncompleteRead):
+            raise
+        exit_with_error(EXIT_UNAVAILABLE, escape_controls(f"the backup was interrupted, and {consequence} ({error})"))
+
+
+def _counted(chunks: Iterator[bytes], progress: Progress) -> Iterator[bytes]:
+    """Yield *chunks* unchanged, and count the keys that they contain."""
+    from huton.kv.backup import BackupReader, count_keys_in  # slow to import
+
+    pending: deque[bytes] = deque()
+
+    def remember() -> Iterator[bytes]:
+        while chunk := next(chunks, b""):
+            pending.append(chunk)
+            yield chunk
+
+    with suppress(StorageError):  # The caller verifies the backup, and reports any damage.
+        for record in BackupReader(open_chunks(remember())).records():
+            progress.advance(count_keys_in(record))
+            while pending:
+                yield pending.popleft()
+    yield from pending
+    yield from chunks
+
+
+def _write_stream(chunks: Iterable[bytes], write: Callable[[bytes], object]) -> None:
+    """Pass *chunks* to *write*, and verify that they form a complete backup.
+
+    The check is needed because a truncated response can look complete if it passes through a proxy.
+    """
+    from huton.kv.backup import BackupReader  # slow to import
+
+    def write_through() -> Iterator[bytes]:
+        for chunk in chunks:
+            write(chunk)
+            yield chunk
+
+    written = write_through()
+    try:
+        BackupReader(open_chunks(written)).check()
+    except FormatTooNew:
+        for _ in written:  # The backup format is newer than this version can read: write the rest unverified.
+            pass
+    except StorageError as error:
+        exit_with_error(EXIT_USAGE, f"the output is not a valid backup: {error}")
+
+
+def _write_file(path: Path, chunks: Iterable[bytes]) -> dict[str, Any]:
+    """Write *chunks* to *path* atomically and durably, and return a summary of the backup.
+
+    Raises:
+        OSError: the file cannot be written.
+    """
+    from huton.storage.directory import sync_directory  # slow to import
+    from huton.storage.fsync import sync_file
+
+    temporary = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
+    with _removed_on_exit(temporary):
+        with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
+            file.writelines(chunks)
+            file.flush()
+            sync_file(file.fileno())
+        contents = _verify_and_summarize(temporary, name=f"{path} was not changed")
+        temporary.replace(path)
+        sync_directory(path.parent)
+    return contents
+
+
+@contextmanager
+def _removed_on_exit(path: Path) -> Iterator[None]:
+    """Remove *path* when the block ends, or when a signal terminates the process."""
+
+    def terminate(signum: int, _frame: object) -> None:
+        with suppress(OSError):
+            path.unlink()
+            set_status_line("")
+            click.echo(f"Error: the backup was interrupted by {signal.Signals(signum).name} and discarded", err=True)
+        signal.signal(signum, signal.SIG_DFL)
+        signal.raise_signal(signum)
+
+    # An ignored signal stays ignored, as SIGHUP is under nohup.
+    handled = [signum for signum in TERMINATION_SIGNALS if signal.getsignal(signum) == signal.SIG_DFL]
+    for signum in handled:
+        signal.signal(signum, terminate)
+    try:
+        yield
+    finally:
+        path.unlink(missing_ok=True)
+        for signum in handled:
+            signal.signal(signum, signal.SIG_DFL)
+
+
+def _verify_and_summarize(file: Path, name: str = "") -> dict[str, Any]:
+    """Verify the backup in *file* and return a summary. If it is corrupt, print the damaged location and exit."""
+    from huton.kv.backup import BackupReader  # slow to import: loads all log commands
+
+    name = escape_controls(name or ("standard input" if str(file) == "-" else str(file)))
+    try:
+        with Progress("verify") as progress, open_binary(file, progress) as stream:
+            reader = BackupReader(stream)
+            keys = reader.check()
+    except OSError as error:
+        exit_with_error(EXIT_USAGE, f"cannot read {name}: {error.strerror or error}")
+    except StorageError as error:
+        exit_with_error(EXIT_USAGE, f"{name}: {error}")
+    written_at = reader.written_ns // 1_000_000_000
+    return {"keys": keys, "revision": reader.revision, "cluster_id": reader.cluster_id.hex(), "written_at": written_at}

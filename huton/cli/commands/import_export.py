@@ -1,0 +1,467 @@
+"""``huton import`` and ``huton export``: stream tables of any size in bounded memory."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, get_args
+
+import attrs
+import click
+from click.core import ParameterSource
+
+from huton.base.cli_output import exit_with_error
+from huton.base.text import bytes_to_json_field, escape_controls, quote_bytes
+from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
+from huton.cli.dash_arguments import DashArgumentsCommand
+from huton.cli.options import EXIT_FAILED, EXIT_USAGE, PathType
+from huton.cli.output import format_table, json_option, print_result, print_warning
+from huton.cli.progress import Progress
+from huton.cli.requests import bucket_option, client_options
+from huton.cli.streams import open_text, write_stdout
+from huton.cli.tables.element_rows import ElementRow, expand_collections, request_line
+from huton.cli.tables.table_reader import read_rows
+from huton.cli.tables.table_records import BadRow, Columns, Dialect, ImportReport, InputFormat, Quoting
+from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER, OutputFormat, csv_lines, json_lines
+from huton.errors import HutonError, InvalidRequest, NotUpgraded, WrongType
+
+__all__ = ["export", "import_"]
+
+CHUNK_BYTES: Final = 1 << 16
+"""``huton export`` flushes its output buffer to standard output when the buffer reaches this size."""
+
+BATCH_ROWS: Final = 1_000
+"""Maximum number of rows that ``huton import`` writes in one request."""
+BATCH_BYTES: Final = 1 << 20
+"""Maximum total size of the rows that ``huton import`` writes in one request, unless a single row is larger."""
+
+PREVIEW_ROWS: Final = 10
+"""Number of rows that a dry run shows."""
+PREVIEW_CHARACTERS: Final = 60
+"""Maximum number of characters of each key and value that a dry run shows."""
+
+PROBE_KEY: Final = b"ready?"
+"""An arbitrary key that the command reads to check that its HTTP token is valid and the cluster is available."""
+
+RETRY_TIMEOUT_S: Final = 30.0
+"""Seconds that a running import or export waits for a leader. An election takes 1 to 2 seconds."""
+
+
+class EncodingType(click.ParamType):  # type: ignore[type-arg]  # Generic only in click 8.4 and later.
+    """The name of a Python text encoding."""
+
+    name = "encoding"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        try:
+            "".encode(value)
+        except LookupError:
+            self.fail(f"unknown encoding {value!r}: try utf-8, windows-1252 or utf-16", param, ctx)
+        return str(value)
+
+
+class DelimiterType(click.ParamType):  # type: ignore[type-arg]  # As above.
+    """A delimiter: one character, or the word ``tab``."""
+
+    name = "character"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        character = {"tab": "\t", "\\t": "\t"}.get(value, str(value))
+        if len(character) != 1 or character in '"\r\n':
+            self.fail(f"expected a single character such as ',' or ';', or 'tab', got {value!r}", param, ctx)
+        return character
+
+
+delimiter_option: Final = partial(click.option, "--delimiter", type=DelimiterType(), metavar="CHARACTER")
+encoding_option: Final = partial(
+    click.option, "--encoding", type=EncodingType(), default="utf-8", show_default=True, metavar="NAME"
+)
+
+
+@click.command(
+    cls=DashArgumentsCommand,
+    short_help="Export keys, values and TTLs as CSV, TSV or JSON lines.",
+    epilog="""\b
+Examples:
+  huton export > table.csv
+  huton export user/ --bucket app --format jsonl > users.jsonl
+  huton export --delimiter ';' --encoding utf-8-sig > table.csv     for a spreadsheet
+
+\b
+The columns are key, value and ttl (seconds until the key expires, if it does).
+Binary data is written in base64 under key_base64 and value_base64. In CSV and TSV,
+so is text that a spreadsheet would take for a formula, such as =1+1 or @name.
+'huton import' restores the same keys and values, byte for byte.
+
+\b
+A hash, list, set, sorted set or stream has one row for each element, with the
+further columns type, member and score. In a list, the member is the index.
+
+\b
+Keys written during the export may be missing; all other keys are included. If a
+collection is incomplete, the command warns, continues and exits with code 1.""",
+)
+@click.argument("prefix", default="")
+@click.option(
+    "--format", type=click.Choice(get_args(OutputFormat)), default="csv", show_default=True, help="Output format."
+)
+@click.option("--json", "as_json", is_flag=True, help="Same as --format jsonl.")
+@delimiter_option(help="The character between CSV cells.  [default: a comma]")
+@encoding_option(help="Text encoding of the output.")
+@click.option("--raw", is_flag=True, help="Write text such as =1+1 unescaped, although a spreadsheet evaluates it.")
+@bucket_option
+@client_options
+def export(
+    client: NodeClient,
+    *,
+    prefix: str,
+    format: OutputFormat,
+    as_json: bool,
+    delimiter: str | None,
+    encoding: str,
+    raw: bool,
+    bucket: str,
+) -> None:
+    """Write the keys that begin with PREFIX, with their values and TTLs, to standard output as a table."""
+    if as_json:
+        if format != "jsonl" and click.get_current_context().get_parameter_source("format") != ParameterSource.DEFAULT:
+            raise click.UsageError(f"--json and --format {format} are mutually exclusive")
+        format = "jsonl"
+    if format == "jsonl" and delimiter:
+        raise click.UsageError("--delimiter does not apply to --format jsonl")
+    _probe(client, bucket)
+    incomplete = 0
+
+    def warn(message: str) -> None:
+        nonlocal incomplete
+        incomplete += 1
+        print_warning(message)
+
+    to_terminal = sys.stdout is not None and sys.stdout.isatty()
+    with Progress("export", "keys", enabled=not to_terminal) as progress:
+        patient = attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S)
+        pairs = patient.scan(bucket, os.fsencode(prefix))
+        if progress.enabled:
+            pairs = _counted(pairs, progress)
+            with suppress(HutonError):  # An older agent does not report the number of keys.
+                progress.total_items = 0 if prefix else client.usage(bucket)["keys"]
+        if format == "jsonl":
+            lines = json_lines(expand_collections(patient, bucket, pairs, warn), encoding=encoding)
+        else:
+            delimiter = delimiter or ("\t" if format == "tsv" else ",")
+            if _has_collections(patient, bucket, os.fsencode(prefix)):
+                pairs, header = expand_collections(patient, bucket, pairs, warn), COLLECTIONS_HEADER
+            else:  # A collection can only be one that was written during the export.
+                pairs, header = (pair for pair in pairs if not isinstance(pair, CollectionPair)), HEADER
+            lines = csv_lines(pairs, delimiter=delimiter, encoding=encoding, raw=raw, header=header)
+        _write_lines((escape_controls(line, keep="\t\n") for line in lines) if to_terminal else lines, encoding)
+    if incomplete:
+        exit_with_error(
+            EXIT_FAILED, f"the export of {incomplete:,} {'key' if incomplete == 1 else 'keys'} is incomplete"
+        )
+
+
+def _probe(client: NodeClient, bucket: str) -> None:
+    with suppress(WrongType):
+        client.get(bucket, PROBE_KEY)
+
+
+def _has_collections(client: NodeClient, bucket: str, prefix: bytes) -> bool:
+    """Return whether the export needs the columns for collections. In a cluster that uses any, this scans the keys."""
+    try:
+        return client.may_have_collections(bucket) and any(
+            isinstance(pair, CollectionPair) for pair in client.scan(bucket, prefix)
+        )
+    except NotUpgraded:
+        return False
+
+
+def _counted(pairs: Iterable[KeyValuePair], progress: Progress) -> Iterator[KeyValuePair]:
+    for pair in pairs:
+        yield pair
+        progress.advance(1)
+
+
+def _write_lines(lines: Iterable[str], encoding: str) -> None:
+    # An incremental encoder writes the byte-order mark, if the encoding has one, only once.
+    encoder = codecs.getincrementalencoder(encoding)()
+    chunk = bytearray()
+    for line in lines:
+        chunk += encoder.encode(line)
+        if len(chunk) >= CHUNK_BYTES:
+            write_stdout(chunk)
+            chunk.clear()
+    write_stdout(chunk)
+
+
+@click.command(
+    name="import",
+    cls=DashArgumentsCommand,
+    short_help="Import keys and values from CSV, TSV or JSON.",
+    epilog="""\b
+Examples:
+  huton import table.csv
+  huton import --bucket app --key-column sku --value-column price products.csv
+  huton import --key-column id --whole-record users.json.gz
+  huton import --no-header --delimiter tab - < pairs.txt
+  huton export --bucket old | huton import --bucket new -
+
+\b
+The default columns are key, value and, optionally, ttl: seconds, or 5m, 1h30m, 7d.
+Binary data goes in base64 under key_base64 and value_base64.
+
+\b
+CSV and TSV: the delimiter is detected among , ; | and tab. Title and comment rows
+above the header are skipped.
+
+\b
+JSON: one object per line, an array of objects, or one object that maps keys to
+values. A string is stored as its text, any other value as JSON.
+
+\b
+A row with a member and the type hash, list, set, zset or stream is one element
+of a collection, as in 'huton export'. A key's rows together replace its value.
+
+\b
+Existing keys are overwritten, and of two rows with the same key the last one wins.
+An invalid or ambiguous row ends the import with exit code 2; the message names its
+line and says how many rows were written. Use --dry-run to check a file first.""",
+)
+@click.argument("file", type=PathType())
+@click.option("--dry-run", is_flag=True, help="Check FILE and show how its first rows are read; write nothing.")
+@click.option(
+    "--format",
+    type=click.Choice(get_args(InputFormat)),
+    help="The file's format. A top-level object maps keys to values in json, and is one row in jsonl.  "
+    "[default: detected]",
+)
+@delimiter_option(help="The character between cells, or 'tab'.  [default: detected]")
+@click.option(
+    "--quoting",
+    type=click.Choice(get_args(Quoting)),
+    help="Whether quotes enclose cells (csv) or are part of the text (none).  [default: csv with , and ; otherwise "
+    "detected]",
+)
+@encoding_option(help="Text encoding of FILE, unless it has a byte-order mark.")
+@click.option("--no-header", is_flag=True, help="The first row is data. Columns 1, 2 and 3 are key, value and TTL.")
+@click.option("--key-column", "--key-field", metavar="NAME", help="The column or JSON field with the keys.")
+@click.option("--value-column", "--value-field", metavar="NAME", help="The column or JSON field with the values.")
+@click.option("--ttl-column", "--ttl-field", metavar="NAME", help="The column or JSON field with the TTLs.")
+@click.option("--no-ttl", is_flag=True, help="Ignore the TTL column: no imported key expires.")
+@click.option("--whole-record", is_flag=True, help="Store each whole row as the value, as a JSON object.")
+@click.option("--json-values", is_flag=True, help='Store strings as JSON too, for buckets with codec="json".')
+@bucket_option
+@json_option
+@client_options
+def import_(
+    client: NodeClient,
+    *,
+    file: Path,
+    dry_run: bool,
+    format: InputFormat | None,
+    delimiter: str | None,
+    quoting: Quoting | None,
+    encoding: str,
+    no_header: bool,
+    bucket: str,
+    as_json: bool,
+    **column_options: Any,
+) -> None:
+    """Set a key for each row of FILE: CSV, TSV or JSON, plain or gzip. '-' is standard input."""
+    name = "standard input" if str(file) == "-" else escape_controls(str(file))
+    if format in ("json", "jsonl") and (delimiter or no_header or quoting):
+        raise click.UsageError("--delimiter, --quoting and --no-header apply only to csv and tsv")
+    report = ImportReport(partial(_warn, name))
+    columns = _select_columns(no_header=no_header, **column_options)
+    if columns.key == columns.value and not (column_options["key_column"] and column_options["value_column"]):
+        report.warn(f"column {columns.key!r} is both key and value; pass --key-column and --value-column")
+    dialect = Dialect(format, delimiter, quoting, not no_header, Path(file.name.lower().removesuffix(".gz")).suffix)
+    if not dry_run:
+        _probe(client, bucket)
+    writer = (
+        _DryRunWriter(report, as_json)
+        if dry_run
+        else _BatchWriter(attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S), bucket)
+    )
+    try:
+        try:
+            with Progress("import", "rows") as progress, open_text(file, encoding, progress) as table:
+                for row in read_rows(table, columns, dialect, report):
+                    writer.add(*row)
+                    progress.advance(1)
+        except (BadRow, OSError):
+            writer.flush()
+            raise
+        writer.flush()
+    except BadRow as error:
+        exit_with_error(EXIT_USAGE, f"{name}, line {error.line}: {error}; {writer.format_progress()}")
+    except OSError as error:
+        exit_with_error(EXIT_USAGE, f"cannot read {name}: {error.strerror or error}; {writer.format_progress()}")
+    except (HutonError, KeyboardInterrupt):
+        click.echo(writer.format_progress(), err=True)
+        raise
+    print_result(as_json, writer.format_progress(), **writer.to_json())
+
+
+def _warn(name: str, message: str) -> None:
+    print_warning(f"{name}: {message}")
+
+
+def _select_columns(
+    *,
+    no_header: bool,
+    key_column: str | None,
+    value_column: str | None,
+    ttl_column: str | None,
+    no_ttl: bool,
+    whole_record: bool,
+    json_values: bool,
+) -> Columns:
+    """Return the columns to import as key, value and TTL, according to the command-line options."""
+    if no_ttl and ttl_column:
+        raise click.UsageError("--no-ttl and --ttl-column are mutually exclusive")
+    if whole_record and value_column:
+        raise click.UsageError("--whole-record and --value-column are mutually exclusive")
+    key, value, ttl = ("1", "2", "3") if no_header else ("key", "value", "ttl")
+    key, value = key_column or key, value_column or value
+    if ttl_column and not whole_record and not value_column and ttl_column.casefold() == value:
+        raise click.UsageError(f"column {value!r} would be both value and TTL: pass --value-column")
+    # Use the default TTL column only if it is not also the key or value column. With --whole-record, every column is
+    # data.
+    default_ttl = None if no_ttl or whole_record or ttl in (key.casefold(), value.casefold()) else ttl
+    return Columns(key, None if whole_record else value, ttl_column or default_ttl, bool(ttl_column), json_values)
+
+
+class _DryRunWriter:
+    """Replaces ``_BatchWriter`` in a dry run: counts the rows and prints the first ones."""
+
+    def __init__(self, report: ImportReport, as_json: bool) -> None:
+        self._report = report
+        self._as_json = as_json
+        self._preview: list[tuple[int, KeyValuePair]] = []
+        self._count = 0
+
+    def add(self, line: int, pair: KeyValuePair) -> None:
+        """Count the row *pair*, which starts on *line*, and keep the row if it is among the first ``PREVIEW_ROWS``."""
+        self._count += 1
+        if self._count <= PREVIEW_ROWS:
+            self._preview.append((line, pair))
+
+    def flush(self) -> None:
+        """Print the result of the dry run.
+
+        The output shows the detected layout of the input file, such as its format, delimiter and columns. A preview of
+        the first rows follows.
+        """
+        if not self._count or self._as_json:
+            return
+        for label in ("format", "delimiter", "quoting", "header", "key", "value", "ttl"):
+            if label in self._report.layout:
+                click.echo(f"{label + ':':<11}{self._report.layout[label]}")
+        click.echo()
+        table = [("line", "key", "value", "ttl")]
+        for line, pair in self._preview:
+            ttl = "none" if pair.ttl is None else f"{pair.ttl:.12g} s"
+            table.append((str(line), _format_excerpt(pair.key), _format_value(pair), ttl))
+        click.echo("\n".join(format_table(table)))
+        if self._count > PREVIEW_ROWS:
+            click.echo(f"... and {self._count - PREVIEW_ROWS:,} more")
+        click.echo()
+
+    def format_progress(self) -> str:
+        """Return a message with the number of rows read."""
+        return f"{self._count:,} {'row was' if self._count == 1 else 'rows were'} read; nothing was written (dry run)"
+
+    def to_json(self) -> dict[str, object]:
+        """Return the result of the dry run."""
+        preview = [
+            {
+                "line": line,
+                **bytes_to_json_field("key", pair.key),
+                **bytes_to_json_field("value", pair.value),
+                **(
+                    {"type": pair.type, **bytes_to_json_field("member", pair.member), "score": pair.score}
+                    if isinstance(pair, ElementRow)
+                    else {}
+                ),
+                "ttl": pair.ttl,
+            }
+            for line, pair in self._preview
+        ]
+        return {"rows": self._count, "written": 0, "layout": self._report.layout, "preview": preview}
+
+
+def _format_value(row: KeyValuePair) -> str:
+    if not isinstance(row, ElementRow):
+        return _format_excerpt(row.value)
+    member = "" if row.type == "list" else f" {_format_excerpt(row.member)}"
+    value = f" {_format_excerpt(row.value)}" if row.has_value else "" if row.score is None else f" {row.score}"
+    return f"{row.type}:{member}{value}"
+
+
+def _format_excerpt(data: bytes) -> str:
+    text = quote_bytes(data)
+    return text if len(text) <= PREVIEW_CHARACTERS else f"{text[:PREVIEW_CHARACTERS]}... ({len(data):,} bytes)"
+
+
+class _BatchWriter:
+    """Writes rows to the agent in batches, and counts the rows written."""
+
+    def __init__(self, client: NodeClient, bucket: str) -> None:
+        self._client = client
+        self._bucket = bucket
+        self._rows: list[tuple[int, KeyValuePair]] = []
+        self._bytes = 0
+        self._written = 0
+
+    def add(self, line: int, pair: KeyValuePair) -> None:
+        """Add the row *pair*, which starts on *line*, to the pending batch. If the batch is full, write it first.
+
+        Raises:
+            BadRow: the agent rejected a row. All earlier rows were written.
+            HutonError: the batch was not written, or its outcome is unknown.
+        """
+        size = len(pair.key) + len(pair.value) + (len(pair.member) if isinstance(pair, ElementRow) else 0)
+        if len(self._rows) == BATCH_ROWS or self._bytes + size > BATCH_BYTES:
+            self.flush()
+        self._rows.append((line, pair))
+        self._bytes += size
+
+    def flush(self) -> None:
+        """Write the buffered rows to the agent. Raises the same errors as ``add``."""
+        rows, self._rows, self._bytes = self._rows, [], 0
+        if len(rows) > 1:
+            try:
+                if any(isinstance(pair, ElementRow) for _, pair in rows):
+                    self._client.add_elements(self._bucket, [request_line(pair) for _, pair in rows])
+                else:
+                    self._client.set_many(self._bucket, [pair for _, pair in rows])
+            except InvalidRequest:
+                pass  # Retry row by row: a row is invalid, or the agent (version 0.1) has no batch writes.
+            else:
+                self._written += len(rows)
+                return
+        for line, pair in rows:
+            try:
+                if isinstance(pair, ElementRow):
+                    self._client.add_elements(self._bucket, [request_line(pair)])
+                else:
+                    self._client.set(self._bucket, pair.key, pair.value, ttl=pair.ttl)
+            except InvalidRequest as error:
+                raise BadRow(line, str(error)) from error
+            self._written += 1
+
+    def format_progress(self) -> str:
+        """Return a message with the number of rows written."""
+        if not self._written:
+            return "nothing was written"
+        return f"{self._written:,} {'row was' if self._written == 1 else 'rows were'} written"
+
+    def to_json(self) -> dict[str, object]:
+        """Return the result of a complete import."""
+        return {"rows": self._written, "written": self._written}

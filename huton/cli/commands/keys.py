@@ -1,0 +1,236 @@
+"""``huton get``, ``stat``, ``set``, ``delete`` and ``scan``."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import NoReturn
+
+import click
+
+from huton.base.cli_output import exit_with_error
+from huton.base.text import bytes_to_json_field, escape_controls
+from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
+from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
+from huton.cli.options import EXIT_FAILED, EXIT_USAGE, DurationType
+from huton.cli.output import json_option, print_json, print_result, print_warning
+from huton.cli.requests import bucket_option, client_options
+from huton.cli.streams import read_stdin, write_stdout
+from huton.cli.tables.element_rows import ELEMENT_TYPES, read_element_rows
+from huton.cli.tables.table_writer import to_record
+from huton.errors import WrongType
+
+__all__ = ["delete", "describe_collection", "get", "scan", "set_", "stat"]
+
+
+@click.command(
+    cls=DashArgumentsCommand,
+    epilog="""\b
+Examples:
+  huton get greeting
+  huton get logo.png --bucket pictures > logo.png
+  huton get greeting --json                   with its revisions and TTL
+  huton get scores --elements                 a collection, such as a hash
+  huton get greeting || echo "no such key"
+
+\b
+The value is written byte for byte. On a terminal, a newline is added and control
+characters are escaped as \\xNN.
+If the key does not exist, the command prints an error and exits with code 1.""",
+)
+@click.argument("key")
+@click.option("--elements", is_flag=True, help="Print the elements of a collection, one per line.")
+@bucket_option
+@json_option
+@client_options
+def get(client: NodeClient, key: str, elements: bool, bucket: str, as_json: bool) -> None:
+    """Print the value of KEY."""
+    if elements:
+        _print_elements(client, bucket, key, as_json)
+        return
+    if as_json:
+        print_json(_get_pair(client, bucket, key).to_json())
+        return
+    try:
+        value = client.get(bucket, os.fsencode(key))
+    except WrongType:
+        pair = _get_pair(client, bucket, key)
+        if isinstance(pair, CollectionPair):
+            advice = ": pass --elements to print it" if pair.type in ELEMENT_TYPES else ""
+            exit_with_error(EXIT_USAGE, f"the key {key!r} holds a {escape_controls(pair.type)}, not a string{advice}")
+        value = pair.value
+    if value is None:
+        _exit_missing(bucket, key)
+    if sys.stdout is not None and sys.stdout.isatty():
+        # Escape control characters so that the value's author cannot control this terminal.
+        click.echo(escape_controls(value.decode("utf-8", "surrogateescape").replace("\r\n", "\n"), keep="\t\n"))
+    else:
+        write_stdout(value)
+
+
+def _print_elements(client: NodeClient, bucket: str, key: str, as_json: bool) -> None:
+    row = None
+    try:
+        for row in read_element_rows(client, bucket, os.fsencode(key), print_warning):
+            if as_json:
+                print_json(to_record(row, "utf-8"))
+                continue
+            cells = [] if row.type == "list" else [escape_bytes(row.member)]
+            cells += [escape_bytes(row.value)] if row.has_value else [] if row.score is None else [str(row.score)]
+            click.echo("\t".join(cells))
+    except WrongType as error:
+        exit_with_error(EXIT_USAGE, str(error))
+    if row is None:
+        _exit_missing(bucket, key)
+
+
+@click.command(
+    cls=DashArgumentsCommand,
+    short_help="Show the size, revisions and TTL of a key.",
+    epilog="""\b
+Examples:
+  huton stat greeting
+  huton stat --bucket sessions ada --json
+
+\b
+'created' and 'modified' are the revisions of the write that created the key and of
+the last write to it. 'version' counts the writes since the key was created.
+If the key does not exist, the command prints an error and exits with code 1.""",
+)
+@click.argument("key")
+@bucket_option
+@json_option
+@client_options
+def stat(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
+    """Show the size of the value of KEY, its revisions, and the time until it expires."""
+    pair = _get_pair(client, bucket, key)
+    size, revisions = pair.size if isinstance(pair, CollectionPair) else len(pair.value), pair.revisions
+    if as_json:
+        print_json({**bytes_to_json_field("key", pair.key), "size": size, **revisions, "ttl": pair.ttl})
+        return
+    if isinstance(pair, CollectionPair):
+        click.echo(f"type      {escape_controls(pair.type)}\nelements  {pair.length:,}")
+    click.echo(f"size      {size:,} {'byte' if size == 1 else 'bytes'}")
+    for label, field in (("created", "create_revision"), ("modified", "mod_revision"), ("version", "version")):
+        click.echo(f"{label:<9} {revisions.get(field, '-')}")
+    click.echo(f"ttl       {'none' if pair.ttl is None else f'{pair.ttl:,.1f} s'}")
+
+
+def _get_pair(client: NodeClient, bucket: str, key: str) -> KeyValuePair:
+    name = os.fsencode(key)
+    try:
+        pair = client.get_pair(bucket, name)
+    except WrongType:
+        pair = next((found for found in client.scan(bucket, name, limit=1) if found.key == name), None)
+    return pair or _exit_missing(bucket, key)
+
+
+def _exit_missing(bucket: str, key: str) -> NoReturn:
+    exit_with_error(EXIT_FAILED, f"no key {key!r} in bucket {bucket!r}")
+
+
+@click.command(
+    name="set",
+    cls=DashArgumentsCommand,
+    epilog="""\b
+Examples:
+  huton set greeting hello
+  huton set --ttl 5m greeting hello           expires after five minutes
+  huton set --bucket pictures logo.png - < logo.png
+  huton set --text greeting "$value"          safe for any value, even - or --help
+
+\b
+Prints the revision of the write. The revision increases with every write to the cluster.""",
+)
+@click.argument("key")
+@click.argument("value")
+@bucket_option
+@click.option(
+    "--ttl",
+    type=DurationType(maximum=1e9),
+    metavar="TIME",
+    help="Expire the key after this time: seconds, or 5m, 1h30m, 7d. By default it never expires.",
+)
+@click.option(TEXT_FLAG, is_flag=True, help="Take the KEY and VALUE that follow literally.")
+@json_option
+@client_options
+def set_(
+    client: NodeClient, *, key: str, value: str, bucket: str, ttl: float | None, text: bool, as_json: bool
+) -> None:
+    """Set KEY to VALUE, or to all of standard input if VALUE is '-'."""
+    if value == "-" and not text:
+        data = read_stdin()
+        # Report the read: in a shell loop over a file, an accidental '-' consumes the rest of that file.
+        click.echo(f"read {len(data):,} bytes from standard input", err=True)
+    else:
+        data = os.fsencode(value)
+    revision = client.set(bucket, os.fsencode(key), data, ttl=ttl)
+    print_result(as_json, f"revision {revision}", revision=revision)
+
+
+@click.command(
+    cls=DashArgumentsCommand,
+    epilog="""\b
+Examples:
+  huton delete greeting
+  huton delete greeting 2>/dev/null || true   ignore a missing key
+
+\b
+If the key does not exist, the command prints an error and exits with code 1.""",
+)
+@click.argument("key")
+@bucket_option
+@json_option
+@client_options
+def delete(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
+    """Delete KEY."""
+    if not client.delete(bucket, os.fsencode(key)):
+        _exit_missing(bucket, key)
+    if as_json:
+        print_json({"deleted": True})
+
+
+@click.command(
+    cls=DashArgumentsCommand,
+    epilog="""\b
+Examples:
+  huton scan                                  every key in the bucket
+  huton scan user/ --limit 10
+  huton scan user/ --keys | wc -l
+
+\b
+Prints one line per key, in byte order: key, tab, value. Tabs, newlines,
+backslashes and bytes that are not printable UTF-8 are escaped as \\xNN.
+Use 'huton get' for the exact bytes. A collection appears as <hash, 3 elements>.""",
+)
+@click.argument("prefix", default="")
+@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N keys.")
+@click.option("--keys", is_flag=True, help="Print only the keys.")
+@bucket_option
+@json_option
+@client_options
+def scan(client: NodeClient, *, prefix: str, limit: int | None, keys: bool, bucket: str, as_json: bool) -> None:
+    """Print the keys that begin with PREFIX, and their values."""
+    for pair in client.scan(bucket, os.fsencode(prefix), limit=limit):
+        if as_json:
+            print_json(dict(bytes_to_json_field("key", pair.key)) if keys else pair.to_json())
+        elif isinstance(pair, CollectionPair) and not keys:
+            click.echo(f"{escape_bytes(pair.key)}\t{describe_collection(pair.type, pair.length)}")
+        else:
+            click.echo(escape_bytes(pair.key) if keys else f"{escape_bytes(pair.key)}\t{escape_bytes(pair.value)}")
+
+
+def describe_collection(type: str, length: int) -> str:
+    """Return the text that stands in for the value of a collection, such as ``<hash, 3 elements>``."""
+    return f"<{escape_controls(type)}, {length:,} {'element' if length == 1 else 'elements'}>"
+
+
+def escape_bytes(data: bytes) -> str:
+    """Return *data* as one line of text, escaped so that the bytes can be recovered unambiguously."""
+    text = data.decode("utf-8", "surrogateescape")
+    return "".join(
+        character
+        if character.isprintable() and character != "\\"
+        else "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+        for character in text
+    )

@@ -1,0 +1,133 @@
+"""``huton status``: show the status of a node and its cluster."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+import attrs
+import click
+
+from huton.base.cli_output import exit_with_error
+from huton.base.text import escape_controls
+from huton.cli.client.http_client import NodeClient
+from huton.cli.options import EXIT_UNAVAILABLE, DurationType
+from huton.cli.output import json_option, print_json
+from huton.cli.requests import BUCKET_DEFAULT, client_options
+from huton.errors import HutonError, InvalidRequest, NoLeader, PermissionDenied
+
+__all__ = ["status"]
+
+POLL_INTERVAL_S: Final = 0.1
+"""Seconds between the polls of ``huton status --wait``."""
+
+POLL_TIMEOUT_MIN_S: Final = 0.1
+"""The minimum timeout of each request that ``huton status --wait`` sends, in seconds."""
+
+DIAGNOSIS_TIMEOUT_S: Final = 1.0
+"""Timeout, in seconds, of the status request that finds out why an agent is not ready."""
+
+STATUS_LINES: Final = (
+    ("name", "name"),
+    ("role", "role"),
+    ("term", "term"),
+    ("leader", "leader"),
+    ("cluster", "cluster_id"),
+    ("committed", "commit_index"),
+    ("applied", "applied_index"),
+)
+"""The labels that ``huton status`` prints, each with its field in ``/v1/status``."""
+
+
+@click.command(
+    short_help="Show the status of a node and its cluster.",
+    epilog="""\b
+Examples:
+  huton status
+  huton status --address 10.0.0.2:7422,10.0.0.3:7422
+  huton status --data-dir data/one            a node embedded in your own program
+  huton status --wait && redis-cli -p 7421 set greeting hello
+  huton status --json                         the document of GET /v1/status
+
+\b
+Exit code 3: the agent is unreachable, or --wait timed out.""",
+)
+@click.option("--wait", is_flag=True, help="Wait until the cluster is bootstrapped and has a leader.")
+@click.option(
+    "--timeout",
+    type=DurationType(maximum=1e6),
+    default="60s",
+    show_default=True,
+    metavar="TIME",
+    help="Timeout for --wait.",
+)
+@json_option
+@client_options
+def status(client: NodeClient, wait: bool, timeout: float, as_json: bool) -> None:
+    """Show the status of a node and its cluster, including which members it can reach."""
+    if wait:
+        wait_until_ready(client, timeout)
+    node_status = client.status()
+    if as_json:
+        print_json(node_status)
+        return
+    for label, field in STATUS_LINES:
+        click.echo(escape_controls(f"{label:<10} {'-' if node_status[field] is None else node_status[field]}"))
+    if node_status.get("state") == "joining":  # Agents of version 0.1 omit this field.
+        click.echo("state      joining: see its log for the nodes that it is waiting for")
+    if node_status.get("wrong_passwords") or node_status.get("wrong_tokens"):
+        click.echo(
+            f"denied     wrong passwords: {node_status['wrong_passwords']}, wrong tokens: {node_status['wrong_tokens']}"
+        )
+    width = max((len(member["name"]) for member in node_status["members"]), default=0)
+    for number, member in enumerate(node_status["members"]):
+        # Agents of version 0.1 do not report reachability.
+        remark = "  leader" if member["leader"] else "" if member.get("reachable", True) else "  does not answer"
+        label = "members" if number == 0 else ""
+        click.echo(escape_controls(f"{label:<10} {member['name']:<{width}}  {member['address']}{remark}"))
+
+
+def wait_until_ready(client: NodeClient, timeout: float) -> None:
+    """Wait until the agent serves a linearizable read. Exit the process after *timeout* seconds."""
+    deadline = time.monotonic() + timeout
+    while True:
+        remaining = deadline - time.monotonic()
+        try:
+            _check_ready(attrs.evolve(client, timeout=min(client.timeout, max(remaining, POLL_TIMEOUT_MIN_S))))
+        except InvalidRequest:
+            raise  # Retrying would give the same error.
+        except HutonError as error:
+            if time.monotonic() + POLL_INTERVAL_S > deadline:
+                exit_with_error(
+                    EXIT_UNAVAILABLE,
+                    escape_controls(f"not ready after {timeout:g} s: {_not_ready_reason(client) or error}"),
+                )
+        else:
+            return
+        time.sleep(POLL_INTERVAL_S)
+
+
+def _check_ready(client: NodeClient) -> None:
+    try:
+        client.get(BUCKET_DEFAULT, b"ready?")
+    except PermissionDenied:  # The credential is for monitoring, or for other buckets.
+        if not client.is_ready():
+            raise NoLeader(f"{client.target} cannot complete a read") from None
+
+
+def _not_ready_reason(client: NodeClient) -> str | None:
+    """Return why the agent is not ready, or None if its status is unavailable or shows no problem."""
+    try:
+        node_status = attrs.evolve(client, timeout=DIAGNOSIS_TIMEOUT_S).status()
+    except HutonError:
+        return None
+    if node_status["cluster_id"] is None:
+        return f"{node_status['name']} is not in a cluster yet; see its log for the nodes that it is waiting for"
+    unreachable = [member["name"] for member in node_status["members"] if not member.get("reachable", True)]
+    if unreachable:
+        return f"{node_status['name']} cannot reach {', '.join(unreachable)}"
+    return (
+        None
+        if node_status["leader"]
+        else f"{node_status['name']} has no leader: a majority of the members must be running"
+    )

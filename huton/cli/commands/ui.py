@@ -1,0 +1,49 @@
+"""``huton ui``: show the status page of a node that has no HTTP port."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from huton.base.cli_output import exit_with_error
+from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType
+from huton.errors import HutonError
+
+__all__ = ["ui"]
+
+
+@click.command(
+    short_help="Serve the status page of a local node.",
+    epilog="""\b
+Examples:
+  huton ui --data-dir data/web
+  ssh -t -L 7423:127.0.0.1:7423 server huton ui --data-dir /var/lib/shop --port 7423
+
+\b
+The printed URL contains a random token. Anyone on this machine who has the URL can
+read all data until you stop the command. The page cannot change anything.""",
+)
+@click.option("--data-dir", required=True, type=PathType(directory=True), help="The data directory of a running node.")
+@click.option(
+    "--port", type=click.IntRange(0, 65535), default=0, metavar="PORT", help="The port to use. Default: any free port."
+)
+def ui(*, data_dir: Path, port: int) -> None:
+    """Serve the status page of a running node on 127.0.0.1, and print its URL. Runs until Ctrl-C."""
+    from huton.cli.client.local_node import LocalNodeClient  # slow to import
+    from huton.cli.ui_server import UiServer
+
+    client = LocalNodeClient(data_dir)
+    try:
+        client.open_http_socket().close()
+    except HutonError as error:
+        exit_with_error(EXIT_UNAVAILABLE, str(error))
+    try:
+        server = UiServer(client, port)
+    except OSError as error:
+        exit_with_error(EXIT_USAGE, f"cannot listen on 127.0.0.1:{port}: {error.strerror or error}")
+    with server, suppress(KeyboardInterrupt):
+        click.echo(server.url)
+        click.echo("Open this URL in a browser. Press Ctrl-C to stop.", err=True)
+        server.serve_forever()

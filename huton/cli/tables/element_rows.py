@@ -1,0 +1,158 @@
+"""The rows with which ``huton export`` and ``huton import`` represent collections: one row for each element."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+import attrs
+
+from huton.base.text import bytes_to_json_field, quote_bytes
+from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient, decode_bytes_field
+from huton.cli.tables import duplicate_keys
+from huton.cli.tables.table_records import BadRow, ImportReport
+from huton.errors import WrongType
+
+__all__ = [
+    "ELEMENT_TYPES",
+    "CollectionTracker",
+    "ElementRow",
+    "expand_collections",
+    "read_element_rows",
+    "request_line",
+]
+
+ELEMENT_TYPES: Final = ("hash", "list", "set", "zset", "stream")
+
+
+@attrs.frozen(kw_only=True)
+class ElementRow(KeyValuePair):
+    """One element of a collection, with the key's TTL. The ``value`` is empty in a set or a sorted set.
+
+    In a stream, the ``value`` is the JSON array ``fields`` of the HTTP API. A row without fields holds the stream's
+    last id, if no entry has that id.
+
+    Attributes:
+        type: one of ``ELEMENT_TYPES``.
+        member: the field of a hash, the member of a set or a sorted set, the index in a list, or the id in a stream.
+        score: in a sorted set, a number, "inf" or "-inf".
+        replace: whether an import deletes the key before it adds this element.
+    """
+
+    type: str
+    member: bytes
+    score: float | str | None = None
+    replace: bool = False
+
+    @property
+    def has_value(self) -> bool:
+        """Whether the elements of this type have a value."""
+        return self.type not in ("set", "zset")
+
+
+def request_line(row: KeyValuePair) -> dict[str, object]:
+    """Return *row* as a line for ``NodeClient.add_elements``."""
+    line: dict[str, object] = {**bytes_to_json_field("key", row.key), "ttl": row.ttl}
+    if isinstance(row, ElementRow) and row.type == "stream":
+        return line | {
+            "type": row.type,
+            "replace": row.replace,
+            "id": row.member.decode(),
+            "fields": json.loads(row.value),
+        }
+    if not isinstance(row, ElementRow) or row.has_value:
+        line |= bytes_to_json_field("value", row.value)
+    if isinstance(row, ElementRow):
+        line |= {"type": row.type, "score": row.score, "replace": row.replace}
+        if row.type != "list":
+            line |= bytes_to_json_field("member", row.member)
+    return line
+
+
+def read_element_rows(client: NodeClient, bucket: str, key: bytes, warn: Callable[[str], None]) -> Iterator[ElementRow]:
+    """Yield the elements of the collection at *key*, page by page. Call *warn* if the collection changes meanwhile.
+
+    Raises:
+        WrongType: the key holds a type that is not in ``ELEMENT_TYPES``.
+    """
+    page = first = client.elements(bucket, key)
+    has_changed = False
+    while page is not None and first is not None:
+        elements = page["elements"]
+        if (
+            page["cursor"] is None
+            and page["type"] == "stream"
+            and [page["last_id"]] != [e["id"] for e in elements[-1:]]
+        ):
+            elements.append({"id": page["last_id"], "fields": []})
+        for element in elements:
+            yield _to_row(key, first["ttl"], page["type"], element)
+        if page["cursor"] is None:
+            break
+        cursor, page = page["cursor"], None
+        with suppress(WrongType):
+            page = client.elements(bucket, key, cursor)
+        if page is not None and page["type"] != first["type"]:
+            page = None
+        has_changed = has_changed or page is None or page["mod_revision"] != first["mod_revision"]
+    if has_changed:
+        warn(f"the key {quote_bytes(key)} changed while it was read, so elements may be missing or repeated")
+
+
+def _to_row(key: bytes, ttl: float | None, type: str, element: dict[str, Any]) -> ElementRow:
+    if type == "stream":
+        fields = json.dumps(element["fields"], ensure_ascii=False, separators=(",", ":"))
+        return ElementRow(key, fields.encode(), ttl, type=type, member=element["id"].encode())
+    member = b"%d" % element["index"] if type == "list" else decode_bytes_field(element, "member")
+    value, score = decode_bytes_field(element, "value") if type in ("hash", "list") else b"", element.get("score")
+    if isinstance(score, float) and score.is_integer() and abs(score) < 1e15:
+        score = int(score)
+    return ElementRow(key, value, ttl, type=type, member=member, score=score)
+
+
+def expand_collections(
+    client: NodeClient, bucket: str, pairs: Iterable[KeyValuePair], warn: Callable[[str], None]
+) -> Iterator[KeyValuePair]:
+    """Yield the strings in *pairs*, and the elements of the collections. Call *warn* for each incomplete key."""
+    for pair in pairs:
+        if not isinstance(pair, CollectionPair):
+            yield pair
+        elif pair.type not in ELEMENT_TYPES:
+            warn(f"the key {quote_bytes(pair.key)} was left out, because only 'huton backup' can save a {pair.type}")
+        else:
+            with suppress(WrongType):  # The key was overwritten during the export.
+                yield from read_element_rows(client, bucket, pair.key, warn)
+
+
+class CollectionTracker:
+    """Finds the first row of each collection in an import. The rows of one collection need not be adjacent."""
+
+    def __init__(self, report: ImportReport) -> None:
+        self._report = report
+        # The type of each collection and its number of rows so far, by the hash of its key.
+        self._collections: dict[int, tuple[str, int]] = {}
+        self._previous_key = self._highest_forgotten_key = b""
+
+    def add(self, line: int, row: KeyValuePair) -> KeyValuePair:
+        """Return *row*, with ``replace`` set if it starts a collection.
+
+        Raises:
+            BadRow: the input has too many collections to tell, and is not sorted by key.
+        """
+        digest, previous_key, self._previous_key = hash(row.key), self._previous_key, row.key
+        if row.key != previous_key and len(self._collections) > duplicate_keys.KEYS_MAX:
+            del self._collections[hash(previous_key)]  # Only the previous row can have exceeded the limit.
+            self._highest_forgotten_key = max(self._highest_forgotten_key, previous_key)
+        if not isinstance(row, ElementRow):
+            self._collections.pop(digest, None)
+            return row
+        if digest not in self._collections and row.key <= self._highest_forgotten_key:
+            raise BadRow(line, f"a file with more than {duplicate_keys.KEYS_MAX:,} collections must be sorted by key")
+        type, count = self._collections.get(digest, ("", 0))
+        count = count if type == row.type else 0
+        self._collections[digest] = row.type, count + 1
+        if row.type == "list" and row.member not in (b"", b"%d" % count):
+            self._report.warn_once(line, "the member of a list is not its index; the order of the rows decides")
+        return row if count else attrs.evolve(row, replace=True)

@@ -1,0 +1,131 @@
+"""``huton status``: member reachability, ``--wait`` and ``--data-dir``."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from huton.cli import main
+from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
+from huton.cli.client.http_client import HttpClient
+from huton.config import Config
+from huton.errors import HutonError
+from huton.sync import open_node
+from tests.support.command import TIMEOUT, huton
+
+pytestmark = pytest.mark.real_time
+
+
+@pytest.mark.slow
+def test_status_wait_returns_when_cluster_is_ready(tmp_path: Path) -> None:
+    """A script can start an agent, wait, and then write immediately."""
+    (child,) = make_agents(["solo"], tmp_path)
+    with stop_on_exit([child]):
+        child.start()
+
+        result = huton("status", "--wait", environment={"HUTON_HTTP": str(child.http)})
+
+        assert result.returncode == 0, result.stderr
+        assert b"leader     solo" in result.stdout
+        assert b"joining" not in result.stdout
+        assert child.client.set("0", b"k", b"v") > 0
+
+
+@pytest.mark.slow
+def test_status_wait_times_out_with_reason(tmp_path: Path) -> None:
+    """It exits with code 3 and says whether the agent is unreachable or not bootstrapped."""
+    (unreachable,) = free_addresses(1)
+    lonely, _ = make_agents(["one", "two"], tmp_path)
+    with stop_on_exit([lonely]):
+        lonely.start()
+        assert wait_for(lambda: is_responding(lonely), TIMEOUT)
+        for address, reason in ((unreachable, "cannot connect to "), (lonely.http, "one is not in a cluster yet")):
+            result = huton("status", "--wait", "--timeout", "0.5", "--address", str(address))
+
+            assert result.returncode == 3
+            assert result.stderr.decode().startswith(f"Error: not ready after 0.5 s: {reason}")
+            assert result.stdout == b""
+        assert b"\nstate      joining: " in huton("status", "--address", str(lonely.http)).stdout
+
+
+def is_responding(child: AgentProcess) -> bool:
+    try:
+        return bool(child.client.status())
+    except HutonError:
+        return False
+
+
+@pytest.mark.slow
+def test_status_shows_killed_member(tmp_path: Path) -> None:
+    """The member is marked in the list, and ``--wait`` names it as the reason for its timeout."""
+    one, two = make_agents(["one", "two"], tmp_path)
+    with stop_on_exit([one, two]):
+        one.start()
+        two.start()
+        one.wait_ready(TIMEOUT)
+        two.kill()
+
+        def shown() -> bytes:
+            return huton("status", environment={"HUTON_HTTP": str(one.http)}).stdout
+
+        assert wait_for(lambda: shown().endswith(f"{two.peer}  does not answer\n".encode()), TIMEOUT), shown()
+        result = huton("status", "--wait", "--timeout", "0.5", environment={"HUTON_HTTP": str(one.http)})
+        assert result.stderr == b"Error: not ready after 0.5 s: one cannot reach two\n"
+
+
+def test_status_marks_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Agents of version 0.1 do not report reachability, so their members get no mark."""
+    member = {"address": "127.0.0.1:1", "incarnation": "", "leader": False}
+    members = [
+        {**member, "name": "a", "leader": True, "reachable": True},
+        {**member, "name": "b", "reachable": False},
+        {**member, "name": "c"},
+    ]
+    said = dict.fromkeys(("name", "role", "term", "leader", "cluster_id", "commit_index", "applied_index"))
+    monkeypatch.setattr(HttpClient, "status", lambda _: {**said, "members": members})
+
+    lines = CliRunner().invoke(main, ["status"]).stdout.splitlines()
+
+    assert [line[10:].strip() for line in lines[-3:]] == [
+        "a  127.0.0.1:1  leader",
+        "b  127.0.0.1:1  does not answer",
+        "c  127.0.0.1:1",
+    ]
+
+
+@pytest.mark.slow
+def test_invalid_wait_timeout_is_rejected() -> None:
+    """The timeout must be a positive duration."""
+    for seconds in ("0", "-1", "nan", "soon"):
+        assert huton("status", "--wait", "--timeout", seconds).returncode == 2, seconds
+
+
+def test_data_dir_option_reaches_embedded_node(tmp_path: Path) -> None:
+    """This works without client ports, and fails immediately if no node has the directory open."""
+    path = str(tmp_path / "one")
+
+    def said(*words: str) -> tuple[int, str]:
+        result = CliRunner().invoke(main, [*words, "--data-dir", path])
+        return result.exit_code, result.output
+
+    with open_node(Config(name="one", data_dir=path, bind="127.0.0.1:0", expect=1)) as node:
+        node.wait_ready()
+        node.bucket("0").set_many({f"k{number:03}": b"v" for number in range(40)})
+        code, output = said("status", "--wait")
+        assert (code, "leader     one\n" in output) == (0, True)
+        assert said("get", "k007") == (0, "v")
+        assert said("get", "none")[0] == 1
+        assert said("scan", "k0", "--limit", "32", "--keys")[1].split() == [f"k{number:03}" for number in range(32)]
+        assert len(said("scan")[1].split("\n")) == 41
+        node.bucket("long").set_many({f"k{number:02}": bytes(1 << 20) for number in range(12)})
+        node.bucket("long").set_many({f"l{number:02}": bytes(1 << 20) for number in range(12)})
+        assert len(said("scan", "--keys", "--bucket", "long")[1].split()) == 24
+        # The directory must contain no socket, which many copy tools cannot handle.
+        shutil.copytree(path, tmp_path / "copy")
+    assert said("get", "k007") == (
+        3,
+        f"Error: no running node has {path} open: start the program or agent that uses it\n",
+    )
