@@ -20,9 +20,9 @@ from huton.sim.cli.show import show
 from huton.sim.cli.shrink import shrink
 from huton.sim.cli.single import replay, run
 from huton.sim.exhaust.commands import exhaust, exhaust_mutants
-from huton.sim.fresh_mutation import BUDGET_EVENTS, run_fresh, sample_mutants, summarize
-from huton.sim.mutants import Mutant, NoCheckout, find_mutants
-from huton.sim.mutation import BUDGET_S, MutantResult, MutationResults, mutant_runner, run_mutants
+from huton.sim.mutation.fresh_mutation import BUDGET_EVENTS, run_fresh, sample_mutants, summarize
+from huton.sim.mutation.mutants import Mutant, NoCheckout, find_mutants
+from huton.sim.mutation.score import BUDGET_S, MutantResult, MutationResults, mutant_runner, run_mutants
 from huton.sim.profile import PROFILE_NAMES, load_profile
 from huton.sim.shrink.benchmark import PASS_FRACTION_MIN, ShrinkScore, shrink_mutants
 

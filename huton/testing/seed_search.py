@@ -10,7 +10,7 @@ import attrs
 
 from huton.sim.explain import Recording
 from huton.sim.faults.kinds import Fault
-from huton.sim.mutation import cpu_seconds
+from huton.sim.mutation.score import cpu_seconds
 from huton.sim.shrink.oracle import ddmin
 from huton.sim.world import World
 from huton.testing.aimed_faults import CallSite, find_call_sites

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from huton.sim.mutants import Mutant, MutantEdit, mutated_package
+from huton.sim.mutation.mutants import Mutant, MutantEdit, mutated_package
 from tests.direct_reads.oracle import VIOLATION_EXIT_CODE
 from tests.direct_reads.rounds import run_rounds
 from tests.direct_reads.scenarios import SCENARIOS

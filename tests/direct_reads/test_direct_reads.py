@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from huton.sim.mutants import mutated_sources
+from huton.sim.mutation.mutants import mutated_sources
 from tests.direct_reads.__main__ import ROOT, ROUNDS, read_safeguards
 from tests.direct_reads.scenarios import SCENARIOS
 

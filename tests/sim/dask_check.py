@@ -20,7 +20,7 @@ import pytest
 from distributed import Client
 
 from huton.cli.agent_process import wait_for
-from huton.sim.mutants import PACKAGE_DIR, find_mutants, mutated_package
+from huton.sim.mutation.mutants import PACKAGE_DIR, find_mutants, mutated_package
 
 TIMEOUT_S = 200.0
 LOOPBACK_ONLY = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")

@@ -20,7 +20,7 @@ from huton.sim.cli.failures import worse_exit_code
 from huton.sim.cli.summary import FAULT_NOUNS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.faults.kinds import FAULTS
-from huton.sim.mutants import mutated_package, read_mutant
+from huton.sim.mutation.mutants import mutated_package, read_mutant
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import simulate
 from huton.sim.schedule import SECOND, read_schedule

@@ -11,7 +11,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.sim.mutants import mutated_package, read_mutant
+from huton.sim.mutation.mutants import mutated_package, read_mutant
 from specs.tlc import require_tlc
 
 ROOT = Path(__file__).parents[2]

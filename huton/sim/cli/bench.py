@@ -11,7 +11,7 @@ import attrs
 from huton.sim.consistency import linearizability
 from huton.sim.consistency.history import Operation
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.mutation import cpu_seconds
+from huton.sim.mutation.score import cpu_seconds
 from huton.sim.options import SECOND, WorkloadOptions
 from huton.sim.world import World, collect_history
 

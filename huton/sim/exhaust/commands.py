@@ -18,8 +18,8 @@ from huton.sim.exhaust.refutations import RECORD, Refutation, read_record, refut
 from huton.sim.exhaust.report import COMMON_BOUNDS, format_bounds, format_counterexample
 from huton.sim.exhaust.scopes import SCOPES
 from huton.sim.exhaust.search import STATES_MAX, Search
-from huton.sim.mutants import Mutant, NoCheckout, find_mutants
-from huton.sim.mutation import cpu_seconds
+from huton.sim.mutation.mutants import Mutant, NoCheckout, find_mutants
+from huton.sim.mutation.score import cpu_seconds
 
 __all__ = ["exhaust", "exhaust_mutants"]
 

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.exhaust.scopes import SCOPES
 from huton.sim.exhaust.search import Search
-from huton.sim.mutants import MUTANTS_DIR, Mutant, mutated_package
+from huton.sim.mutation.mutants import MUTANTS_DIR, Mutant, mutated_package
 
 __all__ = ["RECORD", "Refutation", "read_record", "refute", "run_mutated", "write_record"]
 

@@ -20,8 +20,8 @@ import attrs
 
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.explain import explain_run, record_run
-from huton.sim.mutants import Mutant, mutated_package
-from huton.sim.mutation import MutantResult, failing_schedule
+from huton.sim.mutation.mutants import Mutant, mutated_package
+from huton.sim.mutation.score import MutantResult, failing_schedule
 from huton.sim.runner import simulate
 from huton.sim.schedule import read_schedule, write_schedule
 from huton.sim.shrink.shrink import BUDGET_S, shrink

@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from huton.sim.mutation import cpu_seconds
+from huton.sim.mutation.score import cpu_seconds
 from huton.sim.runner import RunReport
 from huton.sim.schedule import Schedule
 from huton.sim.shrink import minimize_events, simplify_options

@@ -7,7 +7,7 @@ from typing import Final
 
 from huton.sim.explain.format_steps import format_changes
 from huton.sim.explain.recording import RecordedStep, Recording
-from huton.sim.mutation import cpu_seconds
+from huton.sim.mutation.score import cpu_seconds
 from huton.sim.runner import RunReport, run_world
 from huton.sim.schedule import Schedule
 from huton.sim.world import World

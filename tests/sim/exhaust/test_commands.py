@@ -15,7 +15,7 @@ from huton.sim.__main__ import main
 from huton.sim.exhaust import commands, refutations, search
 from huton.sim.exhaust.refutations import Refutation, read_record, write_record
 from huton.sim.exhaust.scopes import SCOPES
-from huton.sim.mutants import find_mutants
+from huton.sim.mutation.mutants import find_mutants
 
 ROOT = Path(__file__).parents[3]
 

@@ -12,7 +12,7 @@ import pytest
 from huton.sim.checks import CHECKS, Check
 from huton.sim.explain.explanation import GUARANTEES
 from huton.sim.mix import MIX, fresh_schedule
-from huton.sim.mutants import find_mutants
+from huton.sim.mutation.mutants import find_mutants
 from huton.sim.options import Options, WorkloadOptions
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import client_exists

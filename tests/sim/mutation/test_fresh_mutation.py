@@ -10,10 +10,10 @@ from click.testing import CliRunner
 from huton.sim.__main__ import main
 from huton.sim.campaign import CampaignConfig
 from huton.sim.cli.failures import rerun_arguments
-from huton.sim.fresh_mutation import sample_mutants
 from huton.sim.mix import fresh_schedule
-from huton.sim.mutant_probes import TRIGGERED, probed_sources
-from huton.sim.mutants import Mutant, MutantEdit, find_mutants, mutated_sources
+from huton.sim.mutation.fresh_mutation import sample_mutants
+from huton.sim.mutation.mutant_probes import TRIGGERED, probed_sources
+from huton.sim.mutation.mutants import Mutant, MutantEdit, find_mutants, mutated_sources
 from huton.sim.schedule import read_schedule
 
 SOURCE = """\
@@ -50,7 +50,7 @@ def test_a_probe_is_triggered_whenever_the_mutant_differs(
     """The probed code behaves like the real code, and reports the inputs for which the edit can matter."""
     (tmp_path / "m.py").write_text(SOURCE)
     for module in ("mutants", "mutant_probes"):
-        monkeypatch.setattr(f"huton.sim.{module}.PACKAGE_DIR", tmp_path / "huton")
+        monkeypatch.setattr(f"huton.sim.mutation.{module}.PACKAGE_DIR", tmp_path / "huton")
     mutant = Mutant("X", tmp_path, "", (), (MutantEdit("m", "", old, new),))
 
     sources, unprobed = probed_sources([mutant])
@@ -111,8 +111,8 @@ def test_fresh_search_ignores_hints_and_reports_survivors(tmp_path: Path, monkey
     edits = bug.path.read_text()
     (tmp_path / "X1.toml").write_text(hints + edits[edits.index("[[edit]]") :])
     (tmp_path / "X2.toml").write_text(hints + "edit = []\n")
-    monkeypatch.setattr("huton.sim.mutants.MUTANTS_DIR", tmp_path)
-    monkeypatch.setattr("huton.sim.fresh_mutation.PROBED_MUTANTS_MIN", 1)
+    monkeypatch.setattr("huton.sim.mutation.mutants.MUTANTS_DIR", tmp_path)
+    monkeypatch.setattr("huton.sim.mutation.fresh_mutation.PROBED_MUTANTS_MIN", 1)
 
     result = CliRunner().invoke(main, ["mutants", "--fresh", "--events", "100", "--jobs", "1"])
 

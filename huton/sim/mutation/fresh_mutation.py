@@ -19,9 +19,9 @@ import msgspec
 
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.mix import fresh_schedule
-from huton.sim.mutant_probes import TRIGGERED, probed_sources
-from huton.sim.mutants import Mutant, mutated_package, package_copy
-from huton.sim.mutation import fails_without_mutant, run_in_copy
+from huton.sim.mutation.mutant_probes import TRIGGERED, probed_sources
+from huton.sim.mutation.mutants import Mutant, mutated_package, package_copy
+from huton.sim.mutation.score import fails_without_mutant, run_in_copy
 from huton.sim.rng import KeyedRandom
 from huton.sim.runner import simulate
 

@@ -13,7 +13,7 @@ from difflib import SequenceMatcher
 from pathlib import Path
 from typing import Final
 
-from huton.sim.mutants import PACKAGE_DIR, Mutant, mutated_sources
+from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_sources
 
 __all__ = ["TRIGGERED", "probed_sources"]
 

@@ -24,7 +24,7 @@ import attrs
 from huton.base.text import read_text
 from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
 from huton.sim.mix import fresh_schedule, fresh_settings
-from huton.sim.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant
+from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule, read_schedule
@@ -155,7 +155,9 @@ def _run_mutant(mutant: Mutant, saved: Sequence[Path], first_seed: int, budget_s
     with mutated_package(mutant) as directory:
         while True:
             arguments = (str(mutant.path), str(first_seed), str(budget_s), *map(str, saved))
-            output = run_in_copy(directory, "-m", "huton.sim.mutation", *arguments, stdin=json.dumps(false_alarms))
+            output = run_in_copy(
+                directory, "-m", "huton.sim.mutation.score", *arguments, stdin=json.dumps(false_alarms)
+            )
             result = MutantResult(mutant, **json.loads(output))
             if result.check is None or not fails_without_mutant(failing_schedule(result)):
                 return result

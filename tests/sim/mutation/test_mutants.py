@@ -18,15 +18,15 @@ import huton
 from huton.sim.__main__ import main
 from huton.sim.checks import CHECKS
 from huton.sim.checks.liveness import LIVENESS_CHECKS
-from huton.sim.mutants import MutantEdit, NoCheckout, find_mutants, mutated_sources, read_mutant
-from huton.sim.mutation import SAVED_SCHEDULES_DIR, MutantResult, MutationResults
+from huton.sim.mutation.mutants import MutantEdit, NoCheckout, find_mutants, mutated_sources, read_mutant
+from huton.sim.mutation.score import SAVED_SCHEDULES_DIR, MutantResult, MutationResults
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import write_schedule
 from huton.sim.workloads.table import WORKLOADS
 from tests.sim.worlds import calm_schedule
 
-MUTANTS = Path(__file__).parents[1] / "mutants"
+MUTANTS = Path(__file__).parents[2] / "mutants"
 PACKAGE = Path(huton.__file__).parent
 
 ERRORS = (
@@ -119,10 +119,10 @@ def test_a_mutant_that_survives_is_a_failure(tmp_path: Path, monkeypatch: pytest
     kept = tmp_path / "kept"
     kept.mkdir()
     (kept / "hopeless.jsonl").write_text(write_schedule(hopeless))
-    monkeypatch.setattr("huton.sim.mutation.SAVED_SCHEDULES_DIR", kept)
+    monkeypatch.setattr("huton.sim.mutation.score.SAVED_SCHEDULES_DIR", kept)
     hints = f'caught_by = ["{simulate(hopeless).check}"]\nkept_run = "hopeless.jsonl"\n'
     (tmp_path / "X1-nothing.toml").write_text(f'about = "Nothing is wrong."\n{hints}edit = []\n')
-    monkeypatch.setattr("huton.sim.mutants.MUTANTS_DIR", tmp_path)
+    monkeypatch.setattr("huton.sim.mutation.mutants.MUTANTS_DIR", tmp_path)
 
     result = CliRunner().invoke(main, ["mutants", "--jobs", "1", "--budget", "1"])
 
@@ -133,7 +133,7 @@ def test_a_mutant_that_survives_is_a_failure(tmp_path: Path, monkeypatch: pytest
 
 def test_mutants_command_requires_a_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The installed package does not contain the mutants."""
-    monkeypatch.setattr("huton.sim.mutants.MUTANTS_DIR", tmp_path / "missing")
+    monkeypatch.setattr("huton.sim.mutation.mutants.MUTANTS_DIR", tmp_path / "missing")
 
     with pytest.raises(NoCheckout):
         find_mutants()

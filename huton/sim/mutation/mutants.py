@@ -46,7 +46,7 @@ __all__ = [
     "read_mutant",
 ]
 
-PACKAGE_DIR: Final = Path(__file__).parents[1]
+PACKAGE_DIR: Final = Path(__file__).parents[2]
 MUTANTS_DIR: Final = PACKAGE_DIR.parent / "tests" / "mutants"
 
 

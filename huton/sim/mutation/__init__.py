@@ -1,0 +1,1 @@
+"""Mutation testing: check that the simulator detects deliberate bugs."""
