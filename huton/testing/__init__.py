@@ -17,11 +17,11 @@ from huton.testing.consistency import (
     check_linearizable,
     check_serializable,
 )
-from huton.testing.cooperative_thread import NotSimulated, StuckProgram
 from huton.testing.decorator import simulate
 from huton.testing.faults import FAULT_KINDS as FAULTS
 from huton.testing.handles import Programs, SyncPrograms
-from huton.testing.progress import IneffectiveFaultsWarning
+from huton.testing.runtime.cooperative_thread import NotSimulated, StuckProgram
+from huton.testing.search.progress import IneffectiveFaultsWarning
 from huton.testing.simulation import TestFailed
 
 __all__ = [

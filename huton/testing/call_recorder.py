@@ -33,8 +33,8 @@ from huton.bridge.trio_thread import LoopCall
 from huton.errors import LeaseLost, LockLost, LockTaken
 from huton.testing.call_format import format_call, format_error, format_result
 from huton.testing.calls import Call, SourceLine, current_call, is_library_file
-from huton.testing.cooperative_thread import CooperativeThread, activity, current
 from huton.testing.event_log import FAULT_ERRORS
+from huton.testing.runtime.cooperative_thread import CooperativeThread, activity, current
 from huton.testing.simulation import UserProcess
 
 __all__ = ["record_calls"]

@@ -26,13 +26,13 @@ from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
 from huton.sim.model.member import SimMember
 from huton.testing.call_recorder import record_calls
-from huton.testing.cooperative_thread import DriverThread, NotSimulated
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.handles import Programs, SyncPrograms, poll_until_ended
-from huton.testing.loops import LOOP_ADAPTERS, LoopKind
+from huton.testing.runtime.cooperative_thread import DriverThread, NotSimulated
+from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind
+from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.simulated_node import LeaderReplica
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
-from huton.testing.stdlib_patches import patch_stdlib
 from huton.testing.web.start import start_app
 
 if TYPE_CHECKING:

@@ -14,12 +14,12 @@ from typing import Any, Final, Literal, overload
 
 from huton.base.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
-from huton.testing.failure_report import explain_failure
 from huton.testing.faults import parse_fault_kinds
-from huton.testing.progress import SearchProgress
-from huton.testing.rerun import write_outcome
-from huton.testing.seed_search import FailedRun, SeedSearch
-from huton.testing.under_hypothesis import disable_deadline, hypothesis_context, is_searching, use_context
+from huton.testing.search.failure_report import explain_failure
+from huton.testing.search.progress import SearchProgress
+from huton.testing.search.rerun import write_outcome
+from huton.testing.search.seed_search import FailedRun, SeedSearch
+from huton.testing.search.under_hypothesis import disable_deadline, hypothesis_context, is_searching, use_context
 
 __all__ = ["simulate"]
 

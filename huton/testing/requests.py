@@ -15,8 +15,8 @@ from huton.replica.sessions.client import ClientSession
 from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION
 from huton.sim.model.member import RequestOutcome, SimMember
 from huton.testing.calls import current_call
-from huton.testing.cooperative_thread import CooperativeThread
 from huton.testing.event_log import FAULT_ERRORS, ProgramEventLog
+from huton.testing.runtime.cooperative_thread import CooperativeThread
 
 __all__ = ["SimulatedRequests"]
 

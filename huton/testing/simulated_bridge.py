@@ -14,7 +14,7 @@ import trio
 from huton.backend.simulation_hook import SimulationHook, simulated_process
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.eventloop.thread_guard import Closed, ThreadGuard
-from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
+from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
 
 __all__ = ["CooperativeLock", "SimulatedLoop"]
 

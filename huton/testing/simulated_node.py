@@ -28,9 +28,9 @@ from huton.sim.model.member import SimMember
 from huton.statemachine import StateReader
 from huton.storage.interface import LiveState
 from huton.testing.calls import current_call
-from huton.testing.cooperative_thread import CooperativeThread, NotSimulated
 from huton.testing.requests import SimulatedRequests
-from huton.testing.stdlib_patches import START_UNIX_TIME_S
+from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated
+from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S
 
 __all__ = ["LeaderReplica", "SimulatedBackend", "SimulatedNodeCore"]
 

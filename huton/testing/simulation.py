@@ -27,7 +27,10 @@ from huton.sim.faults.kinds import Fault
 from huton.sim.model.member import SimMember
 from huton.sim.options import SECOND
 from huton.sim.world import World
-from huton.testing.cooperative_thread import (
+from huton.testing.event_log import ProgramEventLog
+from huton.testing.faults import FaultPlan, make_schedule
+from huton.testing.requests import SimulatedRequests
+from huton.testing.runtime.cooperative_thread import (
     NEVER,
     SHUTDOWN_WAITS_MAX,
     CooperativeThread,
@@ -35,14 +38,11 @@ from huton.testing.cooperative_thread import (
     activity,
     current,
 )
-from huton.testing.event_log import ProgramEventLog
-from huton.testing.faults import FaultPlan, make_schedule
-from huton.testing.loops import LOOP_ADAPTERS, LoopKind, trio_scheduler_rng
-from huton.testing.private_modules import PrivateModules
-from huton.testing.requests import SimulatedRequests
+from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind, trio_scheduler_rng
+from huton.testing.runtime.private_modules import PrivateModules
+from huton.testing.runtime.stdlib_patches import rng
 from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulated_node import SimulatedBackend, SimulatedNodeCore
-from huton.testing.stdlib_patches import rng
 
 __all__ = ["Simulation", "TestFailed", "UserProcess", "UserProgram"]
 

@@ -10,8 +10,8 @@ import huton
 import huton.aio
 import huton.sync
 from huton.testing import open_cluster, simulate
+from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S
 from huton.testing.simulated_node import VirtualClock
-from huton.testing.stdlib_patches import START_UNIX_TIME_S
 
 EVERYWHERE = ("n1", "n2", "n3")
 

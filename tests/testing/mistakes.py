@@ -20,7 +20,7 @@ import trio
 import huton
 from huton.testing import Cluster, TestFailed
 from huton.testing.faults import parse_fault_kinds
-from huton.testing.seed_search import FailedRun, SeedSearch
+from huton.testing.search.seed_search import FailedRun, SeedSearch
 
 __all__ = ["MISTAKES", "Mistake", "find_failure"]
 

@@ -17,7 +17,7 @@ import pytest
 
 import huton
 from huton.testing import FAULTS, SyncCluster
-from huton.testing.seed_search import FailedRun, SeedSearch
+from huton.testing.search.seed_search import FailedRun, SeedSearch
 
 ERRORS = (huton.NoLeader, huton.OutcomeUnknown, huton.Overloaded, huton.StorageFull, TimeoutError)
 

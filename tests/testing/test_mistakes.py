@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from huton.testing import Cluster
-from huton.testing.seed_search import SeedSearch
+from huton.testing.search.seed_search import SeedSearch
 from tests.testing.mistakes import MISTAKES, Mistake, find_failure
 
 PAGE = Path(__file__).parents[2] / "docs/testing.md"

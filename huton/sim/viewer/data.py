@@ -56,7 +56,7 @@ def page_data(
     """Return the JSON data for the HTML page that shows a finished run.
 
     *failure_probabilities* is the result of ``estimate_failure_probability``, which shows when the run's failure became
-    inevitable. *calls* are the rows of the table of the user's programs; see ``huton.testing.failure_report``.
+    inevitable. *calls* are the rows of the table of the user's programs; see ``huton.testing.search.failure_report``.
     """
     steps = recording.steps[-STEPS_MAX:]
     start_ns = steps[0].at if len(recording.steps) > STEPS_MAX else 0

@@ -10,7 +10,7 @@ import anyio
 import httpx
 
 from huton.errors import InvalidRequest, NotShared, RequestError, WrongThread
-from huton.testing.cooperative_thread import NEVER, CooperativeThread, current
+from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, current
 from huton.testing.simulation import Simulation
 
 __all__ = ["Exchange", "Mailbox"]

@@ -17,8 +17,8 @@ import httpx
 
 from huton.errors import InvalidRequest
 from huton.sim.model.member import SimMember
-from huton.testing.cooperative_thread import CooperativeThread, NotSimulated, current
-from huton.testing.private_modules import PrivateModules, project_packages
+from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current
+from huton.testing.runtime.private_modules import PrivateModules, project_packages
 from huton.testing.simulation import UserProcess, UserProgram
 from huton.testing.web.exchange import Exchange
 from huton.testing.web.servers import Server

@@ -14,8 +14,8 @@ from typing import Any, Final, Literal, NoReturn
 import anyio
 import httpx
 
-from huton.testing.cooperative_thread import activity
-from huton.testing.loops import LOOP_ADAPTERS
+from huton.testing.runtime.cooperative_thread import activity
+from huton.testing.runtime.loops import LOOP_ADAPTERS
 from huton.testing.simulation import TestFailed, UserProcess
 from huton.testing.web.exchange import Exchange, Mailbox
 

@@ -10,7 +10,7 @@ import trio
 
 from huton.errors import LeaseLost, NoLeader, OutcomeUnknown, StorageFull
 from huton.testing import open_cluster, simulate
-from huton.testing.cooperative_thread import NotSimulated
+from huton.testing.runtime.cooperative_thread import NotSimulated
 from tests.api.queues.runtimes import RUNTIMES
 
 each_runtime = pytest.mark.parametrize("rt", RUNTIMES.values(), ids=RUNTIMES)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from huton.testing.cooperative_thread import CooperativeThread, current
+from huton.testing.runtime.cooperative_thread import CooperativeThread, current
 
 try:
     import time_machine

@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from huton.base.pytest_session import configs
-from huton.testing.under_hypothesis import hypothesis_context
+from huton.testing.search.under_hypothesis import hypothesis_context
 
 if TYPE_CHECKING:
     import pytest
 
-    from huton.testing.seed_search import FailedRun
+    from huton.testing.search.seed_search import FailedRun
 
 __all__ = ["check_reproducible", "current_test_id", "write_outcome"]
 

@@ -20,11 +20,12 @@ import trio
 
 import huton
 from huton.sim.explain import Recording
-from huton.testing import IneffectiveFaultsWarning, SyncCluster, TestFailed, open_cluster, progress, simulate
+from huton.testing import IneffectiveFaultsWarning, SyncCluster, TestFailed, open_cluster, simulate
 from huton.testing.call_format import format_result
-from huton.testing.failure_report import format_timeline, write_failure_page
-from huton.testing.seed_search import FailedRun, SeedSearch
-from huton.testing.timeline import TimelineRow, build_timeline, select_rows
+from huton.testing.search import progress
+from huton.testing.search.failure_report import format_timeline, write_failure_page
+from huton.testing.search.seed_search import FailedRun, SeedSearch
+from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.testing.test_aimed_faults import search_for, stale_local_read, timeout_taken_for_failure
 

@@ -23,11 +23,11 @@ import trio
 
 from huton.backend.local import LocalBackend
 from huton.bridge.trio_thread import TrioLoop
-from huton.testing.cooperative_thread import CooperativeThread, NotSimulated, current
-from huton.testing.loops import VirtualTimeLoop, trio_scheduler_rng
-from huton.testing.private_modules import PrivateLoader
-from huton.testing.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock
-from huton.testing.wall_clock import START_UNIX_TIME_S, patch_datetime, wall_ns
+from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current
+from huton.testing.runtime.loops import VirtualTimeLoop, trio_scheduler_rng
+from huton.testing.runtime.private_modules import PrivateLoader
+from huton.testing.runtime.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock
+from huton.testing.runtime.wall_clock import START_UNIX_TIME_S, patch_datetime, wall_ns
 
 __all__ = ["START_UNIX_TIME_S", "patch_stdlib", "rng"]
 

@@ -13,9 +13,9 @@ import attrs
 from huton.sim.explain import Explanation, Recording
 from huton.sim.options import SECOND
 from huton.sim.viewer import page_data, render_page
-from huton.testing.rerun import check_reproducible, current_test_id
-from huton.testing.seed_search import FailedRun, SeedSearch
-from huton.testing.timeline import TimelineRow, build_timeline, select_rows
+from huton.testing.search.rerun import check_reproducible, current_test_id
+from huton.testing.search.seed_search import FailedRun, SeedSearch
+from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
 
 __all__ = ["explain_failure", "format_timeline", "write_failure_page"]
 

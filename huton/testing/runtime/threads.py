@@ -19,7 +19,7 @@ import outcome
 import trio
 
 from huton.backend.simulation_hook import SimulationHook, simulated_process
-from huton.testing.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
+from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
 
 __all__ = ["THREAD_FUNCTIONS", "THREAD_METHODS", "SimulatedLock"]
 

@@ -18,10 +18,10 @@ from huton.testing.call_recorder import record_calls
 from huton.testing.cluster import Cluster, SyncCluster
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import generate_faults
-from huton.testing.loops import LoopKind
-from huton.testing.progress import SearchProgress
+from huton.testing.runtime.loops import LoopKind
+from huton.testing.runtime.stdlib_patches import patch_stdlib
+from huton.testing.search.progress import SearchProgress
 from huton.testing.simulation import Simulation, UserProcess, UserProgram
-from huton.testing.stdlib_patches import patch_stdlib
 
 __all__ = ["FailedRun", "SeedSearch"]
 

@@ -22,7 +22,7 @@ import attrs
 import trio
 import trio.testing
 
-from huton.testing.cooperative_thread import NEVER, CooperativeThread, unsimulated
+from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, unsimulated
 
 __all__ = ["LOOP_ADAPTERS", "LoopAdapter", "LoopKind", "VirtualTimeLoop", "trio_scheduler_rng", "user_stack"]
 

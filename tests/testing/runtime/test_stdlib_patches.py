@@ -16,7 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 import pytest
 
-from huton.testing import open_cluster, wall_clock
+from huton.testing import open_cluster
+from huton.testing.runtime import wall_clock
 
 LATE_MODULE = """
 import os

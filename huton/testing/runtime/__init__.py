@@ -1,0 +1,1 @@
+"""The threads, event loops, clocks and modules of a simulated process."""

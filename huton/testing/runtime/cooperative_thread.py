@@ -1,0 +1,290 @@
+"""Cooperative threads for simulated processes. Only one of them runs at a time.
+
+A program runs until all its tasks are blocked, then yields with ``CooperativeThread.wait``. The scheduler picks the
+next thread with ``CooperativeThread.resume``. A crash is simulated by never resuming a thread.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+from huton.base.public import public
+from huton.errors import HutonError
+
+__all__ = [
+    "NEVER",
+    "CooperativeThread",
+    "DriverThread",
+    "Killed",
+    "NotSimulated",
+    "StuckProgram",
+    "activity",
+    "current",
+    "unsimulated",
+]
+
+NEVER: Final = 1 << 62
+"""A deadline that is never reached."""
+
+STUCK_TIMEOUT_S: Final = 100.0
+"""Real seconds that a program may run without yielding before it is reported as stuck."""
+
+SHUTDOWN_WAITS_MAX: Final = 1_000
+"""How many times a simulated program's cleanup code may block while the program is being terminated.
+
+If it blocks more often, the simulation abandons its thread.
+"""
+
+
+@public("huton.testing")
+class NotSimulated(HutonError, RuntimeError):
+    """A simulated program used a feature that the simulation does not support. The message names the feature."""
+
+
+@public("huton.testing")
+class StuckProgram(HutonError, RuntimeError):
+    """A simulated program is in a long computation or a real blocking call, so virtual time cannot advance."""
+
+
+class Killed(BaseException):
+    """Raised in a terminated process to unwind its stack.
+
+    It derives from ``BaseException``, so ``except Exception`` does not catch it.
+    """
+
+
+class _CurrentThread(threading.local):
+    thread: CooperativeThread | None = None
+
+
+current: Final = _CurrentThread()
+"""``current.thread`` is the ``CooperativeThread`` that the calling OS thread runs, or None."""
+
+activity: Final[ContextVar[str]] = ContextVar("activity", default="")
+"""The name of the HTTP request that the calling code handles, such as "request 7", or an empty string."""
+
+
+@contextmanager
+def unsimulated() -> Iterator[None]:
+    """Give the calling thread real locks, sockets and threads inside the block."""
+    thread, current.thread = current.thread, None
+    try:
+        yield
+    finally:
+        current.thread = thread
+
+
+class CooperativeThread:
+    """One thread of a simulated process.
+
+    Args:
+        name: the name shown in messages.
+        body: the function that the thread runs.
+        now: returns the virtual time, in nanoseconds.
+
+    Attributes:
+        wake_at: the virtual time at which the thread becomes runnable.
+        callbacks: functions that other threads have queued to run in this thread.
+        done: whether the thread has finished. ``error`` holds its exception, if any.
+        terminating: whether the thread is unwinding. Its cleanup code has no effect on the cluster.
+        in_user_code: whether it is running the user's program, as opposed to setting up or closing its event loop.
+            Only user code is barred from using sockets, subprocesses and so on.
+        is_sync: whether it has no event loop. Such a thread is terminated by raising ``Killed``.
+        is_blocked: whether it is waiting for another thread, in ``block``.
+        trio_parent: the thread whose trio event loop started this thread as a worker, if any.
+    """
+
+    def __init__(self, name: str, body: Callable[[CooperativeThread], object], now: Callable[[], int]) -> None:
+        self.name: Final = name
+        self.wake_at = 0
+        self.callbacks: list[Callable[[], object]] = []
+        self.done = False
+        self.terminating = False
+        self.in_user_code = False
+        self.is_sync = False
+        self.is_blocked = False
+        self.trio_parent: CooperativeThread | None = None
+        self.error: BaseException | None = None
+        self._body = body
+        self._now = now
+        self._wake_on_callback = True
+        self._skipped_ns = 0
+        self._shutdown_waits = 0
+        self._os_thread: threading.Thread | None = None
+        self._is_killed = False
+        with unsimulated():
+            self._resume_lock = threading.Lock()
+            self._yield_lock = threading.Lock()
+        self._resume_lock.acquire()
+        self._yield_lock.acquire()
+
+    @property
+    def now(self) -> int:
+        """The virtual time, in nanoseconds.
+
+        A thread that is terminating does not really wait. Its waits return immediately, and this clock jumps ahead by
+        the time that they would have taken.
+        """
+        return self._now() + self._skipped_ns
+
+    # ------------------------------------------------------------------ called by the scheduler
+
+    @property
+    def is_runnable(self) -> bool:
+        """Whether the thread is ready to run."""
+        return not self.done and (self.wake_at <= self._now() or (self._wake_on_callback and bool(self.callbacks)))
+
+    def resume(self) -> None:
+        """Run the thread until it waits or finishes.
+
+        Raises:
+            StuckProgram: the thread did neither within ``STUCK_TIMEOUT_S``.
+        """
+        if self._os_thread is None:
+            self.start_in(threading.Thread(name=f"huton: {self.name}"))
+        assert self._os_thread is not None
+        self._resume_lock.release()
+        if not self._yield_lock.acquire(timeout=STUCK_TIMEOUT_S):
+            # A running thread cannot be stopped, so abandon it.
+            self.done = True
+            frame = sys._current_frames().get(self._os_thread.ident or 0)
+            stack = "".join(traceback.format_stack(frame)[-3:]) if frame is not None else ""
+            raise StuckProgram(
+                f"{self.name} has not yielded for {STUCK_TIMEOUT_S:g} real seconds; it is computing or "
+                f"blocked in a real call, such as on a lock that was created outside the simulation, at\n{stack}"
+            )
+
+    def start_in(self, os_thread: threading.Thread) -> None:
+        """Start *os_thread* as the OS thread of this thread. It does nothing until the first ``resume``."""
+        with unsimulated():
+            os_thread.daemon = True
+            vars(os_thread)["run"] = self._run
+            os_thread.start()
+        self._os_thread = os_thread
+
+    def terminate(self) -> None:
+        """Make the thread unwind when it is resumed. Its ``finally`` blocks run but have no effect on the cluster.
+
+        A thread that is waiting for another thread keeps waiting, because it may be an idle worker that the cleanup
+        code needs. ``kill`` ends that wait.
+        """
+        self.terminating = True
+        self.wake_at = NEVER if self.is_blocked else 0
+
+    def kill(self) -> None:
+        """Make this terminating thread raise ``Killed`` instead of waiting for another thread."""
+        self._is_killed = True
+        self.wake()
+
+    def wake(self) -> None:
+        """End this thread's wait in ``block``."""
+        self.wake_at = 0
+
+    def send(self, callback: Callable[[], object] = lambda: None) -> None:
+        """Queue *callback* to run in this thread. Only the currently running thread may call this."""
+        self.callbacks.append(callback)
+
+    # ------------------------------------------------------------------ called in the thread itself
+
+    def _run(self) -> None:
+        current.thread = self
+        self._resume_lock.acquire()
+        try:
+            self._body(self)
+        except Killed:
+            pass
+        except BaseException as error:
+            self.error = error
+        finally:
+            self.done = True
+            current.thread = None
+            self._yield_lock.release()
+
+    def wait(self, until: int, *, wake_on_callback: bool = True) -> None:
+        """Yield to the scheduler until the virtual time *until*.
+
+        If *wake_on_callback* is true, return earlier when another thread queues a callback for this thread.
+        """
+        if not self.terminating:
+            self.wake_at, self._wake_on_callback = until, wake_on_callback
+            self._yield_to_scheduler()
+        elif not self.is_sync:
+            self._skip_wait(until)
+        if self.terminating and self.is_sync:
+            raise Killed
+
+    def block(self, until: int) -> None:
+        """Yield to the scheduler until another thread calls ``wake``, or until the virtual time *until*."""
+        if not self._is_killed:
+            self.wake_at, self._wake_on_callback = NEVER if self.terminating else until, False
+            self.is_blocked = True
+            self._yield_to_scheduler()
+            self.is_blocked = False
+        if self._is_killed:
+            raise Killed
+
+    def _yield_to_scheduler(self) -> None:
+        self._yield_lock.release()
+        self._resume_lock.acquire()
+
+    def _skip_wait(self, until: int) -> None:
+        """Advance this thread's clock to *until* instead of waiting.
+
+        This is used while the thread is terminating. The scheduler would never wake the thread from a real wait, and
+        the thread's requests get no replies.
+        """
+        self._shutdown_waits += 1
+        if self._shutdown_waits > SHUTDOWN_WAITS_MAX:
+            self.done = True
+            while True:
+                self._yield_to_scheduler()
+        if self.callbacks:
+            return
+        if until < NEVER:
+            self._skipped_ns += max(0, until - self.now)
+        else:
+            # Only a worker thread can end this wait. If none does, the thread is abandoned.
+            self.wake_at, self._wake_on_callback = NEVER, True
+            self._yield_to_scheduler()
+
+    def sleep(self, seconds: float) -> None:
+        """Block for *seconds* of virtual time, like ``time.sleep``."""
+        until = self.now + round(max(0.0, seconds) * 1e9)
+        while True:
+            self.wait(until, wake_on_callback=False)
+            if self.now >= until:
+                return
+
+    def run_callbacks(self) -> None:
+        """Run the callbacks that other threads have queued."""
+        callbacks, self.callbacks = self.callbacks, []
+        for callback in callbacks:
+            callback()
+
+
+class DriverThread(CooperativeThread):
+    """The thread that runs the simulation's scheduler, for example the thread of the test function.
+
+    Whenever this thread waits, it runs the other simulated threads.
+
+    Args:
+        drive: runs the other threads until this one is runnable.
+    """
+
+    def __init__(self, name: str, now: Callable[[], int], drive: Callable[[CooperativeThread], None]) -> None:
+        super().__init__(name, lambda thread: None, now)
+        self._drive = drive
+
+    def wait(self, until: int, *, wake_on_callback: bool = True) -> None:
+        if not self.terminating:
+            self.wake_at, self._wake_on_callback = until, wake_on_callback
+            self._drive(self)
+
+    def block(self, until: int) -> None:
+        self.wait(until, wake_on_callback=False)

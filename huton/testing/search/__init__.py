@@ -1,0 +1,1 @@
+"""Search for a failing seed, repeat its run, and report it."""
