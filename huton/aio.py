@@ -200,7 +200,8 @@ def connect(
     a transaction or view blocks the thread for a round trip. Views and backups end if the connection is lost.
 
     Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the client and call its ``close``
-    method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``.
+    method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``. The client of
+    ``huton.sync`` connects, and raises the errors below, when you first use it or enter its block.
 
     Args:
         addresses: the peer addresses of one or more members. The client discovers the other members from them.

@@ -92,7 +92,7 @@ from huton.backend.monitoring.metrics import Metrics
 from huton.backend.monitoring.status import MemberReport, MemberStatus, NodeStatus
 from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop, pin_to_process
-from huton.bridge.lifetime import Closable, NodeContext, connect_client
+from huton.bridge.lifetime import Closable, NodeContext, lazy_client
 from huton.bridge.queue_threads import ThreadJobBlock, work_in_threads
 from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms, set_key
 from huton.bridge.trio_thread import Loop, enter_block
@@ -215,7 +215,8 @@ def connect(
     a transaction or view blocks the thread for a round trip. Views and backups end if the connection is lost.
 
     Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the client and call its ``close``
-    method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``.
+    method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``. The client of
+    ``huton.sync`` connects, and raises the errors below, when you first use it or enter its block.
 
     Args:
         addresses: the peer addresses of one or more members. The client discovers the other members from them.
@@ -229,7 +230,8 @@ def connect(
         NotCertified: the token is wrong, or the members do not accept remote clients.
         TimeoutError: opening took longer than *timeout*.
     """
-    return connect_client(Node, make_client_config(addresses, token, tls, request_timeout), timeout)
+    config = partial(make_client_config, addresses, token, tls, request_timeout)
+    return lazy_client(Node, lambda: NodeContext(Node, config, timeout))
 
 
 class Node(Closable):
@@ -245,7 +247,7 @@ class Node(Closable):
         self._loop = loop
 
     def __repr__(self) -> str:
-        return repr(self._inner)
+        return repr(self._inner) if self._was_opened() else "<huton.sync.Node, not connected>"
 
     @property
     def name(self) -> str:

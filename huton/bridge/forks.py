@@ -59,8 +59,6 @@ class NodeAttachment:
     Attributes:
         runner: the node's most recent runner. A forked child keeps the parent's runner until the child's first call.
         is_shared: whether the node runs in another process, so that a forked child can connect to it.
-        is_detached: whether the node is closed or closing.
-        reconnect: for a client of ``huton.sync``, a function that returns a new client with the same settings.
     """
 
     _lock = threading.Lock()
@@ -70,8 +68,7 @@ class NodeAttachment:
         self.is_shared: Final = config.shared
         self._backend: Final = node._backend
         self._config: Final = config
-        self.is_detached = False
-        self.reconnect: Callable[[], object] | None = None
+        self._detached = False
 
     def __reduce__(self) -> tuple[object, ...]:
         # Pickle only the backend. It arrives as a ``ReceivedBackend``, which is also an ``Attachment``.
@@ -85,7 +82,7 @@ class NodeAttachment:
         """
         if self.is_shared and self.runner.loop.guard.is_forked:
             with self._lock:
-                if self.is_detached:
+                if self._detached:
                     raise Closed("this node is closed")
                 if self.runner.loop.guard.is_forked:
                     self._connect()
@@ -100,7 +97,7 @@ class NodeAttachment:
 
         Return None if an earlier call has already returned the runner, or if the runner belongs to another process.
         """
-        detached, self.is_detached = self.is_detached, True
+        detached, self._detached = self._detached, True
         return None if detached or self.runner.loop.guard.is_forked else self.runner
 
     def _connect(self) -> None:

@@ -14,9 +14,8 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from types import TracebackType
-from typing import Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
 from huton.api.arguments import Seconds, check_timeout
 from huton.api.node import Node
@@ -32,7 +31,7 @@ from huton.errors import ConfigError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
 
-__all__ = ["BaseContext", "Closable", "NodeContext", "connect_client", "release_runner"]
+__all__ = ["BaseContext", "Closable", "NodeContext", "lazy_client", "release_runner"]
 
 N = TypeVar("N")
 C = TypeVar("C", bound="Closable")
@@ -111,22 +110,32 @@ class NodeContext(BaseContext[N]):
 
 
 class Closable:
-    """The base class of ``huton.sync.Node``, which adds ``close`` and ``with``."""
+    """The base class of ``huton.sync.Node``, which adds ``close`` and ``with``.
+
+    The result of ``connect`` has no connection at first. It opens one on first use, and for each ``with`` block after
+    it was closed, so that a program can create it before the cluster is up.
+    """
 
     _inner: Node
     _loop: NodeLoop
+    _connect: Callable[[], Closable] | None = None
+    _is_closed = False
 
     def close(self) -> None:
         """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.
 
         If the node has failed, this method raises its error.
         """
-        _close_and_release(self._loop.attachment.detach())
+        self._is_closed = True
+        if self._was_opened():
+            _close_and_release(self._loop.attachment.detach())
 
     def __enter__(self) -> Self:
-        attachment = self._loop.attachment
-        if isinstance(attachment, NodeAttachment) and attachment.is_detached and attachment.reconnect is not None:
-            vars(self).update(vars(attachment.reconnect()))
+        if self._connect is not None:
+            if self._is_closed:
+                vars(self).pop("_client", None)
+                self._is_closed = False
+            self._connected()
         return self
 
     def __exit__(
@@ -134,12 +143,36 @@ class Closable:
     ) -> None:
         self.close()
 
+    def __getstate__(self) -> dict[str, object]:
+        return {"_inner": self._inner, "_loop": self._loop}
 
-def connect_client(facade: Callable[[Node, NodeLoop], C], config: ClientConfig, timeout: Seconds | None) -> C:
-    """Return a connected client. A program may enter it in several ``with`` blocks in turn: each one reconnects."""
-    client = NodeContext(facade, lambda: config, timeout).__enter__()
-    assert isinstance(client._loop.attachment, NodeAttachment)
-    client._loop.attachment.reconnect = partial(connect_client, facade, config, timeout)
+    if not TYPE_CHECKING:  # A type checker would accept any attribute.
+
+        def __getattr__(self, name: str) -> object:
+            if self._connect is not None and name in ("_inner", "_loop"):
+                return getattr(self._connected(), name)
+            return object.__getattribute__(self, name)
+
+    def _was_opened(self) -> bool:
+        return self._connect is None or "_client" in vars(self)
+
+    def _connected(self) -> Closable:
+        if not self._was_opened():
+            if self._is_closed:
+                raise Closed("this node is closed")
+            assert self._connect is not None
+            opened = self._connect()
+            # Another thread may have connected, or closed this client, in the meantime.
+            if vars(self).setdefault("_client", opened) is not opened or vars(self).get("_is_closed"):
+                opened.close()
+        client: Closable = vars(self)["_client"]
+        return client
+
+
+def lazy_client(facade: type[C], context: Callable[[], NodeContext[C]]) -> C:
+    """Return a client that enters a new *context* whenever it needs a connection."""
+    client = facade.__new__(facade)
+    client._connect = lambda: context().__enter__()
     return client
 
 

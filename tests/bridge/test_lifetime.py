@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 import pytest
 
 import huton
+from tests.node.cluster import free_address
 from tests.rpc.test_shared import make_config, wait_for
 
 pytestmark = pytest.mark.real_time
@@ -74,6 +76,19 @@ def test_a_client_works_with_and_without_a_block(tmp_path: Path) -> None:
             with client as entered:
                 assert entered.bucket("b").increment("n") == expected
         asyncio.run(on_asyncio(str(node.address)))
+
+
+def test_a_client_can_be_created_before_its_cluster_is_up(tmp_path: Path) -> None:
+    address = free_address()
+    client, unused = (huton.sync.connect(address, request_timeout=120) for _ in range(2))
+    assert "not connected" in repr(client)
+    unused.close()
+
+    with huton.sync.open(tmp_path, shared=False, bind=address), ThreadPoolExecutor(4) as threads:
+        assert sorted(threads.map(lambda _: client.bucket("b").increment("n"), range(4))) == [1, 2, 3, 4]
+        client.close()
+        with pytest.raises(huton.Closed):
+            unused.bucket("b")
 
 
 def test_a_trio_client_without_a_block_names_the_fix() -> None:

@@ -21,7 +21,7 @@ from huton.api.transact import call_blocking
 from huton.backend.fencing import FencingToken
 from huton.base.declined import DECLINED
 from huton.bridge.forks import pin_to_process
-from huton.bridge.lifetime import NodeContext, connect_client
+from huton.bridge.lifetime import NodeContext, lazy_client
 from huton.bridge.queue_threads import work_in_threads
 from huton.bridge.threads import call, set_key
 from huton.bridge.trio_thread import enter_block
@@ -47,10 +47,14 @@ def connect(
     request_timeout: Seconds = 5.0,
     timeout: Seconds | None = None,
 ) -> Node:
-    return connect_client(Node, make_client_config(addresses, token, tls, request_timeout), timeout)
+    config = partial(make_client_config, addresses, token, tls, request_timeout)
+    return lazy_client(Node, lambda: NodeContext(Node, config, timeout))
 
 
 class Node:
+    def __repr__(self) -> str:
+        return repr(self._inner) if self._was_opened() else "<huton.sync.Node, not connected>"
+
     def transact(
         self,
         function: Callable[[Transaction, *Ts], V],
