@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import huton
 from huton.storage.fsync import sync_file
 
 # As sitecustomize, this also reaches the process of a shared node.
@@ -99,7 +100,7 @@ def test_main_paths(program: str, tmp_path: Path) -> None:
 
 
 def test_only_one_module_syncs() -> None:
-    package = Path(__file__).parents[2] / "huton"
+    package = Path(huton.__file__).parent
     calls = ("os.fsync(", "os.fdatasync(")
     found = [path for path in package.rglob("*.py") if any(call in path.read_text() for call in calls)]
 

@@ -46,7 +46,7 @@ ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md"))]
 """The pages whose examples are run."""
 
-QUICK: Final = {"README.md", "docs/adding-a-command.md", "docs/buckets.md", "docs/collections.md"}
+QUICK: Final = {"README.md"}
 """The pages whose examples run with the default tests. The others start so many processes that they count as slow."""
 
 REFERENCE: Final = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/reference/*.md"))
