@@ -23,7 +23,8 @@ nox.options.default_venv_backend = "uv|virtualenv"
 nox.options.error_on_missing_interpreters = True
 nox.options.download_python = "never"
 nox.options.sessions = ["tests", "lint", "types", "sim"]
-if not sys.argv[1:]:
+if not {"-s", "--session", "--sessions", "--"} & set(sys.argv):
+    # Parallel sessions print only when they end, so this is for the default run alone.
     # The other sessions run while `tests` compiles and collects the tests, which takes only one core.
     nox.options.parallel = 2
 
@@ -149,15 +150,15 @@ def pytest(session: nox.Session, *arguments: str) -> None:
 
 
 def parallel_pytest(session: nox.Session, *arguments: str) -> None:
-    """Run pytest with two workers per core, because the tests that start nodes spend much of their time waiting."""
+    """Run pytest with three workers per core, because the tests that start nodes spend much of their time waiting."""
     # Compile the test modules once, instead of once in every worker.
     session.run("pytest", "--collect-only", "-qq", *arguments, silent=True)
-    pytest(session, f"--numprocesses={2 * JOBS}", "--dist=worksteal", *arguments)
+    pytest(session, f"--numprocesses={3 * JOBS}", "--dist=worksteal", *arguments)
 
 
 def coverage(session: nox.Session, *arguments: str) -> None:
     session.run("coverage", "erase")
-    session.run("coverage", "run", "-m", "pytest", f"--numprocesses={2 * JOBS}", *arguments)
+    session.run("coverage", "run", "-m", "pytest", f"--numprocesses={3 * JOBS}", *arguments)
     session.run("coverage", "combine", "--quiet")
     session.run("coverage", "report")
 
@@ -268,7 +269,7 @@ TASKS = "tests/contrib/django_tasks/tasks_check.py"
 
 # fmt: off
 define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'queues')}", {
-    "pytest": Check(parallel_pytest, commit=QUICK, gate=f"-m 'slow and not long' -n {3 * JOBS}", release="-m long"),
+    "pytest": Check(parallel_pytest, commit=QUICK, gate="-m 'slow and not long'", release="-m long"),
     "direct-reads": Check("python -m tests.direct_reads", release=""),
     "broken-reads": Check("python -m tests.direct_reads --broken", release=""),
     "workers": Check("python -m tests.workers", release=""),

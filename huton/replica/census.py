@@ -187,7 +187,7 @@ class Census:
 
     def _ask_who_is_absent(self, id: int, count: Count, out: list[Effect]) -> None:
         """Send an empty query to a leader that has already sent its counts."""
-        leader = self._raft.state.leader
+        leader = self._raft.leader
         if leader is None or leader == self._raft.config.id or leader in count.missing:
             return
         if count.kind is not CensusKind.RECEIVERS:

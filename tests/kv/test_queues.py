@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass
 
+import attrs
 import msgspec
 import pytest
 
@@ -555,6 +556,7 @@ def test_backup_with_misplaced_queue_records_is_refused(monkeypatch):
         MarkRecord,
     ]
     overdue = JobsRecord([msgspec.structs.replace(jobs.jobs[0], state="delayed")])
+    [family] = [each for each in backup.RECORD_FAMILIES if each.name == "work queues"]
 
     for records in (
         [head],
@@ -566,7 +568,8 @@ def test_backup_with_misplaced_queue_records_is_refused(monkeypatch):
         [LastJobIdRecord(1), head, jobs],
         [last, mark, mark],
     ):
-        monkeypatch.setattr(backup, "iter_queue_records", lambda *_, found=records: [(each, 1) for each in found])
+        misplacing = attrs.evolve(family, backup=lambda *_, found=records: [(each, 1) for each in found])
+        monkeypatch.setattr(backup, "RECORD_FAMILIES", [misplacing])
         with pytest.raises(CorruptRecord, match="malformed"):
             read(blocks_of(harness))
 
