@@ -568,7 +568,7 @@ def test_backup_with_misplaced_queue_records_is_refused(monkeypatch):
         [LastJobIdRecord(1), head, jobs],
         [last, mark, mark],
     ):
-        misplacing = attrs.evolve(family, backup=lambda *_, found=records: [(each, 1) for each in found])
+        misplacing = attrs.evolve(family, backup=lambda *_, found=records: ((each, 1) for each in found))
         monkeypatch.setattr(backup, "RECORD_FAMILIES", [misplacing])
         with pytest.raises(CorruptRecord, match="malformed"):
             read(blocks_of(harness))
