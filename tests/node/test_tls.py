@@ -118,7 +118,8 @@ async def test_member_without_valid_certificate_is_refused(
 ) -> None:
     """The other two members log the reason, and continue without it."""
     caplog.set_level(logging.WARNING)
-    async with local_cluster(tmp_path, start=False) as cluster:
+    # The failing handshakes of all three nodes share one thread with the election.
+    async with local_cluster(tmp_path, start=False, election_timeout=1, request_timeout=60) as cluster:
         for name in cluster.names:
             certify(cluster, name, make_tls(tmp_path / f"tls-{name}", name))
         await cluster.start()
