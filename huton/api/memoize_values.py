@@ -86,7 +86,7 @@ def encode(value: Any) -> bytes:  # noqa: PLR0911  # one for each type
 
 
 class ExactEncoder:
-    """Encodes what ``encode`` leaves out too: exact types, attributes that are not fields, and the order of dicts.
+    """Encodes what ``encode`` leaves out too: exact types, and attributes that are not fields.
 
     If ``encode`` leaves nothing out of a value, both give the same bytes. This class also accepts functions.
 
@@ -108,7 +108,7 @@ class ExactEncoder:
         if kind is set or kind is frozenset:
             return _tagged(kind.__name__, *sorted(map(self.encode, value)))
         if kind is dict:
-            return _tagged("dict", *map(self.encode, value.items()))
+            return _tagged("dict", *sorted(map(self.encode, value.items())))
         for depth, other in enumerate(self._enclosing):
             if other is value:
                 return _tagged("cycle", encode(depth))

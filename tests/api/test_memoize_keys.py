@@ -112,7 +112,6 @@ def test_an_argument_without_a_stable_key_is_named() -> None:
 def test_variants_have_their_own_keys_and_are_invalidated_together() -> None:
     noon = datetime(2027, 1, 1, 12, tzinfo=UTC)
     for first, second in [
-        ({"a": 1, "b": 2}, {"b": 2, "a": 1}),
         ({1}, frozenset([1])),
         (b"1", bytearray(b"1")),
         ("1", Text("1")),
@@ -122,6 +121,10 @@ def test_variants_have_their_own_keys_and_are_invalidated_together() -> None:
         [prefix] = CallKeys(function, "f", None).prefixes((second,), {})
         assert key(first) != key(second)
         assert key(first)[: len(prefix)] == key(second)[: len(prefix)] == prefix
+
+
+def test_the_order_of_a_dict_does_not_matter() -> None:
+    assert key({"a": 1, "b": 2}) == key({"b": 2, "a": 1})
 
 
 class Text(str):
@@ -178,7 +181,6 @@ ARGUMENT_SHAPES = [
     lambda part: [part],
     lambda part: (part,),
     lambda part: {"a": part, "b": 0},
-    lambda part: {"b": 0, "a": part},
     lambda part: with_extra(Data(0), part),
     lambda part: with_extra(Text(""), part),
 ]
