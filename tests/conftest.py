@@ -7,7 +7,7 @@ import os
 import signal
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings, strategies
 
 from huton.cli import agent_process
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
@@ -29,6 +29,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, which would otherwise stall nodes while it visits them."""
+    # The first run of Hypothesis looks for references to its random generator, and would miss frozen ones.
+    given(strategies.none())(lambda _: None)()
     gc.freeze()
 
 
