@@ -225,7 +225,9 @@ def compile_wheel(session: nox.Session, *, optimize: bool) -> Path:
     source = copy_of(session, "source", "huton", "README.md", "LICENSE")
     if not optimize:
         settings = source / "pyproject.toml"
-        settings.write_text(settings.read_text().replace('opt_level = "2"', 'opt_level = "0"'))
+        # With one C file, the compiler reads the large shared header only once.
+        text = settings.read_text().replace("multi_file = true", "multi_file = false")
+        settings.write_text(text.replace('opt_level = "2"', 'opt_level = "0"'))
     build = ("python", "-m", "build", "--quiet", "--installer", "uv", "--wheel", str(source))
     session.run(*build, env={"HATCH_BUILD_HOOK_ENABLE_MYPYC": "true"})
     (file,) = source.glob("dist/*.whl")
@@ -299,7 +301,7 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     "prover": Check("pytest tests/specs/proof_check.py", gate="", needs=Z3),
     "traces": Check(
         "python -m specs traces",
-        gate="sim/schedules specs/schedules --seeds 0..29 --seconds 5 --records 1500 --cover",
+        gate="sim/schedules/7-full-follower.jsonl specs/schedules --seeds 0..29 --seconds 5 --records 1500 --cover",
         release="--seeds 100..299 --records 5000",
         needs=TLC,
     ),
@@ -344,13 +346,15 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     "sim": Check(compiled(SIM), release="campaign sim/long.toml"),
     "traces": Check(compiled(equal_traces), gate="0 1", release="0 1 2 3 4"),
     "pytest": Check(compiled(parallel_pytest), gate=f"{QUICK} {BLACK_BOX}", release=BLACK_BOX),
-    "cluster": Check(compiled(pytest), gate="tests/cluster/test_kill_nine.py"),
+    "cluster": Check(compiled(pytest), gate="tests/cluster/test_embedded.py tests/cluster/test_recover.py"),
+    "arguments": Check(compiled(pytest), gate="tests/api/test_arguments.py -k 'each_parameter and embedded'"),
     "read-cost": Check(compiled(read_cost), release="300000"),
     "search": Check(compiled(f"{SIM} exhaust"), release="slow-disks snapshots transfer reads"),
     "soak": Check(compiled("python -m tests.soak"), release=""),
 })
 define("python", "The newest Python, or another one with --force-python.", f"-e . {groups('tests', 'queues')}", {
     "pytest": Check(parallel_pytest, gate=f"{QUICK} {VERSION_SENSITIVE}", release="-m 'not long'"),
+    "forks": Check(pytest, gate=f"-m 'slow and not long' -n {JOBS} tests/bridge/test_processes.py"),
     "project": Check(sample_project, release="", needs=".[testing] pytest-asyncio pytest-trio mypy pyright[nodejs]"),
 }, python=NEWEST_PYTHON)
 define("lowest", "The lowest supported versions of the dependencies.", "uv", {

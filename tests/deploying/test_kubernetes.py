@@ -109,7 +109,7 @@ def test_pods_form_a_cluster_and_survive_a_lost_disk(tmp_path: Path) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
+@pytest.mark.long
 def test_pods_scale_down_and_up_again(tmp_path: Path) -> None:
     """The page's commands remove a member, and its pod joins again once its volume is deleted."""
     (container,) = pod_of(manifests())["spec"]["containers"]

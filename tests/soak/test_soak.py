@@ -19,7 +19,7 @@ pytestmark = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_short_soak_has_no_findings(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Run three agents with clients and faults. The pause limit is generous, because other tests share the CPU."""
     report = Report()

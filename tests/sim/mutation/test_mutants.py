@@ -82,7 +82,7 @@ def test_every_mutant_names_checks_that_there_are() -> None:
         assert (SAVED_SCHEDULES_DIR / mutant.saved_run).exists(), mutant.name
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_known_mutants_are_caught() -> None:
     """In each tier, an easy mutant is applied, simulated and reported as caught."""
     result = CliRunner().invoke(main, ["mutants", "R3-", "M01-", "J2-", "--jobs", "1", "--budget", "60"])

@@ -230,7 +230,7 @@ def test_shrink_makes_periodic_checks_run_after_every_step(monkeypatch: pytest.M
     assert (last.before.role, last.after.role) == (Role.CANDIDATE, Role.LEADER)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_shrink_benchmark_saves_its_results(tmp_path: Path) -> None:
     """``mutants --shrink --to`` saves the schedule, explanation and page, so that they can be reviewed."""
     result = CliRunner().invoke(main, ["mutants", "R3-", "--shrink", "--to", str(tmp_path)])
