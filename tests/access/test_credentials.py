@@ -90,6 +90,7 @@ async def expect_no_changes(watch: AsyncIterable[Any]) -> None:
         assert not batch.changes
 
 
+@pytest.mark.slow
 async def test_reloading_ends_the_access_of_changed_credentials(tmp_path: Path) -> None:
     """Open connections, watches and blocked calls end. Other credentials are not disturbed."""
     async with (
@@ -146,6 +147,7 @@ async def test_a_broken_file_keeps_the_old_credentials(tmp_path: Path, caplog: p
     assert secret("") not in caplog.text
 
 
+@pytest.mark.slow
 async def test_member_san_keeps_clients_from_joining(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """A certificate without the name still works for ``connect``. Without the setting, the node warns."""
     client_tls = make_tls(tmp_path / "tls-client", "n2")

@@ -55,6 +55,7 @@ def pages(monkeypatch: pytest.MonkeyPatch) -> list[queries.Page]:
     return recorded
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(st.sets(short_keys.filter(bool)), short_keys, st.none() | short_keys, st.none() | short_keys, st.booleans())
 def test_iteration_yields_what_scan_returns(

@@ -43,6 +43,7 @@ async def force_release(node: Node, name: bytes) -> None:
     await submit(node._backend.replica, Release(name, lock.holder.token), ChangeResult)
 
 
+@pytest.mark.slow
 async def test_lock_is_exclusive_and_granted_in_arrival_order(tmp_path: Path) -> None:
     """Waiters on several nodes get the lock without delay, each with a higher fencing token."""
     held: list[tuple[int, int]] = []

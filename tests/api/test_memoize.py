@@ -384,6 +384,7 @@ def test_waiters_do_not_fail_one_after_another(huton_cluster: SyncCluster, proce
     assert (b"\0" in [entry.value for entry in huton_cluster.bucket("cache").scan()]) == (outcome == "recovers")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 def test_one_caller_in_the_cluster_computes(huton_cluster: SyncCluster, loop: str) -> None:
     calls, results = [], []

@@ -108,6 +108,7 @@ async def test_an_old_client_sees_only_strings(tmp_path: Path, monkeypatch: pyte
             assert kinds == ["set" if key in STRINGS else "deleted" for key, _, _ in MIXED]
 
 
+@pytest.mark.slow
 async def test_expiry_and_eviction_reach_watches(tmp_path: Path) -> None:
     async with open_mixed(tmp_path, "embedded") as (servers, node):
         bucket, client = node.bucket("0"), servers.redis()

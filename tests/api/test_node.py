@@ -312,6 +312,7 @@ async def test_leader_failover_loses_no_acknowledged_write(tmp_path: Path) -> No
             await cluster.ready()
 
 
+@pytest.mark.slow
 async def test_requests_time_out_without_a_quorum(tmp_path: Path) -> None:
     """With two of three nodes stopped, a write fails in time, and its error shows whether it may have happened."""
     async with local_cluster(tmp_path, request_timeout=1.0) as cluster:
@@ -341,6 +342,7 @@ async def test_short_request_timeout_wakes_the_sleeping_node(tmp_path: Path) -> 
                 await node.bucket("b").get(b"k")
 
 
+@pytest.mark.slow
 async def test_full_cluster_restart_keeps_all_data(tmp_path: Path) -> None:
     """A data directory that belongs to a cluster does not need ``expect``."""
     async with local_cluster(tmp_path) as cluster:
@@ -385,6 +387,7 @@ async def test_many_writers_at_once(tmp_path: Path) -> None:
         assert sorted(sums) == list(range(1, 481))
 
 
+@pytest.mark.slow
 async def test_a_taken_name_is_refused(tmp_path: Path) -> None:
     """A second node with an existing member's name gets NameTaken."""
     async with local_cluster(tmp_path) as cluster:
@@ -398,6 +401,7 @@ async def test_a_taken_name_is_refused(tmp_path: Path) -> None:
         await cluster.ready()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits", [trio.sleep_forever, None])
 async def test_a_taken_name_is_refused_before_bootstrap(
     tmp_path: Path, waits: Callable[[], Awaitable[None]] | None

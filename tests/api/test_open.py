@@ -122,6 +122,7 @@ def test_released_directory_keeps_its_name_and_data(release: str, tmp_path: Path
         assert sha256(db.bucket(bytes.fromhex(name)).get(bytes.fromhex(key))).hexdigest() == digest
 
 
+@pytest.mark.slow
 def test_member_of_a_larger_cluster_needs_a_port(tmp_path: Path) -> None:
     unpack("format-7", tmp_path)
 

@@ -142,6 +142,7 @@ keys = st.lists(st.sampled_from((0, 1, 255)), min_size=1, max_size=2).map(bytes)
 ranges = st.tuples(st.just(b"") | keys, st.none() | keys).filter(lambda pair: pair[1] is None or pair[0] < pair[1])
 
 
+@pytest.mark.slow
 @given(st.lists(keys, max_size=4), st.lists(ranges, max_size=4), keys)
 def test_read_set_contains_exactly_the_keys_that_were_read(
     read: list[bytes], scanned: list[tuple[bytes, bytes | None]], key: bytes

@@ -68,6 +68,7 @@ KEEP: Call = ("set", ("a", b"1"), {"ttl": "keep"})
 TTL: Call = ("ttl", ("a",), {})
 
 
+@pytest.mark.slow
 @given(st.lists(calls, max_size=8))
 @example([KEEP, TTL])
 @example([("delete", ("a",), {}), KEEP, TTL])

@@ -227,6 +227,7 @@ async def test_transfers_between_buckets_lose_nothing(tmp_path: Path) -> None:
         assert await nodes[0].transact(look) == 200
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.anyio
 async def test_transact_retries_only_conflicts_and_up_to_a_limit(

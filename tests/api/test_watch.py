@@ -32,6 +32,7 @@ def growing_timeouts() -> Iterator[float]:
         seconds *= 1.01
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_all_members_deliver_the_same_batches(tmp_path: Path) -> None:
     """A watch that resumes on another member has no gaps and no duplicates."""
@@ -193,6 +194,7 @@ async def test_batch_is_kept_until_another_thread_confirms_receipt(tmp_path: Pat
                 assert given == [revisions[0], *revisions]
 
 
+@pytest.mark.slow
 def test_threads_that_share_a_watch_get_each_batch_once(tmp_path: Path) -> None:
     """Each thread gets its batches in order, although some threads keep timing out."""
     with huton.sync.open_node(single_node_config(tmp_path), timeout=DEADLINE_S) as node:

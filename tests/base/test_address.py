@@ -106,6 +106,7 @@ def test_constructor_rejects_invalid_hosts(host: object) -> None:
         Address(host, 1)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 @given(
     st.text(max_size=80)
     | st.text(".-_:[]0123456789abxn%", max_size=80)

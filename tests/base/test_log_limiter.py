@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -76,6 +77,7 @@ def test_client_text_is_escaped_and_truncated() -> None:
     assert len(logged[0]) < 400
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, MINUTE_NS // 2), st.integers(0, 4)), max_size=60))
 def test_every_warning_is_counted_and_logged_at_most_once_a_minute(events: list[tuple[int, int]]) -> None:
     """Warnings arrive at random times, and ``timeout`` is called at each ``deadline``."""

@@ -74,6 +74,7 @@ CALLS: dict[str, Callable[[Node], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", CALLS)
 def test_any_call_may_be_the_first(node: Node, first: str) -> None:
     with forked_child(lambda: [CALLS[name](node) for name in (first, *CALLS)]):

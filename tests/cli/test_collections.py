@@ -48,6 +48,7 @@ def import_text(agent: AgentProcess, directory: Path, text: str, *options: str) 
     return run(agent, "import", "--bucket", 9, directory / "table", *options)
 
 
+@pytest.mark.slow
 def test_get_stat_scan_and_measure(agent: AgentProcess) -> None:
     result = run(agent, "get", "hash")
     assert (result.exit_code, result.stdout, "holds a hash" in result.stderr) == (2, "", True)
@@ -125,6 +126,7 @@ def test_bad_elements_are_refused(agent: AgentProcess, tmp_path: Path, row: str,
     assert connect(agent, 9).keys() == [b"s"]
 
 
+@pytest.mark.slow
 def test_a_change_between_pages_is_reported(agent: AgentProcess) -> None:
     client, warnings = connect(agent, 7), []
     client.rpush("list", *range(1_001))

@@ -407,6 +407,7 @@ def test_scan_reads_multiple_pages(agent: AgentProcess) -> None:
     assert [pair.key for pair in agent.client.scan("7", limit=1_700)] == sorted(written)[:1_700]
 
 
+@pytest.mark.slow
 def test_exceeded_limit_exits_with_code_2(agent: AgentProcess) -> None:
     """The error names the limit, and the exit code differs from that for a missing key."""
     refused = run_huton(agent, "set", "k" * 401, "v")

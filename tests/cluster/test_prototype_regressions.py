@@ -122,6 +122,7 @@ async def restart_with(cluster: LocalCluster, name: str, **settings: Any) -> Non
     await cluster.start(name)
 
 
+@pytest.mark.slow
 async def test_conflicting_expect_prevents_bootstrap(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Both sides log the mismatch, and the cluster bootstraps once it is corrected."""
     async with local_cluster(tmp_path, start=False, request_timeout=0.5) as cluster:
@@ -135,6 +136,7 @@ async def test_conflicting_expect_prevents_bootstrap(tmp_path: Path, caplog: pyt
         await assert_bootstrapped(cluster, "n1", "n2", "n3")
 
 
+@pytest.mark.slow
 async def test_incomplete_peer_lists_prevent_bootstrap(tmp_path: Path) -> None:
     """Two nodes wait for a third that knows no peers, until its peer list is corrected."""
     async with local_cluster(tmp_path, start=False, request_timeout=0.5) as cluster:

@@ -476,6 +476,7 @@ async def test_closing_the_reactor_fails_receives() -> None:
             await reactor.run_coroutine(reactor.open_stream(far).receive(1))
 
 
+@pytest.mark.slow
 async def test_concurrent_reads_share_one_request(tmp_path: Path) -> None:
     """Their number is still bounded, and each gets its own exception instance."""
     async with local_cluster(tmp_path, request_timeout=0.5) as cluster:
@@ -502,6 +503,7 @@ async def test_concurrent_reads_share_one_request(tmp_path: Path) -> None:
         assert len({id(error) for error in errors}) == 21
 
 
+@pytest.mark.slow
 async def test_cluster_works_without_epoll(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As on macOS, each connection then waits in its own task."""
     monkeypatch.delattr(poller.select, "epoll", raising=False)

@@ -11,6 +11,7 @@ from tests.lua.oracle import lua_differences
 pytestmark = pytest.mark.skipif(shutil.which("lua5.1") is None, reason="needs lua5.1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "count"), [("programs", 25), ("patterns", 15), ("syntax", 1000)])
 def test_random_sources_behave_as_in_real_lua(kind: str, count: int) -> None:
     assert list(lua_differences(kind, range(count))) == []

@@ -73,6 +73,7 @@ async def test_backup_is_linearizable_unless_local(tmp_path: Path) -> None:
         assert pairs_in(await take_backup(cluster.node(one), local=True)) == [(b"k", b"v")]
 
 
+@pytest.mark.slow
 async def test_idle_backup_expires(tmp_path: Path) -> None:
     """An idle consumer loses its snapshot, but an active one may take much longer than ``view_age_max``."""
     async with open_node(single_node_config(tmp_path, view_age_max=0.3)) as node:
@@ -89,6 +90,7 @@ async def test_idle_backup_expires(tmp_path: Path) -> None:
                 await anext(idle)
 
 
+@pytest.mark.slow
 async def test_backup_is_throttled_during_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The backup pauses before a block only if there was a write since the previous block."""
     monkeypatch.setattr(huton.node.backup, "DUTY_CYCLE_DIVISOR", 1 << 30)
@@ -106,6 +108,7 @@ async def test_backup_is_throttled_during_writes(tmp_path: Path, monkeypatch: py
             assert trio.current_time() - begun < 0.5 * others
 
 
+@pytest.mark.slow
 async def test_closing_the_node_aborts_its_backups(tmp_path: Path) -> None:
     """Reading from a closed data directory would crash the process."""
     async with open_node(single_node_config(tmp_path)) as node:

@@ -93,6 +93,7 @@ async def test_later_node_with_duplicate_name_stops(tmp_path: Path) -> None:
         assert node.status().role == "unborn"
 
 
+@pytest.mark.slow
 async def test_node_with_lost_disk_does_not_bootstrap_a_second_cluster(tmp_path: Path) -> None:
     """It refuses requests until the operator passes `--take-over`."""
     async with local_cluster(tmp_path, 2) as cluster:

@@ -68,6 +68,7 @@ async def test_cleared_and_expired_keys_are_not_returned(tmp_path: Path) -> None
         assert try_get(node) is None
 
 
+@pytest.mark.slow
 async def test_members_of_a_larger_cluster_answer_only_reads_with_a_min_revision(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()

@@ -147,6 +147,7 @@ async def test_snapshot_is_resent_after_unexpected_error(
         assert errors.are_logged(caplog)
 
 
+@pytest.mark.slow
 async def test_join_is_retried_after_unexpected_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

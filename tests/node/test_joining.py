@@ -37,6 +37,7 @@ def member_roles(cluster: LocalCluster, name: str) -> dict[str, str]:
     return {member.name: member.part for member in cluster.node(name).members()}
 
 
+@pytest.mark.slow
 async def test_node_joins_through_one_member(tmp_path: Path) -> None:
     """The other members need no reconfiguration. The node receives all data and becomes a voter."""
     async with local_cluster(tmp_path) as cluster:
@@ -57,6 +58,7 @@ async def test_node_joins_through_one_member(tmp_path: Path) -> None:
         assert await cluster.node("n4").bucket("b").set(b"k", b"w")
 
 
+@pytest.mark.slow
 async def test_removed_member_stops_with_an_error(tmp_path: Path) -> None:
     """It stops at once if it is running, and again at its next start."""
     async with local_cluster(tmp_path) as cluster:
@@ -93,6 +95,7 @@ async def test_removed_leader_stops(tmp_path: Path) -> None:
         assert list(member_roles(cluster, "n3")) == ["n2", "n3"]
 
 
+@pytest.mark.slow
 async def test_member_with_wiped_disk_rejoins_under_its_name(tmp_path: Path) -> None:
     """It joins as a new incarnation and catches up; the old incarnation is removed."""
     async with local_cluster(tmp_path) as cluster:
@@ -152,6 +155,7 @@ async def test_learner_can_be_promoted_or_replace_a_voter(tmp_path: Path) -> Non
         assert set(await cluster.node("n2").behind()) == {"n1", "n2", "n4", "n5"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("learner", [True, False])
 @pytest.mark.parametrize("name", ["n4", "n3"], ids=["new name", "wiped disk"])
 async def test_delayed_addition_changes_nothing(
@@ -208,6 +212,7 @@ async def test_removal_that_would_lose_quorum_is_refused(tmp_path: Path) -> None
         await cluster.node("n1").bucket("b").set(b"k", b"v")
 
 
+@pytest.mark.slow
 async def test_node_can_be_added_by_address(tmp_path: Path) -> None:
     """The node's own join address is wrong, but the members can reach it."""
     async with local_cluster(tmp_path) as cluster:
@@ -322,6 +327,7 @@ async def test_member_removed_after_all_its_peers_were_replaced_stops(tmp_path: 
                 await trio.sleep_forever()
 
 
+@pytest.mark.slow
 async def test_member_removed_before_its_first_entry_stops(tmp_path: Path) -> None:
     """Its join was accepted, but it never received a log entry."""
     async with local_cluster(tmp_path) as cluster:

@@ -18,6 +18,7 @@ from tests.node.cluster import free_address, local_cluster, until
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
+@pytest.mark.slow
 async def test_two_moved_members_find_each_other_through_gossip(tmp_path: Path) -> None:
     """They keep serving after the third member stops. The status shows current addresses and reachability."""
     async with local_cluster(tmp_path) as cluster:
@@ -40,6 +41,7 @@ async def test_two_moved_members_find_each_other_through_gossip(tmp_path: Path) 
             assert [member.reachable for member in members.values()] == [False, True, True]
 
 
+@pytest.mark.slow
 async def test_copy_of_running_member_stops_and_keeps_its_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The original member keeps running."""
     # Make the member count as older, however soon the copy starts.
@@ -59,6 +61,7 @@ async def test_copy_of_running_member_stops_and_keeps_its_data(tmp_path: Path, m
         await cluster.node("n2").bucket("b").set(b"k", b"w")
 
 
+@pytest.mark.slow
 async def test_outdated_copy_is_refused_without_take_over(tmp_path: Path) -> None:
     """The other members remember acknowledged entries that the copy lacks."""
     async with local_cluster(tmp_path) as cluster:

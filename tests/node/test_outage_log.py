@@ -13,6 +13,7 @@ from tests.node.cluster import local_cluster, until
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
+@pytest.mark.slow
 async def test_survivors_warn_about_a_dead_member_and_log_its_return(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

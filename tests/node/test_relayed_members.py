@@ -14,6 +14,7 @@ from tests.node.cluster import local_cluster
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
+@pytest.mark.slow
 async def test_relayed_member_receives_large_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader omits a result of this size from its reply, so the member must look the result up itself."""
     # Disable follower commit, as under load. Otherwise the member may find the result without the leader's reply.

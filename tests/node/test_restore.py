@@ -31,6 +31,7 @@ def restore_config(directory: Path, backup: Path, **settings: Any) -> Config:
     return attrs.evolve(single_node_config(directory, **settings), restore=backup)
 
 
+@pytest.mark.slow
 async def test_restored_cluster_continues_from_the_backup(tmp_path: Path) -> None:
     """Keys keep their revisions. The cluster has a new id, and never reuses a revision of the old one."""
     async with open_node(single_node_config(tmp_path / "old")) as node:
@@ -67,6 +68,7 @@ async def test_restored_cluster_continues_from_the_backup(tmp_path: Path) -> Non
         assert await node.bucket("b").scan() == before
 
 
+@pytest.mark.slow
 async def test_node_joining_a_restored_cluster_receives_the_restored_data(tmp_path: Path) -> None:
     """That data is in no log entry."""
     async with open_node(single_node_config(tmp_path / "old")) as node:

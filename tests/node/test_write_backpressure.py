@@ -33,6 +33,7 @@ async def test_sequential_writer_is_never_refused(tmp_path: Path) -> None:
                 assert await bucket.count() == 25
 
 
+@pytest.mark.slow
 async def test_reads_continue_while_writers_wait(tmp_path: Path) -> None:
     """The test submits more writes than the leader accepts at once."""
     config = attrs.evolve(single_node_config(tmp_path, request_timeout=DEADLINE_S, **SMALL), election_timeout=1.0)

@@ -17,6 +17,7 @@ NOTICEABLE_S = 0.05
 """A delay that is shorter than any process startup."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_normal_start_passes_the_startup_check_quickly(seed: int) -> None:
     """This holds when all members start, when one restarts, and when one starts alone."""

@@ -158,6 +158,7 @@ async def test_released_directory_can_force_a_new_cluster(tmp_path: Path, releas
         await check_writable(node, expected["applied"] + (1 << 40))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("released", BACKUPS, ids=lambda path: path.name)
 async def test_a_released_backup_is_restored(tmp_path: Path, released: Path) -> None:
     """The restored cluster has a new id and the same keys."""

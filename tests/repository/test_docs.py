@@ -46,9 +46,6 @@ ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md"))]
 """The pages whose examples are run."""
 
-QUICK: Final = {"README.md"}
-"""The pages whose examples run with the default tests. The others start so many processes that they count as slow."""
-
 REFERENCE: Final = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/reference/*.md"))
 
 LINKED: Final = [*PAGES, *REFERENCE, "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "examples/README.md"]
@@ -373,7 +370,8 @@ def run_session(shell: Shell, block: Block) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("page", [pytest.param(page, marks=[pytest.mark.slow] * (page not in QUICK)) for page in PAGES])
+@pytest.mark.slow
+@pytest.mark.parametrize("page", PAGES)
 def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
     """Run all examples of a page in order, as a reader would."""
     blocks = blocks_of(page)
@@ -562,6 +560,7 @@ def test_the_generated_command_tables_are_current() -> None:
         assert path.read_text() == text
 
 
+@pytest.mark.slow
 def test_the_page_on_new_commands_has_all_places() -> None:
     """docs/adding-a-command.md names exactly the three files that contain its example, and quotes them correctly."""
     page = (ROOT / "docs/adding-a-command.md").read_text().partition("## Add a function")[0]

@@ -155,6 +155,7 @@ def test_connect_reports_why_no_member_is_reachable() -> None:
         pass
 
 
+@pytest.mark.slow
 def test_calls_fail_over_to_a_discovered_member(tmp_path: Path) -> None:
     """The client was given only the first member's address."""
     addresses = free_addresses(3)

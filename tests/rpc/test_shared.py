@@ -56,6 +56,7 @@ def node(path: Path) -> Iterator[huton.sync.Node]:
         yield node
 
 
+@pytest.mark.slow
 def test_shared_node_has_the_full_node_api(node: huton.sync.Node) -> None:
     """This includes local reads."""
     check_node(node, "methods")

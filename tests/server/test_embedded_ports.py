@@ -55,6 +55,7 @@ def test_ports_serve_the_programs_data_and_close_with_the_node(tmp_path: Path) -
             client.get("k")
 
 
+@pytest.mark.slow
 def test_ports_require_the_credentials_and_use_tls(tmp_path: Path) -> None:
     (http, resp), authority, tls = free_addresses(2), trustme.CA(), ssl.create_default_context()
     authority.configure_trust(tls)

@@ -166,6 +166,7 @@ def test_trace_has_one_line_per_event_in_time_order(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ replay
 
 
+@pytest.mark.slow
 def test_a_directory_is_replayed_in_order(tmp_path: Path) -> None:
     """Only the *.jsonl files are replayed, sorted by name."""
     for name in ("b.jsonl", "a.jsonl"):
@@ -524,6 +525,7 @@ def test_replay_until_prints_member_states(tmp_path: Path) -> None:
     assert "; n2 is down; n3 " in result.output
 
 
+@pytest.mark.slow
 def test_replay_can_remove_and_change_faults(tmp_path: Path) -> None:
     """``--save`` writes the modified schedule."""
     schedule, changed = tmp_path / "hand.jsonl", tmp_path / "changed.jsonl"

@@ -29,6 +29,7 @@ def test_a_member_that_could_not_start_has_no_core() -> None:
     assert recorder.records == []
 
 
+@pytest.mark.slow
 def test_steps_within_a_step_are_recorded() -> None:
     """The core steps within one replica step, such as ``Applied``, are recorded individually."""
     recorder = StepRecorder()

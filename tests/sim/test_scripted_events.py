@@ -23,6 +23,7 @@ def run_with_recording(schedule: Schedule) -> World:
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 5], ids=["swarm", "members", "churn"])
 def test_scripted_run_reproduces_the_original(seed: int) -> None:
     """Scripting all client operations and message deliveries gives the same digest."""

@@ -80,6 +80,7 @@ def test_states_that_differ_are_found() -> None:
         world.run()
 
 
+@pytest.mark.slow
 def test_logs_that_do_not_match_are_found() -> None:
     """If two logs agree in the term at an index, they are identical up to it. (Figure 3, Log Matching)"""
     world = World(schedule_healing_at(), Trace(None))
@@ -143,6 +144,7 @@ def test_a_member_that_is_left_behind_is_found() -> None:
         world.run()
 
 
+@pytest.mark.slow
 def test_an_operation_that_never_ends_is_found() -> None:
     """Every request must get a reply in bounded time."""
     # Use one client: a second one might read an unfinished write, which would fail another check.

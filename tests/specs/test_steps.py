@@ -17,6 +17,7 @@ def actions_of(trace: SpecTrace) -> list[str]:
     return [step.action for step in trace.steps]
 
 
+@pytest.mark.slow
 def test_a_fault_free_run_is_an_election_then_replication() -> None:
     """One server campaigns, wins the votes, and then replicates entries."""
     trace = record_trace("calm", calm_schedule(duration_ns=2 * SECOND))

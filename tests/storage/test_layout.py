@@ -94,6 +94,7 @@ def _index(key: bytes) -> Index:
 every_form = pytest.mark.parametrize("form", RECORD_FORMATS.values(), ids=RECORD_FORMATS)
 
 
+@pytest.mark.slow
 @every_form
 @given(data=st.data(), key=KEYS)
 def test_records_round_trip(form: RecordFormat, data: st.DataObject, key: bytes) -> None:
@@ -116,6 +117,7 @@ def test_a_flipped_bit_in_any_byte_is_detected(form: RecordFormat, data: st.Data
             form.decode(key, damaged)
 
 
+@pytest.mark.slow
 @every_form
 @given(data=st.data(), key=KEYS)
 def test_truncated_or_extended_record_is_detected(form: RecordFormat, data: st.DataObject, key: bytes) -> None:
@@ -128,6 +130,7 @@ def test_truncated_or_extended_record_is_detected(form: RecordFormat, data: st.D
         form.decode(key, record + b"\0")
 
 
+@pytest.mark.slow
 @every_form
 @given(record=st.binary(max_size=60), key=KEYS)
 def test_decoders_raise_only_corrupt_record(form: RecordFormat, record: bytes, key: bytes) -> None:

@@ -69,6 +69,7 @@ def test_recovery_from_summary_matches_a_full_scan(disk: Disk) -> None:
     assert boot.sizes[-1].bytes - boot.sizes[0].bytes > 90 * (2 * COUNT - 1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut_to", [COUNT + 10, 3 * COUNT - 1])
 def test_crash_can_undo_a_compaction_that_the_summary_reflects(disk: Disk, cut_to: int) -> None:
     """Recovery includes the terms and configurations of the restored entries."""
@@ -89,6 +90,7 @@ def flip_a_bit(path: Path) -> None:
     path.write_bytes(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("corrupt", [delete_summary, flip_a_bit, Path.touch])
 def test_recovery_skips_entries_covered_by_the_summary(tmp_path: Path, corrupt: Callable[[Path], None]) -> None:
     """A missing entry is noticed only when the summary is unusable and recovery reads the whole log."""

@@ -134,6 +134,7 @@ class OverlayMachine(RuleBasedStateMachine):
 TestOverlayMachine = OverlayMachine.TestCase
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(KEYS, st.one_of(st.none(), VALUES)), max_size=20))
 def test_bytes_active_is_the_sum_of_the_newest_changes(changes: list[tuple[bytes, bytes | None]]) -> None:
     """An overwritten change no longer counts, and a deletion counts the size of its key."""

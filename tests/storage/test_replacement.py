@@ -75,6 +75,7 @@ def test_files_created_by_root_get_the_directory_owner(tmp_path: Path) -> None:
     assert {(each.stat().st_uid, each.stat().st_gid) for each in new} == {(1234, 5678)}
 
 
+@pytest.mark.slow
 def test_a_crash_leaves_the_old_directory_or_the_new_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The process is killed after each rename, and again while the next process resumes the replacement."""
     before = tmp_path / "before"

@@ -108,6 +108,7 @@ def test_snapshot_is_restored_for_any_chunk_size(storages: Callable[..., Storage
     assert receiver.recover().snapshot == snapshot_at(5, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [0, 5, 30, 4000, 200_000, -1], ids=str)
 def test_a_damaged_snapshot_is_refused(storages: Callable[..., Storage], place: int, filled: Fill) -> None:
     """A single flipped bit is detected at any position."""
@@ -208,6 +209,7 @@ def test_oversized_block_is_refused_from_its_length(sender: LmdbStorage, receive
     writer.close()
 
 
+@pytest.mark.slow
 def test_both_sides_sync_a_snapshot_incrementally(
     sender: LmdbStorage, receiver: LmdbStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-SLOW_S = 0.5
+SLOW_S = 0.25
 """A test that takes more CPU time should have the marker ``slow``."""
 
 _STARTED = pytest.StashKey[float]()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import pytest
 import trio
 
 import huton
@@ -12,6 +13,7 @@ from huton.testing import Cluster, simulate
 JOBS = 8
 
 
+@pytest.mark.slow
 @simulate(seeds=1)
 async def test_cancelled_pops_lose_no_element(cluster: Cluster) -> None:
     """Each worker cancels its pops after growing delays, so some are cancelled while they are being committed."""

@@ -59,6 +59,7 @@ def test_simulated_follower_conforms() -> None:
     run_simulated(check, nodes=3)
 
 
+@pytest.mark.slow
 def test_store_with_only_the_bucket_protocols_can_be_checked() -> None:
     """A store needs no transactions, watches or locks, and an attribute called ``lock`` is not taken for one."""
     methods = [name for name in vars(huton.BucketProtocol) if not name.startswith("_")]

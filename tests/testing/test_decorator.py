@@ -53,6 +53,7 @@ def test_arguments_of_every_kind_reach_the_test() -> None:
     assert seen == [(1, (2,), 3, {"other": 4})]
 
 
+@pytest.mark.slow
 def test_hypothesis_shrinks_the_arguments_and_only_the_last_example_is_explained() -> None:
     @settings(database=None, derandomize=True, phases=[Phase.generate, Phase.shrink], deadline=None)
     @given(st.integers(0, 5))

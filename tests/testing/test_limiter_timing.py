@@ -17,6 +17,7 @@ async def hold(node: huton.Node, number: int, seconds: float, held: list[int]) -
         await node.bucket("done").set(node.name, b"", holding=permit)
 
 
+@pytest.mark.slow
 @simulate(seeds=1)
 async def test_waiters_get_a_crashed_holders_permit_in_arrival_order(cluster: Cluster) -> None:
     """The other holder renews its permit meanwhile, so the waiters take turns on one permit."""

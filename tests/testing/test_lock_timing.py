@@ -25,6 +25,7 @@ async def reach(held: list[str], count: int) -> None:
         await trio.sleep(0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [False, True])
 def test_crashed_holders_lock_is_handed_over_after_ttl(leads: bool) -> None:
     """The handover takes at most the TTL plus 0.5 s, even if the holder was also the leader."""
@@ -46,6 +47,7 @@ def test_crashed_holders_lock_is_handed_over_after_ttl(leads: bool) -> None:
     run()
 
 
+@pytest.mark.slow
 @simulate(seeds=1)
 async def test_holder_keeps_lock_across_leader_failover(cluster: Cluster) -> None:
     """The holder's fenced write succeeds, and the waiter waits until the holder has finished."""

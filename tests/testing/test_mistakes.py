@@ -23,6 +23,7 @@ def test_buggy_program_fails_and_corrected_program_passes(mistake: Mistake) -> N
     assert find_failure(mistake, "right", range(mistake.seed, mistake.seed + 3)) is None
 
 
+@pytest.mark.slow
 def test_tutorial_bug_is_found() -> None:
     """The program is taken verbatim from docs/testing.md."""
     names: dict[str, Any] = {}

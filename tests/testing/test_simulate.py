@@ -112,6 +112,7 @@ async def record_time(node: huton.Node, seen: list[object]) -> None:
     seen += [random.random(), random.Random().random(), uuid.uuid4(), await trio.to_thread.run_sync(time.time)]
 
 
+@pytest.mark.slow
 def test_time_is_virtual_and_randomness_is_seeded() -> None:
     seen: list[list[object]] = []
 
@@ -194,6 +195,7 @@ async def attempt_requests(node: huton.Node, seen: list[str]) -> None:
         await trio.sleep(1)
 
 
+@pytest.mark.slow
 @simulate(seeds=2)
 def test_pause_stops_programs_and_partition_lasts_until_heal(cluster: SyncCluster) -> None:
     beaten: list[float] = []
@@ -227,6 +229,7 @@ async def test_own_writes_apply_exactly_once_despite_crashes(cluster: Cluster) -
     assert [await cluster.bucket("sums").increment("n") for _ in range(60)] == list(range(1, 61))
 
 
+@pytest.mark.slow
 def test_deadlock_fails_the_test(unexplained) -> None:
     async def waits(node: huton.Node) -> None:
         await trio.sleep_forever()

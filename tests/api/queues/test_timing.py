@@ -197,6 +197,7 @@ def test_transaction_with_an_unknown_outcome_is_not_followed_by_an_acknowledgeme
     assert (cluster.bucket("b").get("n"), cluster.queue("q").counts().finished) == (b"1", 1)
 
 
+@pytest.mark.slow
 def test_renewal_that_follows_the_finishing_transaction_is_not_a_loss(cluster):
     """Some of the transactions are in flight when a renewal is due."""
 
@@ -214,6 +215,7 @@ def test_renewal_that_follows_the_finishing_transaction_is_not_a_loss(cluster):
     assert cluster.queue("q").counts().finished == 12
 
 
+@pytest.mark.slow
 def test_cancelled_takes_use_no_try(cluster):
     """The delays grow, so some takes are cancelled while they are being committed."""
 

@@ -169,6 +169,7 @@ def copy(transaction: Any) -> None:
     transaction.bucket("copies").set("n", transaction.bucket("b").get("n", b""))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "functions",
     [
@@ -339,6 +340,7 @@ async def test_turns_lose_no_update_under_faults(cluster: Any) -> None:
 # ------------------------------------------------------------------ what turns leave alone
 
 
+@pytest.mark.slow
 def test_plain_writes_and_other_keys_do_not_wait_for_a_turn() -> None:
     commits, has_turn = Commits(30), list[bool]()
 
@@ -389,6 +391,7 @@ def test_turns_are_invisible_and_end_with_the_contention() -> None:
     assert len(attempts) == 1
 
 
+@pytest.mark.slow
 def test_no_turns_are_taken_through_an_older_node(monkeypatch: pytest.MonkeyPatch) -> None:
     def unknown_query(*_: object) -> None:
         raise huton.InvalidRequest("invalid query")

@@ -258,6 +258,7 @@ def random_command(random: Random) -> Command:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bytes_max", [400, 2_000, 1 << 20])
 def test_mirror_matches_the_state_after_each_complete_batch(bytes_max: int, monkeypatch: MonkeyPatch) -> None:
     """The mirror equals the state at the batch's revision, and revisions only increase."""

@@ -98,6 +98,7 @@ def running_backup(target: str, response: bytes) -> Iterator[tuple[subprocess.Po
             yield process, connection
 
 
+@pytest.mark.slow
 def test_sigterm_leaves_no_partial_file(tmp_path: Path) -> None:
     with running_backup(str(tmp_path / "night"), b"HTTP/1.1 200 OK\r\n\r\nhuton-backup 1\n") as (process, _):
         assert wait_for(lambda: any(tmp_path.iterdir()), TIMEOUT)

@@ -203,6 +203,7 @@ def test_duplicate_check_warns_when_it_reaches_its_limit(run: Run, monkeypatch: 
     assert run("key,value\n" + "a,\n" * 100).stderr.count("\n") == duplicate_keys.WARNINGS_MAX + 1
 
 
+@pytest.mark.slow
 def test_a_large_mapping_may_contain_the_key_named_key(run: Run) -> None:
     mapping = {"key": "k", "value": "v"} | {str(number): "" for number in range(json_reader.FIELDS_MAX)}
 

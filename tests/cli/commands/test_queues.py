@@ -52,6 +52,7 @@ async def test_list_shows_every_page_of_queues(tmp_path, monkeypatch):
         assert "delayed, ready in 16 min" in (await run(servers, "show", "\udcff", "7")).stdout
 
 
+@pytest.mark.slow
 async def test_dead_jobs_are_listed_retried_and_deleted_in_batches(tmp_path):
     async with open_servers(tmp_path) as servers:
         await add_dead_jobs(servers.node, b"mail", [b"v" * 200] * 1_050, "bounced")

@@ -103,6 +103,7 @@ def test_invalid_wait_timeout_is_rejected() -> None:
         assert huton("status", "--wait", "--timeout", seconds).returncode == 2, seconds
 
 
+@pytest.mark.slow
 def test_data_dir_option_reaches_embedded_node(tmp_path: Path) -> None:
     """This works without client ports, and fails immediately if no node has the directory open."""
     path = str(tmp_path / "one")

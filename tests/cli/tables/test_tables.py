@@ -175,6 +175,7 @@ class InfiniteStream(io.RawIOBase):
         return len(chunk)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quote", [b"", b'"'])
 def test_endless_row_is_rejected(quote: bytes) -> None:
     """A missing closing quote would otherwise load the rest of the table into memory."""

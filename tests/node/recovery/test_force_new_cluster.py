@@ -88,6 +88,7 @@ async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
             assert await other.bucket("c").get(b"k") == b"newer"
 
 
+@pytest.mark.slow
 async def test_newest_of_several_directories_is_chosen(tmp_path: Path) -> None:
     """Directories that are in use, invalid or from different clusters are rejected."""
     async with local_cluster(tmp_path, request_timeout=DEADLINE_S) as cluster:
@@ -113,6 +114,7 @@ async def test_newest_of_several_directories_is_chosen(tmp_path: Path) -> None:
         open_salvaged_directories([tmp_path / "n1", tmp_path], MAP_SIZE_BYTES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lock", ["nothing", "a secret", "certificates"])
 async def test_probe_reports_which_members_are_alive(tmp_path: Path, lock: str) -> None:
     """A stopped member is not alive, and neither is one that was replaced by a new data directory."""

@@ -111,6 +111,7 @@ async def test_member_that_meets_damage_while_applying_stops_and_is_repaired(
         assert [node.bucket("bank").get_local(b"account-1") for node in cluster.nodes.values()] == [b"1001"] * 3
 
 
+@pytest.mark.slow
 async def test_scrub_stops_a_running_node_on_corruption(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The corruption is found even if no client reads the page."""
     monkeypatch.setattr("huton.node.scrub.PAUSE_NS", 1_000_000)

@@ -34,6 +34,7 @@ def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return server, client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secure", [False, True])
 async def test_client_that_sends_before_reading_gets_the_error(
     tmp_path: Path, contexts: tuple[ssl.SSLContext, ssl.SSLContext], secure: bool

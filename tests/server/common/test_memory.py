@@ -305,6 +305,7 @@ async def test_budget_waiters_resume_in_separate_loop_iterations(monkeypatch: py
     assert len(set(woken)) == 5
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(st.integers(0, 30), max_size=20))
 def test_reply_is_split_into_bounded_blocks(lengths: list[int]) -> None:

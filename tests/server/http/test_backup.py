@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 REQUEST = b"%b /v1/backup%b HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
+@pytest.mark.slow
 async def test_backup_is_streamed(tmp_path: Path) -> None:
     """The CLI's HTTP client reads the whole backup, and a HEAD request leaves no snapshot open."""
     async with open_servers(tmp_path) as servers:
@@ -50,6 +51,7 @@ async def test_only_local_backup_works_without_quorum(tmp_path: Path) -> None:
         assert BackupReader(io.BytesIO(copy)).check() <= 1
 
 
+@pytest.mark.slow
 async def test_stalled_client_gets_truncated_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -25,6 +25,7 @@ def ask(address: Address, method: str, target: str, token: str | None = None) ->
     return response.status, body
 
 
+@pytest.mark.slow
 async def test_any_node_lists_members_and_accepts_admin_operations(tmp_path: Path) -> None:
     """Transfer leadership to each member, then remove one."""
 

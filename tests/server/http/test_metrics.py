@@ -38,6 +38,7 @@ async def read(servers: Servers, name: str = "n1") -> dict[tuple[str, ...], floa
     return found
 
 
+@pytest.mark.slow
 async def test_each_member_exports_its_view_of_the_cluster(tmp_path: Path) -> None:
     """Only the leader exports replication lag."""
     async with open_servers(tmp_path, size=3) as servers:
@@ -93,6 +94,7 @@ async def test_client_requests_are_counted(tmp_path: Path) -> None:
         assert found["huton_errors_total", "http", "404"] == 2
 
 
+@pytest.mark.slow
 async def test_bucket_labels_are_escaped_and_limited(tmp_path: Path) -> None:
     """At most ``BUCKETS_MAX`` buckets are exported."""
     async with open_servers(tmp_path) as servers:

@@ -32,6 +32,7 @@ async def ask(servers: Servers, verb: str, path: str, header: str, body: bytes =
         return await read_until(stream)
 
 
+@pytest.mark.slow
 async def test_reads_without_an_etag_evaluate_preconditions(tmp_path: Path) -> None:
     async with open_servers(tmp_path) as servers:
         await ask(servers, "PUT", "/v1/locks/x?token=t&ttl=600", "User-Agent: test")

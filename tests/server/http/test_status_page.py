@@ -88,6 +88,7 @@ async def test_page_has_strict_security_policy(tmp_path: Path, monkeypatch: pyte
         assert (await get(servers, "/", Accept=BROWSER, Host="evil.example"))[0] == 421
 
 
+@pytest.mark.slow
 async def test_overview_contains_all_page_data(tmp_path: Path) -> None:
     """Control characters in names are escaped."""
     async with open_servers(tmp_path, size=3) as servers:

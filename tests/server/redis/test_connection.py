@@ -84,6 +84,7 @@ ends = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(commands, max_size=30), ends, st.lists(st.integers(0, 3_000)), st.integers(1, 5), st.booleans())
 def test_results_do_not_depend_on_how_input_is_chunked(
     sent: list[tuple[bytes, ...]], end: bytes, cuts: list[int], at_once: int, locked: bool

@@ -41,6 +41,7 @@ def chopped(data: bytes, cuts: list[int]) -> list[bytes]:
     return [data[start:stop] for start, stop in pairwise(edges)]
 
 
+@pytest.mark.slow
 @given(st.lists(commands, max_size=5), st.lists(st.integers(0, 10_000), max_size=8))
 def test_commands_round_trip(sent: list[Command], cuts: list[int]) -> None:
     """The parsed commands do not depend on how the stream is chunked."""

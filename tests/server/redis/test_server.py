@@ -162,6 +162,7 @@ async def test_inline_commands(tmp_path: Path) -> None:
     assert received.endswith(b"\r\n+RESET\r\n$-1\r\n+OK\r\n")
 
 
+@pytest.mark.slow
 async def test_every_node_serves_writes_and_reads(tmp_path: Path) -> None:
     """A write that one node has acknowledged is visible on all nodes."""
     async with open_servers(tmp_path, size=3) as servers:
@@ -324,6 +325,7 @@ async def test_pipeline_sent_before_bootstrap_keeps_its_order(tmp_path: Path) ->
         assert await read_until(stream) == IN_ORDER
 
 
+@pytest.mark.slow
 async def test_a_pipeline_that_waits_for_a_leader_keeps_its_order(tmp_path: Path) -> None:
     """Commands sent while there is no leader reach the next leader in order."""
     async with open_servers(tmp_path, size=3, request_timeout=20) as servers:
@@ -780,6 +782,7 @@ def test_only_voters_can_elect_a_leader(part: str, voters: int, others: bool, wo
     assert server.error_reply(NoLeader("nothing was written")).message.split()[0] == word
 
 
+@pytest.mark.slow
 async def test_write_with_unknown_outcome_gets_outcomeunknown(tmp_path: Path) -> None:
     """The leader appended the write but lost its followers before committing it."""
     async with open_servers(tmp_path, size=3, request_timeout=0.5) as servers:

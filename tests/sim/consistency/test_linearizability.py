@@ -304,6 +304,7 @@ def tiny_histories(draw: st.DrawFn) -> list[Operation]:
     return [one(number) for number in range(draw(st.integers(1, 6)))]
 
 
+@pytest.mark.slow
 @given(tiny_histories(), st.sampled_from(VALUES))
 def test_the_search_agrees_with_the_definition_on_tiny_histories(
     history: list[Operation], initial: bytes | None
@@ -314,6 +315,7 @@ def test_the_search_agrees_with_the_definition_on_tiny_histories(
     assert verdict(*history, initial=initial) is expected
 
 
+@pytest.mark.slow
 @given(tiny_histories(), st.sampled_from(VALUES))
 def test_find_contradiction_agrees_with_the_definition(history: list[Operation], initial: bytes | None) -> None:
     """``find_contradiction`` reports only histories that are not linearizable."""
@@ -324,6 +326,7 @@ def test_find_contradiction_agrees_with_the_definition(history: list[Operation],
 # ---------------------------------------------------------------------- longer histories
 
 
+@pytest.mark.slow
 @given(drafts())
 def test_sequential_execution_is_linearizable(plan: list[Draft]) -> None:
     """The history comes from a sequential run, with an interval around the moment of each operation."""

@@ -124,12 +124,14 @@ def test_reads_without_a_reply_are_ignored() -> None:
     assert problem(get(b"never written", (0, None)), get(b"never written", (0, None), index=1)) is None
 
 
+@pytest.mark.slow
 @given(drafts())
 def test_sequential_execution_is_accepted(plan: list[Draft]) -> None:
     """The history comes from a sequential run, with an interval around the moment of each operation."""
     assert log_order.check(execute(plan)) is None
 
 
+@pytest.mark.slow
 @given(drafts())
 def test_accepted_history_is_linearizable(plan: list[Draft]) -> None:
     """The linearizability search accepts every history that this check accepts, even with a permuted log."""

@@ -24,6 +24,7 @@ def run_cli(*arguments: str) -> Result:
     return CliRunner().invoke(main, [*arguments, "--jobs", "1"], catch_exceptions=False)
 
 
+@pytest.mark.slow
 def test_a_result_comes_with_its_bounds() -> None:
     """A reader must see what "no violation" covers."""
     result = run_cli("exhaust", "two-changes")
@@ -51,6 +52,7 @@ def test_an_unfinished_search_shows_progress_and_is_no_success(monkeypatch: pyte
     assert "NOT FINISHED" in result.output
 
 
+@pytest.mark.slow
 def test_a_counterexample_is_told_step_by_step(monkeypatch: pytest.MonkeyPatch) -> None:
     """Voters that ignore the candidate's log elect a leader without a committed entry."""
     monkeypatch.setattr(RaftLog, "is_up_to_date", lambda *arguments: True)

@@ -121,6 +121,7 @@ def random_actions(cluster: Cluster, rng: random.Random) -> Iterator[tuple[NodeI
         yield name, action
 
 
+@pytest.mark.slow
 def test_random_runs_reach_only_states_that_the_search_has_visited() -> None:
     """A plain run shares no cache and no key with the search, so it checks both."""
     scope = attrs.evolve(SCOPES["slow-disks"], members=TWO, late_messages=True, writes_max=9)

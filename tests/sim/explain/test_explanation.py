@@ -214,6 +214,7 @@ def test_explanation_covers_storage_admin_lock_and_watch_events() -> None:
     )
 
 
+@pytest.mark.slow
 def test_failure_shows_only_watchers_named_in_the_evidence() -> None:
     recording, report, world = record_run(read_schedule(BUSY))
     client_io = recording.client_io[-1]
@@ -228,6 +229,7 @@ def test_failure_shows_only_watchers_named_in_the_evidence() -> None:
     assert explanation.final_lines[0].startswith(f"last step: {client_io.node} replies to {client_io.client}: ")
 
 
+@pytest.mark.slow
 def test_redis_traffic_is_shown_as_redis_commands() -> None:
     head = '{"v": 2, "seed": 2, "tier": "wire", "redis": 1, "duration": "2s", "workload": {"clients": 0}}'
 
@@ -244,6 +246,7 @@ def test_history_violation_is_explained_up_to_the_offending_operation() -> None:
     assert 1_100_000_000 < explain_run(recording, failed, world).lines[-1].at <= 1_250_000_000
 
 
+@pytest.mark.slow
 def test_time_related_failure_shows_expiry_and_cluster_times() -> None:
     head = '{"v": 2, "seed": 2, "duration": "2s", "data_version": 7, "build_version": 7, "workload": {"ttl": "2s"}}'
     recording, report, world = record_run(read_schedule(head))

@@ -165,6 +165,7 @@ def test_every_kind_of_fault_has_a_handler() -> None:
     assert sorted(FAULTS) == sorted((*NODE_FAULT_HANDLERS, *CLUSTER_FAULT_HANDLERS))
 
 
+@pytest.mark.slow
 def test_without_faults_nothing_goes_wrong() -> None:
     """This baseline shows that the effects in the other tests come from their faults."""
     leader, one, two = members()
@@ -178,6 +179,7 @@ def test_without_faults_nothing_goes_wrong() -> None:
     assert run.lost == [0]
 
 
+@pytest.mark.slow
 def test_crash() -> None:
     """The process crashes immediately, takes no steps while it is down, and restarts after ``for``."""
     leader, one, two = members()
@@ -190,6 +192,7 @@ def test_crash() -> None:
     assert len(run.times("became_leader")) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("amount", "lost"), [(0, 1), (1, 0)])
 def test_crash_amount_sets_the_surviving_fraction(amount: int, lost: int) -> None:
     """The crash comes right after a write starts, so there is an unsynced write to lose."""
@@ -199,6 +202,7 @@ def test_crash_amount_sets_the_surviving_fraction(amount: int, lost: int) -> Non
     assert len(run.times("lost_unsynced")) == lost
 
 
+@pytest.mark.slow
 def test_crash_of_all_nodes() -> None:
     """All members crash at the same moment, and all restart."""
     run = FaultRun(fault("crash", '"node": "*", "for": "50ms"'))
@@ -222,6 +226,7 @@ def test_crashed_member_ignores_further_faults() -> None:
     assert (run.world.event_counts["crash"], run.world.event_counts["sync_error"]) == (1, 0)
 
 
+@pytest.mark.slow
 def test_partition() -> None:
     """No message passes between the groups during the fault, and the majority elects its own leader."""
     leader, one, two = members()
@@ -248,6 +253,7 @@ def test_partition_into_three() -> None:
     assert run.links(FAULT_AT_NS + 900 * MS, HEAL) != set()
 
 
+@pytest.mark.slow
 def test_one_way() -> None:
     """Messages from the first group to the second are dropped. The reverse direction still works."""
     leader, one, two = members()
@@ -259,6 +265,7 @@ def test_one_way() -> None:
     assert (leader, one) in run.links(FAULT_AT_NS + 900 * MS, HEAL)
 
 
+@pytest.mark.slow
 def test_delay() -> None:
     """Messages on the held link are not lost: they all arrive once the fault ends."""
     leader, one, _ = members()
@@ -269,6 +276,7 @@ def test_delay() -> None:
     assert sum(200 * MS <= at - FAULT_AT_NS < 205 * MS for at in late) > 5
 
 
+@pytest.mark.slow
 def test_hand_over() -> None:
     """The target becomes leader without an election timeout."""
     schedule = calm_schedule(duration_ns=END, data_version=3, build_version=3)
@@ -281,6 +289,7 @@ def test_hand_over() -> None:
     assert FAULT_AT_NS < at < FAULT_AT_NS + 50 * MS
 
 
+@pytest.mark.slow
 def test_follower_placeholder_is_drawn_for_each_repetition() -> None:
     """It resolves to each follower in turn, but never to the leader."""
     run = FaultRun(fault("clock_jump", '"node": "$follower", "for": "1ms", "every": "100ms"'))
@@ -288,6 +297,7 @@ def test_follower_placeholder_is_drawn_for_each_repetition() -> None:
     assert {injected.node for _, injected in run.trace.faults} == set(members()[1:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("amount", "deferred"), [(0, False), (1, True)])
 def test_writes_are_deferred_if_the_reserve_is_full_too(amount: int, deferred: bool) -> None:
     """With a free reserve, a member learns that its disk is full before a write fails."""
@@ -296,6 +306,7 @@ def test_writes_are_deferred_if_the_reserve_is_full_too(amount: int, deferred: b
     assert bool(run.times("write_deferred")) == deferred
 
 
+@pytest.mark.slow
 def test_isolate() -> None:
     """No message passes to or from the node, but the node keeps running."""
     leader, one, two = members()
@@ -306,6 +317,7 @@ def test_isolate() -> None:
     assert one in {name for link in run.links(FAULT_AT_NS + 900 * MS, HEAL) for name in link}
 
 
+@pytest.mark.slow
 def test_isolate_all_nodes() -> None:
     """Every node is isolated from all others, and all reconnect afterwards."""
     run = FaultRun(fault("isolate", '"node": "*", "for": "500ms"'))
@@ -354,6 +366,7 @@ def test_slow_disk() -> None:
     assert 0 < max(slow.sync_times(one, FAULT_AT_NS + SECOND, END)) <= 1_050_000
 
 
+@pytest.mark.slow
 def test_sync_error() -> None:
     """The next sync fails, unsynced writes are lost, and the process restarts after ``for``."""
     _, one, _ = members()
@@ -384,6 +397,7 @@ def test_sync_error_of_a_checkpoint() -> None:
     assert "restarted" in after and "checkpoint_done" in after
 
 
+@pytest.mark.slow
 def test_sync_error_everywhere() -> None:
     """Each disk fails once."""
     run = FaultRun(fault("sync_error", '"node": "*", "for": "100ms"'))
@@ -392,6 +406,7 @@ def test_sync_error_everywhere() -> None:
     assert len(run.times("restarted")) == 3
 
 
+@pytest.mark.slow
 def test_pause() -> None:
     """The process is paused for the duration, and the other members continue without it."""
     leader, one, two = members()
@@ -468,6 +483,7 @@ def test_heal_fault_ends_all_faults_early() -> None:
     assert {name for link in early.links(healed_at + 500 * MS, 4 * SECOND) for name in link} == {"n1", "n2", "n3"}
 
 
+@pytest.mark.slow
 def test_healing_cancels_a_pending_sync_error() -> None:
     """A sync error that is still waiting for the next sync ends with the other faults."""
     run = FaultRun(fault("sync_error", '"node": "*", "for": "60s"', at="2999999999ns"))
@@ -526,6 +542,7 @@ def test_leader_placeholder_does_not_resolve_without_a_leader() -> None:
     )
 
 
+@pytest.mark.slow
 def test_leader_fault_is_skipped_without_a_leader() -> None:
     """The trace records that the fault was skipped."""
     run = FaultRun(
@@ -559,6 +576,7 @@ def test_leader_placeholder_is_resolved_when_the_fault_starts() -> None:
 # ------------------------------------------------------------------ triggers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("event", "nth"), [("committed", 7), ("append_acked", 40), ("read_served", 1)])
 def test_trigger_fires_right_after_the_nth_event_on_any_node(event: str, nth: int) -> None:
     """The fault starts immediately, on the event's node, and only once although the event recurs."""
@@ -570,6 +588,7 @@ def test_trigger_fires_right_after_the_nth_event_on_any_node(event: str, nth: in
     assert run.trace.faults[0][1].node == who
 
 
+@pytest.mark.slow
 def test_trigger_counts_only_events_on_its_node() -> None:
     """The trigger fires on the fifth event on the named node, and the fault may target another node."""
     _, one, two = members()
@@ -581,6 +600,7 @@ def test_trigger_counts_only_events_on_its_node() -> None:
     assert acked[4] != run.times("append_acked")[4]
 
 
+@pytest.mark.slow
 def test_several_faults_may_wait_for_one_event() -> None:
     """All faults with the same trigger start, and a fault with a higher ``nth`` starts later."""
     run = FaultRun(
@@ -597,6 +617,7 @@ def test_several_faults_may_wait_for_one_event() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_triggered_fault_starts_after_the_step() -> None:
     """A leader that crashes on its election first executes all writes and sends of that step."""
     run = FaultRun(when("became_leader", 1, "crash", '"node": "$node", "for": "20ms"'))
@@ -625,6 +646,7 @@ def test_fault_repeats_with_every() -> None:
         assert (leader, one) in run.links(begin + 200 * MS, begin + 500 * MS)
 
 
+@pytest.mark.slow
 def test_after_delays_a_triggered_fault() -> None:
     """The fault starts 40 ms after its event, on the node where the event occurred."""
     line = '{"id": "f1", "do": "crash", "when": {"event": "committed", "nth": 9}, "after": "40ms", "node": "$node"}'
@@ -634,6 +656,7 @@ def test_after_delays_a_triggered_fault() -> None:
     assert run.times("crashed") == run.times("crashed", who) == [at + 40 * MS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("longest", ['"for": "900ms", ', ""])
 def test_until_ends_a_fault(longest: str) -> None:
     """The fault ends right at the nth event after its start. Earlier events do not count."""
@@ -646,6 +669,7 @@ def test_until_ends_a_fault(longest: str) -> None:
     assert (leader, one) in run.links(ended, FAULT_AT_NS + 900 * MS)
 
 
+@pytest.mark.slow
 def test_for_ends_a_fault_if_until_does_not_fire() -> None:
     """The duration limits a fault whose ``until`` event does not occur in time."""
     leader, one, _ = members()
@@ -680,6 +704,7 @@ def test_damage_is_noticed_and_ends_the_member(do: str) -> None:
     assert run.world.members[one].lost_reason != ""
 
 
+@pytest.mark.slow
 def test_no_more_disks_are_destroyed_than_the_cluster_survives() -> None:
     """Only one of three members may lose its disk. A second wipe is skipped, unless ``beyond_model`` is set."""
     lines = [fault("wipe", f'"node": "n{number}"', id=f"f{number}") for number in (1, 2)]
@@ -722,6 +747,7 @@ def test_undetected_corrupt_record_is_a_violation() -> None:
         member.start()
 
 
+@pytest.mark.slow
 def test_stall_disk() -> None:
     """No write completes during the stall, and writes resume afterwards."""
     _, one, _ = members()
@@ -740,6 +766,7 @@ def test_reads_are_served_when_all_disks_are_full() -> None:
     assert len(served) > 5
 
 
+@pytest.mark.slow
 def test_space_freed_during_a_failed_write_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A member that learns late that its disk was full promptly learns that space is available again."""
     monkeypatch.setattr(disk, "RESERVE_BYTES", 0)
@@ -754,6 +781,7 @@ def test_space_freed_during_a_failed_write_is_detected(monkeypatch: pytest.Monke
     assert FAULT_AT_NS + 600 * MS == deferred < learnt < deferred + MS
 
 
+@pytest.mark.slow
 def test_clock_jump() -> None:
     """After a clock jump, a follower's election timer fires immediately."""
     _, one, _ = members()
@@ -768,6 +796,7 @@ def test_clock_jump() -> None:
     assert woken[0] == FAULT_AT_NS
 
 
+@pytest.mark.slow
 def test_clock_drift() -> None:
     """The clock runs twice as fast during the fault, and at its normal rate afterwards."""
     _, one, _ = members()
@@ -824,6 +853,7 @@ def test_fault_is_counted_only_if_it_had_an_effect(do: str, rest: str, struck: i
     assert run.world.event_counts[do] == struck
 
 
+@pytest.mark.slow
 def test_simultaneous_faults_start_in_schedule_order() -> None:
     """Faults with the same start time start in the order in which they are listed."""
     lines = [fault("clock_jump", '"node": "n1", "for": "1ms"', id=f"f{number}") for number in range(8)]
@@ -849,6 +879,7 @@ def test_accepted_corrupt_message_is_a_violation(monkeypatch: pytest.MonkeyPatch
         FaultRun(fault("corrupt", '"amount": 0.05, "for": "1s"'))
 
 
+@pytest.mark.slow
 def test_accepted_corrupt_snapshot_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bit flip in snapshot chunks is disabled, which looks as if the checksum had missed it."""
     monkeypatch.setattr(SimNetwork, "flip_bit", lambda network, data, *key: data)
@@ -914,6 +945,7 @@ def test_quorum_serves_despite_a_permanently_faulty_member(line: str) -> None:
     assert len(answered) > 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["became_leader", "left_ill"])
 def test_only_left_ill_cuts_survive_healing(event: str) -> None:
     """Other cuts must heal: a member cut off from only a few peers could stay leader and never serve them."""

@@ -371,6 +371,7 @@ def test_crash_cancels_the_checkpoint_in_progress() -> None:
     assert world.members[name].incarnation == 6
 
 
+@pytest.mark.slow
 def test_crash_cancels_timers() -> None:
     """A process that restarts immediately wakes at its own deadline, not at that of the previous process."""
     name = leader_of(world_at(FAULT_AT_NS)).name

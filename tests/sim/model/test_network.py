@@ -159,6 +159,7 @@ def test_links_between_groups() -> None:
 # ------------------------------------------------------------------ loss, duplicates, stragglers
 
 
+@pytest.mark.slow
 def test_reliable_network_delivers_every_message_once() -> None:
     """Every message arrives within the normal delay, and the median delay is a quarter of the maximum."""
     harness = NetworkHarness(delay_ns=2_000_000)
@@ -220,6 +221,7 @@ def test_delay_and_duplication_are_independent() -> None:
     assert all(first != second for first, second in twice)
 
 
+@pytest.mark.slow
 def test_flaky_adds_loss_duplicates_and_stragglers_until_healed() -> None:
     """Two flaky faults add up on every link, and heal independently."""
     harness = NetworkHarness(late_ns=SECOND, delay_ns=1_000_000)

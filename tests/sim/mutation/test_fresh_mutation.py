@@ -83,6 +83,7 @@ def test_the_default_mix_has_both_tiers() -> None:
     assert {fresh_schedule(seed).options.tier for seed in range(30)} == {"core", "wire"}
 
 
+@pytest.mark.slow
 def test_a_campaign_of_the_mix_names_a_command_that_repeats_each_run(tmp_path: Path) -> None:
     """The command must spell out the profile, the tier and the time that the seed chose."""
     for seed in (0, 6):

@@ -181,6 +181,7 @@ def busy_run() -> Schedule:
     return attrs.evolve(schedule, options=attrs.evolve(schedule.options, workload=workload))
 
 
+@pytest.mark.slow
 def test_synthesized_runs_replace_writes_with_smaller_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """If all operations are needed to fill the log, none can be removed without also lowering the log limit."""
 
@@ -215,6 +216,7 @@ def test_synthesized_runs_pass_without_the_bug(second_leader: None, monkeypatch:
     assert [simulate(read_schedule(write_schedule(one))).evidence for one in tried] == [""] * 12
 
 
+@pytest.mark.slow
 def test_shrink_makes_periodic_checks_run_after_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
     """With a check after every step, the explanation ends with the step that caused the violation."""
 
@@ -240,6 +242,7 @@ def test_shrink_benchmark_saves_its_results(tmp_path: Path) -> None:
     assert CliRunner().invoke(main, ["mutants", "R3-", "--to", str(tmp_path)]).exit_code == 2
 
 
+@pytest.mark.slow
 def test_keep_one_topic_drops_operations_on_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """The step needs one run per key, regardless of the number of operations."""
 

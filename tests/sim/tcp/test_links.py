@@ -65,6 +65,7 @@ def test_operator_can_readmit_a_member_with_an_old_disk() -> None:
     assert report.happened["revert"] == 1
 
 
+@pytest.mark.slow
 def test_same_seed_gives_the_same_run() -> None:
     """The seed also determines the arrival time of every byte."""
     schedule = draw_schedule(3, profile="everything", tier="wire", duration_ns=5 * SECOND)

@@ -52,6 +52,7 @@ def test_page_is_self_contained(page: Path) -> None:
     assert "default-src 'none'" in text
 
 
+@pytest.mark.slow
 def test_unwritable_output_path_is_a_usage_error(tmp_path: Path) -> None:
     """``show`` exits with code 2 and reports the reason if it cannot write the page."""
     (tmp_path / "run.jsonl").write_text(RUN)
@@ -158,6 +159,7 @@ def test_failure_probability_rises_to_certainty_at_the_last_branch_point(
     assert '"probabilities":[[0,' in (tmp_path / "run.html").read_text()
 
 
+@pytest.mark.slow
 def test_diff_shows_where_two_runs_diverge(tmp_path: Path) -> None:
     """``diff`` shows the common prefix, what followed in each run, and both outcomes."""
     one, other = tmp_path / "one.jsonl", tmp_path / "other.jsonl"

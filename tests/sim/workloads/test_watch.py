@@ -32,6 +32,7 @@ def test_watchers_receive_all_changes(recent_bytes_max: int) -> None:
     assert simulate(schedule).failure is None
 
 
+@pytest.mark.slow
 def test_dropped_change_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     keys = ChangeHistory.keys
 

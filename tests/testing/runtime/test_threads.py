@@ -66,6 +66,7 @@ def test_lock_held_during_a_request_excludes_other_threads(kind) -> None:
     assert order[-1] == 8
 
 
+@pytest.mark.slow
 def test_threads_race_in_an_order_that_the_seed_determines() -> None:
     orders: list[list[int]] = [[], [], []]
     for seed, order in zip((1, 1, 2), orders, strict=True):
@@ -75,6 +76,7 @@ def test_threads_race_in_an_order_that_the_seed_determines() -> None:
     assert orders[0][-1] < 8
 
 
+@pytest.mark.slow
 def test_join_queue_and_event_wait_in_virtual_time() -> None:
     seen = []
 

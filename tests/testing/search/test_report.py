@@ -155,6 +155,7 @@ def test_stale_local_read_is_pointed_out() -> None:
     assert re.search(r"get_local\('ada'\) -> b'valid'\n *\(a local read that may be stale: n2 is at", report)
 
 
+@pytest.mark.slow
 def test_polling_loop_is_collapsed() -> None:
     def program(node: huton.sync.Node) -> None:
         for _ in range(50):

@@ -42,6 +42,7 @@ async def test_time_returns_unix_time(tmp_path: Path) -> None:
         await in_thread(ask)
 
 
+@pytest.mark.slow
 async def test_wait_returns_the_guaranteed_replica_count(tmp_path: Path) -> None:
     """An acknowledged write is on a quorum: with three members, on at least one replica."""
     async with open_servers(tmp_path, 3) as servers:

@@ -73,6 +73,7 @@ async def test_invalid_rename_copy_and_move_are_rejected(tmp_path: Path, monkeyp
         await in_thread(ask)
 
 
+@pytest.mark.slow
 async def test_rename_loses_no_concurrent_increments(tmp_path: Path) -> None:
     """Every increment ends up in either the old or the new key."""
     async with open_servers(tmp_path) as servers:

@@ -96,6 +96,7 @@ async def test_replies_match_redis(tmp_path: Path) -> None:
         assert replies == " ".join(expected for _, expected in EXCHANGES)
 
 
+@pytest.mark.slow
 async def test_waiters_are_served_in_order_of_arrival(tmp_path: Path) -> None:
     """One push of several elements serves as many waiters, also on another node. Waiting writes nothing."""
     async with open_clients(tmp_path, 3) as clients:

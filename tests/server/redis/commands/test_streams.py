@@ -42,6 +42,7 @@ async def test_entries_are_appended_trimmed_and_read(tmp_path: Path, protocol: i
             await in_thread(lambda: use(client))
 
 
+@pytest.mark.slow
 async def test_one_entry_wakes_all_blocked_readers_on_another_node(tmp_path: Path) -> None:
     async with open_servers(tmp_path, size=3) as servers:
         with servers.redis("n1") as writer, servers.redis("n2") as observer:

@@ -186,6 +186,7 @@ EXCHANGES: list[tuple[str, Any]] = [
 """Pairs of a command and Redis' reply. ``ERR ...`` is an error."""
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("transactions")
 async def test_string_and_expiry_commands_match_redis(tmp_path: Path) -> None:
     """The commands run in sequence on one connection."""

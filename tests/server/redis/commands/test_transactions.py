@@ -183,6 +183,7 @@ async def test_concurrent_transfers_preserve_the_total(tmp_path: Path) -> None:
         await in_thread(work)
 
 
+@pytest.mark.slow
 async def test_transaction_size_is_limited(tmp_path: Path) -> None:
     """The excess command is rejected when it is queued, and the connection remains usable."""
     async with open_servers(tmp_path) as servers, await servers.connect_resp() as stream:

@@ -52,6 +52,7 @@ async def counter(servers: Servers, name: str) -> bytes | None:
                 return await bucket.get(b"n")
 
 
+@pytest.mark.slow
 @both_scripts
 async def test_the_reply_is_held_until_the_outcome_is_known(tmp_path: Path, script: str) -> None:
     """The write is in the leader's log for several timeouts, and is applied once. Pipelined commands wait."""
@@ -66,6 +67,7 @@ async def test_the_reply_is_held_until_the_outcome_is_known(tmp_path: Path, scri
         assert await counter(servers, leader) == b"1"
 
 
+@pytest.mark.slow
 async def test_a_disconnect_ends_the_held_write(tmp_path: Path) -> None:
     """The node releases the connection although the outcome is still unknown."""
     async with open_servers(tmp_path, size=3, request_timeout=TIMEOUT_S) as servers:

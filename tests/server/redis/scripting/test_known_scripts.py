@@ -60,6 +60,7 @@ async def test_only_the_holder_can_change_a_redis_py_lock(tmp_path: Path) -> Non
         await in_thread(lock)
 
 
+@pytest.mark.slow
 async def test_counter_scripts_lose_no_increments(tmp_path: Path) -> None:
     """Covers django-redis' incr and the fixed windows of limits."""
     async with open_servers(tmp_path) as servers:
