@@ -40,6 +40,9 @@ RETRIED = Path(".nox/retried.txt").resolve()
 
 QUICK = "-m 'not slow and not long'"
 
+WAITING = "(real_time and not api)"
+"""Tests on the real clock mostly wait, so ``nox`` runs only those of the Python API and leaves the rest to the gate."""
+
 VERSION_SENSITIVE = """
     tests/contrib/django/test_cache.py tests/contrib/django/test_checks.py tests/cli/test_signals.py
     tests/cli/test_streams.py tests/base/test_tls.py tests/base/test_fork_safety.py tests/api/test_config.py
@@ -271,7 +274,12 @@ TASKS = "tests/contrib/django_tasks/tasks_check.py"
 
 # fmt: off
 define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'queues')}", {
-    "pytest": Check(parallel_pytest, commit=QUICK, gate="-m 'slow and not long'", release="-m long"),
+    "pytest": Check(
+        parallel_pytest,
+        commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
+        gate=f"-m 'not long' -k 'slow or {WAITING}'",
+        release="-m long",
+    ),
     "direct-reads": Check("python -m tests.direct_reads", release=""),
     "broken-reads": Check("python -m tests.direct_reads --broken", release=""),
     "workers": Check("python -m tests.workers", release=""),
