@@ -228,9 +228,7 @@ def compile_wheel(session: nox.Session, *, optimize: bool) -> Path:
     source = copy_of(session, "source", "huton", "README.md", "LICENSE")
     if not optimize:
         settings = source / "pyproject.toml"
-        # With one C file, the compiler reads the large shared header only once.
-        text = settings.read_text().replace("multi_file = true", "multi_file = false")
-        settings.write_text(text.replace('opt_level = "2"', 'opt_level = "0"'))
+        settings.write_text(settings.read_text().replace('opt_level = "2"', 'opt_level = "0"'))
     build = ("python", "-m", "build", "--quiet", "--installer", "uv", "--wheel", str(source))
     session.run(*build, env={"HATCH_BUILD_HOOK_ENABLE_MYPYC": "true"})
     (file,) = source.glob("dist/*.whl")
