@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 import attrs
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -249,4 +250,4 @@ class DiskQueueMachine(RuleBasedStateMachine):
 
 
 DiskQueueMachine.TestCase.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
-TestDiskQueueMachine = DiskQueueMachine.TestCase
+TestDiskQueueMachine = pytest.mark.slow(DiskQueueMachine.TestCase)

@@ -696,6 +696,7 @@ def bound_names(tree: ast.Module) -> Iterator[str]:
                 yield name
 
 
+@pytest.mark.slow
 def test_every_module_has_a_docstring_and_exports() -> None:
     """``__all__`` lists only names that exist."""
     # Scripts and empty packages need no ``__all__``.

@@ -131,7 +131,7 @@ class OverlayMachine(RuleBasedStateMachine):
         assert self.overlay.bytes_total == self.overlay.bytes_active + sealed
 
 
-TestOverlayMachine = OverlayMachine.TestCase
+TestOverlayMachine = pytest.mark.slow(OverlayMachine.TestCase)
 
 
 @pytest.mark.slow

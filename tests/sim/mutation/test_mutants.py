@@ -37,6 +37,7 @@ ERRORS = (
 """Failure names that have no check class: assertions, exceptions, corruption, peer admission and client errors."""
 
 
+@pytest.mark.slow
 def test_every_mutant_fits_the_code() -> None:
     """A mutant must apply, and must not use a name that has been renamed: it would then fail for the wrong reason."""
     for mutant in find_mutants():
