@@ -1,4 +1,4 @@
-"""Decide who caused the exception that ended a job: the job itself, huton, or whoever stops the worker."""
+"""Classify the exception that ended a job: its own failure, a refusal by huton, or a worker shutdown."""
 
 from __future__ import annotations
 
