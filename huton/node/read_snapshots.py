@@ -112,6 +112,11 @@ class ReadSnapshots:
         self._wakeup = Wakeup()
         self._error_log = ErrorLog(log)
 
+    @property
+    def count(self) -> int:
+        """The number of open snapshots."""
+        return len(self._deadlines)
+
     def open(self, state: LiveState, revision: int, cluster_time: int) -> ReadSnapshot:
         """Return a read snapshot of *state*.
 
