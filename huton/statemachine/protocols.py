@@ -37,8 +37,8 @@ __all__ = [
 ]
 
 
-STATE_KEY_BYTES_MAX: Final = 500
-"""The maximum length of a key in the state, in bytes. LMDB's own limit is 511 bytes."""
+STATE_KEY_BYTES_MAX: Final = 8192 + 100
+"""The maximum length of a key in the state, in bytes: a bucket's longest key, after the prefix of any index."""
 
 
 RESERVED_PREFIX: Final = b"\0"

@@ -7,6 +7,8 @@ from heapq import merge
 
 import attrs
 
+from huton.storage.long_keys import PLAIN_KEY_BYTES_MAX, stored_key_bytes
+
 __all__ = ["CheckpointBatch"]
 
 CHUNK_KEYS: int = 2048
@@ -43,7 +45,8 @@ class CheckpointBatch:
         unsorted = self.unsorted
         for keys in self._key_chunks():
             for key in keys:
-                yield len(key) + len(unsorted[key] or b"")
+                size = len(key) if len(key) <= PLAIN_KEY_BYTES_MAX else stored_key_bytes(key)
+                yield size + len(unsorted[key] or b"")
 
     def _key_chunks(self) -> Iterator[list[bytes]]:
         keys = list(self.unsorted)

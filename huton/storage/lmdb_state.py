@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final, NoReturn
@@ -19,8 +21,16 @@ from huton.storage.lmdb_env import LmdbEnvironment
 from huton.storage.lmdb_filter import KeyFilter
 from huton.storage.lmdb_reads import VALUE_HEAD, CheckedTree
 from huton.storage.log_summary import read_summary, write_summary
+from huton.storage.long_keys import (
+    PLAIN_KEY_BYTES_MAX,
+    GetStored,
+    expand_entry,
+    get_long,
+    stored_changes,
+    stored_ranges,
+)
 from huton.storage.records import PAYLOAD_OFFSET, VERSION
-from huton.storage.scrub import mark_damage
+from huton.storage.scrub import has_damage_mark, mark_damage
 
 __all__ = ["LmdbState", "LmdbStateReader", "open_state"]
 
@@ -100,7 +110,7 @@ class LmdbState:
         try:
             with self.environment.write() as transaction:
                 put, delete = transaction.put, transaction.delete
-                for key, value in changes:
+                for key, value in stored_changes(self.reader.get_slot, changes):
                     if value is None:
                         delete(prefix + key)
                     else:
@@ -109,7 +119,8 @@ class LmdbState:
                         put(prefix + key, layout.encode_value(seed, key, value))
                 put(layout.CHECKPOINT_KEY, layout.encode_checkpoint(self._salt, snapshot))
         except CorruptRecord:
-            mark_damage(self.environment, prefix + key)
+            if not has_damage_mark(self.environment):  # A failed read of a slot has marked the exact place.
+                mark_damage(self.environment, prefix + key)
             raise
         if key_filter.scrub_count != scrub_count:
             for key in added:
@@ -151,7 +162,7 @@ class LmdbState:
             if checkpoint is None:
                 raise CorruptRecord("state: checkpoint is missing")
             yield layout.CHECKPOINT_KEY, checkpoint
-            for key, value in _scan(self.environment, tree, b"", None, reverse=False):
+            for key, value in _scan_stored(self.environment, tree, b"", None, reverse=False):
                 count += 1
                 yield STATE_PREFIX + key, layout.encode_value(self.reader.checksum_seed, key, value)
             expected = transaction.stat()["entries"]
@@ -210,6 +221,9 @@ class LmdbStateReader:
         self._tree: CheckedTree | None = None
 
     def get(self, key: bytes) -> bytes | None:
+        if len(key) > PLAIN_KEY_BYTES_MAX:
+            with self._stored_records() as get_stored:
+                return get_long(get_stored, key)
         # This method takes most of the time of a local read, so it avoids a ``with`` block and, for a valid record, the
         # call of ``decode_value``. The transaction ends when its only reference is dropped.
         transaction: lmdb.Transaction[bytes] | None
@@ -233,6 +247,27 @@ class LmdbStateReader:
             _raise_read_error(self.environment, STATE_PREFIX + key, error)
 
     get_cached = get
+
+    def get_slot(self, slot: bytes) -> bytes | None:
+        """Return an entry of the tree of long keys. See ``huton.storage.long_keys``."""
+        with self._stored_records() as get_stored:
+            return get_stored(slot)
+
+    @contextmanager
+    def _stored_records(self) -> Iterator[GetStored]:
+        """Provide a function that reads the records of one transaction."""
+        transaction, tree = self.begin()
+
+        def get_stored(key: bytes) -> bytes | None:
+            try:
+                return _get_checked(transaction, tree, self.checksum_seed, key)
+            except (lmdb.Error, CorruptRecord) as error:
+                _raise_read_error(self.environment, STATE_PREFIX + key, error)
+
+        try:
+            yield get_stored
+        finally:
+            self.environment.end_read(transaction)
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         self.environment.check_open()
@@ -276,14 +311,12 @@ class _PinnedState:
         self._transaction, self._tree = state.begin()
         state.pins += 1
 
-    def get(self, key: bytes) -> bytes | None:
+    def get(self, key: bytes, is_slot: bool = False) -> bytes | None:
+        if len(key) > PLAIN_KEY_BYTES_MAX and not is_slot:
+            return get_long(partial(self.get, is_slot=True), key)
         transaction = self._require_transaction()
         try:
-            record = transaction.get(STATE_PREFIX + key)
-            if record is None:
-                self._tree.check_absent(STATE_PREFIX + key)
-                return None
-            return layout.decode_value(self._state.checksum_seed, key, record)
+            return _get_checked(transaction, self._tree, self._state.checksum_seed, key)
         except lmdb.BadTxnError as error:
             raise CorruptRecord("state: an earlier read of this point-in-time view met a damaged page") from error
         except (lmdb.Error, CorruptRecord) as error:
@@ -316,10 +349,31 @@ class _PinnedState:
         return self._transaction
 
 
+def _get_checked(transaction: lmdb.Transaction[bytes], tree: CheckedTree, seed: int, key: bytes) -> bytes | None:
+    record = transaction.get(STATE_PREFIX + key)
+    if record is None:
+        tree.check_absent(STATE_PREFIX + key)
+        return None
+    return layout.decode_value(seed, key, record)
+
+
 def _scan(
     environment: LmdbEnvironment, tree: CheckedTree, start: bytes, stop: bytes | None, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the state's keys and values in the range ``start <= key < stop``."""
+    ranges = stored_ranges(start, stop)
+    for first, end in reversed(ranges) if reverse else ranges:
+        for item in _scan_stored(environment, tree, first, end, reverse):
+            if len(item[0]) <= PLAIN_KEY_BYTES_MAX:
+                yield item
+            else:
+                yield from expand_entry(partial(_scan_stored, environment, tree, reverse=reverse), item[1], start, stop)
+
+
+def _scan_stored(
+    environment: LmdbEnvironment, tree: CheckedTree, start: bytes, stop: bytes | None, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """Like ``_scan``, but yield the slots and entries of long keys as they are stored."""
     first, end = STATE_PREFIX + start, layout.STATE_STOP if stop is None else STATE_PREFIX + stop
     item = None
     try:

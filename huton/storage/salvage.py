@@ -14,7 +14,6 @@ from typing import NoReturn
 
 from huton.errors import CorruptRecord, DirectoryLocked, StorageError
 from huton.raft.types import Entry, Index, Snapshot
-from huton.statemachine import FIRST_KEY
 from huton.storage import layout
 from huton.storage.bulk_load import build_state
 from huton.storage.directory import (
@@ -33,6 +32,7 @@ from huton.storage.lmdb_filter import KeyFilter
 from huton.storage.lmdb_reads import CheckedTree
 from huton.storage.lmdb_state import LmdbState, open_state
 from huton.storage.lmdb_verify import open_file_tree
+from huton.storage.long_keys import CHILDREN_START, state_items
 from huton.storage.permissions import inherit_access
 from huton.storage.scrub import scrub_until
 
@@ -190,7 +190,7 @@ class SalvagedDirectory:
         shutil.rmtree(target, ignore_errors=True)
         target.parent.mkdir(mode=0o700, exist_ok=True)
         inherit_access(target.parent)
-        kept = ((key[1:], value) for key, value in records if key != layout.CHECKPOINT_KEY)
+        kept = state_items((key[1:], value) for key, value in records if key != layout.CHECKPOINT_KEY)
         size = self._map_size_bytes
         build_state(target, checkpoint, kept, salt=self._salt, map_size_bytes=size, check_free_space=lambda _: None)
         self.needs_repair = True
@@ -199,7 +199,7 @@ class SalvagedDirectory:
             self.losses.append(f"{saved:,} of the state's {total:,} records are readable")
             tree = CheckedTree(original.file, layout.value_checksum_seed(self._salt))
             try:
-                list(tree.scan(layout.STATE_PREFIX, layout.STATE_PREFIX + FIRST_KEY, reverse=False))
+                list(tree.scan(layout.STATE_PREFIX, layout.STATE_PREFIX + CHILDREN_START, reverse=False))
             except CorruptRecord:
                 self.may_lack_sessions = saved != total
         return self._open_state(target)

@@ -20,7 +20,7 @@ from huton.storage.lmdb_reads import CheckedTree
 from huton.storage.lmdb_verify import RecordCheck, open_environment_tree
 from huton.storage.permissions import inherit_access
 
-__all__ = ["check_at_startup", "make_record_check", "mark_damage", "scrub_from", "scrub_until"]
+__all__ = ["check_at_startup", "has_damage_mark", "make_record_check", "mark_damage", "scrub_from", "scrub_until"]
 
 CORRUPTION_MARKER_FILE: Final = "damaged"
 
@@ -91,6 +91,11 @@ def scrub_from(environment: LmdbEnvironment, salt: int, start: bytes, pages: int
         mark_damage(environment, start)
         raise
     return None
+
+
+def has_damage_mark(environment: LmdbEnvironment) -> bool:
+    """Return whether ``mark_damage`` has been called since the start."""
+    return (environment.path / CORRUPTION_MARKER_FILE).exists()
 
 
 def mark_damage(environment: LmdbEnvironment, key: bytes) -> None:

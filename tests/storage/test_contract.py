@@ -464,7 +464,7 @@ def test_scan_is_a_sorted_slice(
 
 
 def test_500_byte_keys_and_1_mib_values_are_stored(disk: Disk, storage: Storage) -> None:
-    """State keys may have 1 to 500 bytes."""
+    """These are the longest keys that LMDB stores as they are."""
     key, value = b"k" * 500, bytes(range(256)) * 4096
 
     checkpoint(storage, 0, (b"\0", b"smallest"), (key, value), (b"\xff" * 500, b"largest"))

@@ -551,19 +551,6 @@ def test_exceeding_the_reader_limit_raises_storage_error(path: Path) -> None:
     storage.close()
 
 
-def test_oversized_key_raises_value_error(path: Path) -> None:
-    """State keys may have 1 to 500 bytes."""
-    storage = open_storage(path)
-    storage.save_cluster_info(CLUSTER_INFO)
-
-    with pytest.raises(ValueError, match="500 bytes"):
-        storage.checkpoint([(b"a", b"value"), (bytes(600), b"value")], snapshot_at(0))
-
-    assert storage.state().get(b"a") is None
-    storage.checkpoint([(b"a", b"value")], snapshot_at(0))
-    storage.close()
-
-
 def test_address_space_error_mentions_the_quota(path: Path) -> None:
     """The map reserves its full size up front, which "Cannot allocate memory" does not explain."""
     with pytest.raises(OSError, match="--quota-mib") as raised:

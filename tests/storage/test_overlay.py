@@ -241,7 +241,7 @@ def test_transaction_is_invalid_after_any_commit(again: bool) -> None:
         second.commit()
 
 
-@pytest.mark.parametrize("key", [b"", b"\0", b"\0s", b"k" * 501])
+@pytest.mark.parametrize("key", [b"", b"\0", b"\0s", pytest.param(b"k" * 8293, id="too-long")])
 def test_invalid_state_keys_are_rejected(key: bytes) -> None:
     """The write fails the command, so an invalid key never reaches a checkpoint."""
     transaction = Overlay(DictState()).begin()

@@ -28,7 +28,7 @@ VALUE_BYTES_MAX: Final = 16 << 10
 """A larger value goes to a file of its own, so that a reader copies it only when it reads that key."""
 
 PAYLOAD_BYTES: Final = 8 << 10
-"""A record ends with the change that reaches this size. With ``VALUE_BYTES_MAX``, this keeps ``RECORD_BYTES_MAX``."""
+"""A record ends before a key that would exceed this size. With ``VALUE_BYTES_MAX``, this keeps ``RECORD_BYTES_MAX``."""
 
 CHANGE_OVERHEAD_BYTES: Final = 6
 """The most that MessagePack adds to a key and its value."""
@@ -168,14 +168,14 @@ def _encode_payloads(changes: Mapping[bytes, bytes | None], store: Callable[[byt
     batch: dict[bytes, bytes | Reference | None] = {}
     size = 0
     for key, value in changes.items():
+        if batch and size + len(key) > PAYLOAD_BYTES:
+            yield _encode(batch)
+            batch, size = {}, 0
         value_bytes = 0 if value is None else len(value)
         if value is not None and value_bytes > VALUE_BYTES_MAX:
             batch[key], value_bytes = store(value), REFERENCE_BYTES_MAX
         else:
             batch[key] = value
         size += len(key) + value_bytes + CHANGE_OVERHEAD_BYTES
-        if size >= PAYLOAD_BYTES:
-            yield _encode(batch)
-            batch, size = {}, 0
     if batch:
         yield _encode(batch)

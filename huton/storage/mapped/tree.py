@@ -9,6 +9,7 @@ afterwards that the writer has not reused them.
 from __future__ import annotations
 
 import mmap
+from functools import partial
 from struct import Struct
 from struct import error as struct_error
 from typing import Final
@@ -17,6 +18,7 @@ from zlib import crc32
 from huton.errors import CorruptRecord
 from huton.storage.lmdb_pages import BIG_DATA, NO_PAGE, NODE, PAGE_NUMBER, PageFile
 from huton.storage.lmdb_reads import STATE_PREFIX, VALUE_HEAD, VALUE_VERSION, CheckedTree
+from huton.storage.long_keys import PLAIN_KEY_BYTES_MAX, get_long
 
 __all__ = ["MappedTree", "Unreadable"]
 
@@ -60,12 +62,17 @@ class MappedTree:
         if PAGE_NUMBER.unpack(self._previous_id)[0] > transaction:
             raise Unreadable
 
-    def get(self, key: bytes) -> bytes | None:
+    def get(self, key: bytes, is_slot: bool = False) -> bytes | None:
         """Return the value of the state key *key*, or None if there is no such key.
+
+        Args:
+            is_slot: read a record of ``huton.storage.long_keys`` instead.
 
         Raises:
             Unreadable: the writer has committed another transaction, or the data is corrupt.
         """
+        if len(key) > PLAIN_KEY_BYTES_MAX and not is_slot:
+            return get_long(partial(self.get, is_slot=True), key)
         stored_key = STATE_PREFIX + key
         try:
             page = self._tree.find_leaf(stored_key)
