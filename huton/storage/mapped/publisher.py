@@ -111,9 +111,11 @@ class ChangePublisher:
         for fd, path in files:
             if fd is not None:
                 with suppress(OSError):
-                    os.close(fd)
+                    # If the data directory was replaced, the path names another node's file.
+                    if os.path.samestat(os.fstat(fd), path.stat()):
+                        path.unlink()
                 with suppress(OSError):
-                    path.unlink()
+                    os.close(fd)
 
     def _create_file(self) -> None:
         # The file of values comes first, so that it exists by the time that a reader finds the lock.
