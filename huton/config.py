@@ -275,8 +275,7 @@ class Config:
             to 4, because many Redis clients send a request again after 5 seconds.
         view_age_max: seconds after which a view (a read-only picture of the data at one moment) expires. An open view
             keeps old data on disk and in memory.
-        max_value_bytes: the maximum size of a value. A whole write, including its keys, is limited to 16 MiB, so a
-            higher setting is capped at 16 MiB, with a warning in the log.
+        max_value_bytes: the maximum size of a value. A setting above 16 MiB is capped, with a warning in the log.
         map_size_bytes: the virtual address space reserved for each of the two LMDB maps: the memory-mapped database
             files that hold the log and the data.
         disk_reserve_bytes: the space to keep free on the disk and in each LMDB map. In a map, at most an eighth is kept
@@ -320,7 +319,7 @@ class Config:
     heartbeat_interval: float = attrs.field(default=0.25, converter=to_seconds)
     request_timeout: float = attrs.field(default=5.0, converter=to_seconds)
     view_age_max: float = attrs.field(default=10.0, converter=to_seconds)
-    max_value_bytes: int = 1 << 20
+    max_value_bytes: int = 8 << 20
     map_size_bytes: int = 64 << 30
     disk_reserve_bytes: int = 64 << 20
     checkpoint_bytes: int = 8 << 20

@@ -69,6 +69,7 @@ class BucketWriter:
 
     Attributes:
         name: the bucket's name.
+        data_version: the data version that all members support.
         revision: the command's revision.
         cluster_time: the command's timestamp on the cluster's replicated clock.
         account: the bucket's size and limit, or None if it has no size limit. If there is an account, every change to
@@ -76,7 +77,7 @@ class BucketWriter:
     """
 
     def __init__(self, context: ApplyContext, name: bytes, state: StateWriter) -> None:
-        self._data_version = context.version
+        self.data_version = context.version
         self._state = state
         self.name = name
         self._key = bucket_key(name)
@@ -174,7 +175,7 @@ class BucketWriter:
         elif self._state.get_cached(LAST_MARK_EXPIRY_KEY) is not None:
             self._unmark(key)
         self._schedule_expiry(key, 0 if stored is None else record_expiry(stored), expiry)
-        record = pack_header(created, revision, version + 1, self._data_version, expiry, kind=kind) + value
+        record = pack_header(created, revision, version + 1, self.data_version, expiry, kind=kind) + value
         self._state.put(self._prefix + key, record)
         if kind:
             self._record_change(CHANGED, key, without_root(record), old and without_root(old))
@@ -212,7 +213,7 @@ class BucketWriter:
         for key, value in items.items():
             state_key = prefix + key
             old = get(state_key)
-            if (old is not None and (old[0] != size or old[1])) or self._data_version == 1:
+            if (old is not None and (old[0] != size or old[1])) or self.data_version == 1:
                 self.put(key, self.get(key), value)
                 continue
             if old is None:
@@ -230,7 +231,7 @@ class BucketWriter:
     def expire(self, key: bytes, record: bytes, expiry: int) -> None:
         """Make *key*, whose current record is *record*, expire at *expiry*; 0 means never."""
         self._schedule_expiry(key, record_expiry(record), expiry)
-        header = pack_header(*record_revisions(record), self._data_version, expiry, kind=record_kind(record))
+        header = pack_header(*record_revisions(record), self.data_version, expiry, kind=record_kind(record))
         changed = header + record_payload(record)
         self._state.put(self._prefix + key, changed)
         self._record_change(TTL, key, changed, record)

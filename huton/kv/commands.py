@@ -28,6 +28,7 @@ from huton.kv.limits import (
     INTEGER_MAX,
     KEYS_MAX,
     TTL_NS_MAX,
+    V9_LIMITS,
     VALUE_BYTES_MAX,
     OnlyIf,
     check_amount,
@@ -53,7 +54,7 @@ from huton.kv.results import (
     decode_result,
     encode_result,
 )
-from huton.kv.transactions import TransactionCommand
+from huton.kv.transactions import TransactionCommand, is_too_large
 from huton.kv.ttl import LONG_TTL_SINCE
 from huton.kv.values.keys import Clear, Delete, Expire, Get, MarkAbsent
 from huton.kv.values.strings import (
@@ -67,6 +68,7 @@ from huton.kv.values.strings import (
     SetMany,
     SetWithOptions,
 )
+from huton.kv.version_limits import exceeded_v9_limit
 from huton.statemachine import ApplyContext, StateWriter
 
 __all__ = [
@@ -120,6 +122,7 @@ __all__ = [
     "check_only_if",
     "check_range",
     "check_revision",
+    "check_v9_limits",
     "check_value",
     "check_version",
     "decode_command",
@@ -128,6 +131,7 @@ __all__ = [
     "encode_command_unchecked",
     "encode_result",
     "frees_space",
+    "v9_refusal",
 ]
 
 
@@ -204,20 +208,42 @@ def check_version(command: Command, version: int) -> None:
             raise CommandFailed(BAD_COMMAND, BAD_COMMAND_MESSAGE)
 
 
+def check_v9_limits(command: Command, size: int) -> None:
+    """Fail *command*, whose encoding has *size* bytes, if a member with the limits of data version 9 cannot decode it.
+
+    Raises:
+        CommandFailed: the same error as on such a member.
+    """
+    if size > V9_LIMITS.key_bytes and exceeded_v9_limit(command):
+        raise CommandFailed(BAD_COMMAND, BAD_COMMAND_MESSAGE)
+
+
+def v9_refusal(command: Command) -> InvalidRequest | None:
+    """Return the error for a caller whose *command* exceeds a limit of data version 9, or None if it fits."""
+    size, reason = len(encode_command(command)), None
+    if size > V9_LIMITS.command_bytes:
+        reason = f"expected a command of at most {V9_LIMITS.command_bytes} bytes, got {size}"
+    elif isinstance(command, TransactionCommand) and is_too_large(command, V9_LIMITS):
+        reason = f"expected a transaction of at most {V9_LIMITS.keys} keys, got more"
+    elif size > V9_LIMITS.key_bytes:
+        reason = exceeded_v9_limit(command)
+    return InvalidRequest(f"{reason}: upgrade all cluster members to raise this limit") if reason else None
+
+
 def _has_long_ttl(part: object) -> bool:
     if isinstance(part, SetWithOptions | Expire | IncrementWithTtl):
         return (part.ttl or 0) > TTL_NS_MAX
     return isinstance(part, ExpiryIs) and part.expiry > INTEGER_MAX
 
 
-def decode_command(data: bytes) -> Command:
+def decode_command(data: bytes, bytes_max: int = COMMAND_BYTES_MAX) -> Command:
     """Decode a command from the log.
 
     Raises:
         CommandFailed: *data* is not a valid command or exceeds a limit; the code is ``BAD_COMMAND``. The message
             omits the details, so that it is identical on every node.
     """
-    if len(data) > COMMAND_BYTES_MAX:
+    if len(data) > bytes_max:
         raise CommandFailed(BAD_COMMAND, "the command is too long")
     try:
         return COMMAND_DECODER.decode(data)

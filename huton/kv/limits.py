@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Literal, TypeVar, cast
 
+import attr
+
 from huton.errors import InvalidRequest
 
 __all__ = [
@@ -21,11 +23,22 @@ __all__ = [
     "KEYS_MAX",
     "KEY_BYTES_MAX",
     "LABEL_CHARACTERS_MAX",
+    "LIMITS",
     "LOCK_NAME_BYTES_MAX",
+    "RAISED_LIMITS_SINCE",
     "RESULT_BYTES_MAX",
     "TTL_NS_MAX",
+    "V9_COMMAND_BYTES_MAX",
+    "V9_KEYS_MAX",
+    "V9_KEY_BYTES_MAX",
+    "V9_LIMITS",
+    "V9_VALUE_BYTES_MAX",
+    "V9_WORDS_MAX",
+    "VALUE_BYTES_CAP",
     "VALUE_BYTES_MAX",
+    "WORDS_MAX",
     "ExpireCondition",
+    "Limits",
     "OnlyIf",
     "check_amount",
     "check_bucket_name",
@@ -42,6 +55,7 @@ __all__ = [
     "check_size_limit",
     "check_value",
     "describe_value",
+    "limits_at",
     "to_builtin",
 ]
 
@@ -49,17 +63,35 @@ BUCKET_NAME_BYTES_MAX: Final = 64
 KEY_BYTES_MAX: Final = 400
 LOCK_NAME_BYTES_MAX: Final = 400
 LABEL_CHARACTERS_MAX: Final = 100
-VALUE_BYTES_MAX: Final = 1 << 20
-"""The default maximum size of a value. A node can be configured with a higher limit, up to ``COMMAND_BYTES_MAX``."""
+VALUE_BYTES_MAX: Final = 8 << 20
+"""The default maximum size of a value. A node can be configured with a higher limit, up to ``VALUE_BYTES_CAP``."""
 
-KEYS_MAX: Final = 10_000
-"""The maximum number of keys in one command, limited because applying a command blocks all other work on the node."""
+VALUE_BYTES_CAP: Final = 16 << 20
 
-COMMAND_BYTES_MAX: Final = 16 << 20
+KEYS_MAX: Final = 250_000
+"""The maximum number of keys in one command or transaction, limited because other writes wait while it is applied."""
+
+WORDS_MAX: Final = 2 * KEYS_MAX + 16
+"""The most words in a Redis command: a pair for each of ``KEYS_MAX`` elements, with a name, a key and options."""
+
+COMMAND_BYTES_MAX: Final = 32 << 20
 """The maximum size of an encoded command. One such command fits in a frame between peers."""
 
-RESULT_BYTES_MAX: Final = 16 << 20
+RESULT_BYTES_MAX: Final = 128 << 20
 """The maximum size of a command's result. Every member stores the result until the client acknowledges it."""
+
+RAISED_LIMITS_SINCE: Final = 10
+"""The first data version with the limits above. Earlier versions have those below, which must never change."""
+
+V9_KEY_BYTES_MAX: Final = 400
+V9_VALUE_BYTES_MAX: Final = 1 << 20
+V9_KEYS_MAX: Final = 10_000
+V9_WORDS_MAX: Final = 20_016
+V9_COMMAND_BYTES_MAX: Final = 16 << 20
+V9_RESULT_BYTES_MAX: Final = 16 << 20
+V9_REPLY_ELEMENTS_MAX: Final = 100_000
+V9_RECEIPT_BYTES_MAX: Final = 4 << 20
+V9_WORK_MAX: Final = 2_000_000
 
 TTL_NS_MAX: Final = 1 << 62
 """The longest TTL that is stored in nanoseconds: 146 years. See ``huton.kv.ttl`` for longer TTLs."""
@@ -82,6 +114,59 @@ _CONVERSIONS: Final[tuple[tuple[type, Callable[[Any], object]], ...]] = (
 
 Calling the built-in type's own method bypasses any override in the subclass.
 """
+
+
+@attr.s(auto_attribs=True)
+class Limits:
+    """The limits of the state machine that depend on the data version. The defaults are the newest ones.
+
+    Attributes:
+        key_bytes, keys, words, command_bytes, result_bytes: see the constants of the same names.
+        reply_elements: the most elements of a collection that one command returns.
+        receipt_bytes: the maximum size of the reply to a pop with a receipt.
+        work: the most units of work for one command, transaction or script. See ``huton.kv.work``.
+        written_bytes: the maximum size of the records that those write, which stay in memory until a checkpoint.
+        lua_fuel: the part of *work* that the Lua code of a script may use from the start.
+        lua_earned_fuel: the most fuel that a script adds to *lua_fuel* by calling commands.
+        lua_bytes: the maximum total size of the strings that a script creates or receives.
+    """
+
+    key_bytes: int = KEY_BYTES_MAX
+    keys: int = KEYS_MAX
+    words: int = WORDS_MAX
+    command_bytes: int = COMMAND_BYTES_MAX
+    result_bytes: int = RESULT_BYTES_MAX
+    reply_elements: int = 2_000_000
+    receipt_bytes: int = 32 << 20
+    work: int = 100_000_000
+    written_bytes: int = 512 << 20
+    lua_fuel: int = 10_000_000
+    lua_earned_fuel: int = 40_000_000
+    lua_bytes: int = 512 << 20
+
+
+LIMITS: Final = Limits()
+
+V9_LIMITS: Final = Limits(
+    key_bytes=V9_KEY_BYTES_MAX,
+    keys=V9_KEYS_MAX,
+    words=V9_WORDS_MAX,
+    command_bytes=V9_COMMAND_BYTES_MAX,
+    result_bytes=V9_RESULT_BYTES_MAX,
+    reply_elements=V9_REPLY_ELEMENTS_MAX,
+    receipt_bytes=V9_RECEIPT_BYTES_MAX,
+    work=V9_WORK_MAX,
+    # The limit on work is low enough to bound these too.
+    written_bytes=INTEGER_MAX,
+    lua_fuel=INTEGER_MAX,
+    lua_earned_fuel=0,
+    lua_bytes=INTEGER_MAX,
+)
+
+
+def limits_at(data_version: int) -> Limits:
+    """Return the limits of *data_version*."""
+    return LIMITS if data_version >= RAISED_LIMITS_SINCE else V9_LIMITS
 
 
 def check_bucket_name(name: object) -> bytes:

@@ -8,7 +8,6 @@ import msgspec
 
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.commands import (
-    COMMAND_BYTES_MAX,
     COMMAND_DECODER,
     ENCODED_SWEEP,
     NEWEST_SINCE,
@@ -16,6 +15,7 @@ from huton.kv.commands import (
     Operation,
     RevisionResult,
     Set,
+    check_v9_limits,
     check_version,
     decode_command,
     encode_command,
@@ -23,6 +23,7 @@ from huton.kv.commands import (
 )
 from huton.kv.expiry import next_sweep_time
 from huton.kv.keyspace import KeyValue
+from huton.kv.limits import RAISED_LIMITS_SINCE, limits_at
 from huton.kv.redis.calls import Call
 from huton.kv.results import check_result_size
 from huton.kv.size_limit import has_backlog
@@ -43,7 +44,6 @@ _decode_set: Final = msgspec.msgpack.Decoder(Set).decode
 _encode_result: Final = encode_result
 _NEWEST_SINCE: Final = NEWEST_SINCE
 _REVISION_RESULT: Final = RevisionResult
-_COMMAND_BYTES_MAX: Final = COMMAND_BYTES_MAX
 
 
 class KeyValueMachine:
@@ -61,7 +61,9 @@ class KeyValueMachine:
             CommandFailed: with the code ``BAD_COMMAND`` if the command is invalid or exceeds a limit.
                 ``huton.kv.results`` lists the other codes.
         """
-        decoded = _decode(command)
+        decoded = _decode(command, limits_at(context.version).command_bytes)
+        if context.version < RAISED_LIMITS_SINCE:
+            check_v9_limits(decoded, len(command))
         if context.version < _NEWEST_SINCE:
             check_version(decoded, context.version)
         if isinstance(decoded, (Call, PutBack)):
@@ -76,7 +78,7 @@ class KeyValueMachine:
             bucket.close()
             return _encode_result(outcome)
         result = _encode_result(decoded.execute(context, state))
-        check_result_size(len(result))
+        check_result_size(len(result), context.version)
         return result
 
     def apply_batch(
@@ -92,11 +94,12 @@ class KeyValueMachine:
         results: list[bytes] = []
         bucket: BucketWriter | None = None
         evictions = 0
+        limits = limits_at(context.version)
         for command in commands:
-            if not command.startswith(_SET_PREFIX) or len(command) > _COMMAND_BYTES_MAX:
+            if not command.startswith(_SET_PREFIX) or len(command) > limits.command_bytes:
                 break
             decoded = _decode_set(command)
-            if decoded.only_if is not None:
+            if decoded.only_if is not None or len(decoded.key) > limits.key_bytes:
                 break
             if bucket is None:
                 bucket = BucketWriter(context, decoded.bucket, state)
@@ -122,11 +125,11 @@ class KeyValueMachine:
         return None if at is None else (at, ENCODED_SWEEP)
 
 
-def _decode(command: bytes) -> Command:
+def _decode(command: bytes, bytes_max: int) -> Command:
     """Decode a command as ``decode_command`` does, but faster: valid commands avoid a call to uncompiled code."""
-    if len(command) <= COMMAND_BYTES_MAX:
+    if len(command) <= bytes_max:
         try:
             return COMMAND_DECODER.decode(command)
         except (msgspec.DecodeError, UnicodeDecodeError):
             pass  # ``decode_command`` raises the proper error.
-    return decode_command(command)
+    return decode_command(command, bytes_max)

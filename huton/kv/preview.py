@@ -8,7 +8,7 @@ import msgspec
 
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv.declarations import Operation
-from huton.kv.limits import COMMAND_BYTES_MAX, INTEGER_MAX, KEYS_MAX
+from huton.kv.limits import INTEGER_MAX, KEYS_MAX, VALUE_BYTES_CAP
 from huton.kv.redis.calls import Call
 from huton.kv.results import CallResult, CommandResult, FailureResult, GetResult, check_result_size
 from huton.kv.scratch import ScratchState
@@ -52,8 +52,8 @@ def try_operations(
         raise InvalidRequest("a script cannot be previewed")
     if any(name != bucket for operation in operations for name in operation.buckets):
         raise InvalidRequest("expected operations on a single bucket")
-    if any(isinstance(operation, Overwrite) and operation.offset > COMMAND_BYTES_MAX for operation in operations):
-        raise InvalidRequest(f"expected an offset of at most {COMMAND_BYTES_MAX} bytes")
+    if any(isinstance(operation, Overwrite) and operation.offset > VALUE_BYTES_CAP for operation in operations):
+        raise InvalidRequest(f"expected an offset of at most {VALUE_BYTES_CAP} bytes")
     if sum([operation.key_count for operation in operations]) > KEYS_MAX:
         raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys")
     # The commit checks that the cluster supports the operations, so any data version is allowed here.
@@ -70,6 +70,7 @@ def try_operations(
             else:
                 metered = ScratchState(state, record_meter)
                 result = operation.execute(context, metered)
+                record_meter.count_written(metered.changes)
                 metered.write_to(state)
             if position >= len(operations) - result_count:
                 size += result_size(result) if isinstance(result, GetResult | CallResult) else 0

@@ -20,7 +20,7 @@ from huton.kv.bucket_writer import schedule_expiry
 from huton.kv.declarations import LogCommand
 from huton.kv.field_types import AtMostKeysMax
 from huton.kv.keyspace import prefix_end
-from huton.kv.limits import KEYS_MAX
+from huton.kv.limits import limits_at
 from huton.kv.redis.calls import Call
 from huton.kv.redis.command_table import CALLS_SINCE
 from huton.kv.redis.replies import decode_reply
@@ -47,9 +47,6 @@ RECEIPT_ID_BYTES: Final = 16
 RECEIPT_TTL_NS: int = 10_000_000_000
 """How long a node has to confirm a delivery. It is measured in cluster time, which stops while there is no leader."""
 
-RECEIPT_BYTES_MAX: Final = 4 << 20
-"""The maximum size of the reply to a pop with a receipt. The pop may also take at most ``KEYS_MAX`` elements."""
-
 ReceiptId = Annotated[bytes, msgspec.Meta(min_length=RECEIPT_ID_BYTES, max_length=RECEIPT_ID_BYTES)]
 
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[int, bytes, Popped])
@@ -70,10 +67,11 @@ class PopWithReceipt(Call, frozen=True, tag=44):
         result = super().execute(context, state, meter)
         popped = find_popped(self.words, decode_reply(result.reply))
         if popped is not None:
-            if len(popped.elements) > KEYS_MAX or len(result.reply) > RECEIPT_BYTES_MAX:
+            limits = limits_at(context.version)
+            if len(popped.elements) > limits.keys or len(result.reply) > limits.receipt_bytes:
                 raise CommandFailed(
                     TOO_MUCH_WORK,
-                    f"a broker pops at most {KEYS_MAX} elements and {RECEIPT_BYTES_MAX} bytes: use a lower count",
+                    f"a broker pops at most {limits.keys} elements and {limits.receipt_bytes} bytes: use a lower count",
                 )
             expiry = context.cluster_time + RECEIPT_TTL_NS
             state.put(key, encode_receipt(expiry, self.bucket, popped))

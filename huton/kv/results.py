@@ -13,7 +13,7 @@ import msgspec
 
 from huton.errors import CommandFailed, RemoteError
 from huton.kv.field_types import Integer, PackedTime, Revision
-from huton.kv.limits import RESULT_BYTES_MAX
+from huton.kv.limits import RAISED_LIMITS_SINCE, RESULT_BYTES_MAX, limits_at
 
 __all__ = [
     "BAD_COMMAND",
@@ -310,11 +310,12 @@ def decode_result(data: bytes) -> CommandResult:
         raise RemoteError(f"invalid result from the key-value state machine: {error}") from None
 
 
-def check_result_size(size: int) -> None:
+def check_result_size(size: int, data_version: int = RAISED_LIMITS_SINCE) -> None:
     """Check that a result of *size* bytes is small enough to be stored.
 
     Raises:
-        CommandFailed: *size* exceeds ``RESULT_BYTES_MAX``.
+        CommandFailed: *size* exceeds the limit of *data_version*.
     """
-    if size > RESULT_BYTES_MAX:
-        raise CommandFailed(RESULT_TOO_LONG, f"the answer would be over {RESULT_BYTES_MAX} bytes; nothing was written")
+    limit = min(RESULT_BYTES_MAX, limits_at(data_version).result_bytes)  # The simulator lowers the constant.
+    if size > limit:
+        raise CommandFailed(RESULT_TOO_LONG, f"the answer would be over {limit} bytes; nothing was written")

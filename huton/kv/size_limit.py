@@ -39,7 +39,6 @@ from huton.kv.keyspace import (
     scan_cleared_prefixes,
     value_size,
 )
-from huton.kv.limits import KEYS_MAX
 from huton.statemachine import StateReader, StateWriter
 
 __all__ = [
@@ -69,7 +68,7 @@ SIZE_LIMITS_SINCE: Final = 9
 KEY_OVERHEAD_BYTES: Final = 128
 """What each key adds to its bucket's size, beyond the bytes of the key and its value."""
 
-EVICTED_KEYS_MAX: Final = KEYS_MAX
+EVICTED_KEYS_MAX: Final = 10_000
 """The maximum number of keys that one write evicts. ``Sweep`` commands and later writes evict the rest."""
 
 BATCH_KEYS: int = 64

@@ -29,7 +29,7 @@ from huton.kv.coordination.semaphores import is_permit_held
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.field_types import AtMostKeysMax
 from huton.kv.keyspace import get_record, record_expiry, record_kind, record_revisions, record_value, scan_records
-from huton.kv.limits import KEYS_MAX
+from huton.kv.limits import LIMITS, Limits, limits_at
 from huton.kv.queues.commands import QueueOperation
 from huton.kv.queues.reads import is_leased
 from huton.kv.redis.calls import Call, evaluate_call
@@ -62,7 +62,7 @@ __all__ = [
     "result_size",
 ]
 
-EXPIRED_KEYS_MAX: int = KEYS_MAX
+EXPIRED_KEYS_MAX: int = 10_000
 """The maximum number of expired but still stored keys that a ``RangeUnchanged`` check skips.
 
 If a range contains more such keys, the check reports the range as changed, because reading on would block the node.
@@ -110,17 +110,18 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
         return all(operation.frees_space for operation in (*self.then, *self.otherwise))
 
     def execute(self, context: ApplyContext, state: StateWriter) -> TransactionResult:
-        if is_too_large(self):
-            raise CommandFailed(BAD_COMMAND, f"a transaction of more than {KEYS_MAX} keys")
+        limits = limits_at(context.version)
+        if is_too_large(self, limits):
+            raise CommandFailed(BAD_COMMAND, f"a transaction of more than {limits.keys} keys")
         unmet = first_unmet(self.conditions, state)
         results: list[CommandResult] = []
-        size, meter = 0, WorkMeter()
+        size, meter = 0, WorkMeter(None, context.version)
         operations = self.then if unmet is None else self.otherwise
         for operation in operations:
             result = _try_operation(context, operation, state, meter, continue_on_error=self.continue_on_error)
             if isinstance(result, GetResult | CallResult):
                 size += result_size(result)
-                check_result_size(size)
+                check_result_size(size, context.version)
             results.append(result)
         evict_after(context, operations, state)
         return TransactionResult(unmet, context.revision, context.cluster_time, tuple(results))  # type: ignore[arg-type]  # operation results
@@ -187,10 +188,10 @@ def evict_after(context: ApplyContext, operations: Sequence[TransactionPart], st
             bucket.close()
 
 
-def is_too_large(command: TransactionCommand) -> bool:
-    """Return whether *command* uses more than ``KEYS_MAX`` keys. Applying more would block the node for too long."""
+def is_too_large(command: TransactionCommand, limits: Limits = LIMITS) -> bool:
+    """Return whether *command* uses more keys than *limits* allow."""
     counted = sum([condition.count for condition in command.conditions if isinstance(condition, RangeUnchanged)])
-    return max(counted, _count_keys(command.then), _count_keys(command.otherwise)) > KEYS_MAX
+    return max(counted, _count_keys(command.then), _count_keys(command.otherwise)) > limits.keys
 
 
 def _count_keys(operations: Sequence[TransactionPart]) -> int:

@@ -76,6 +76,8 @@ class Runtime:
     Attributes:
         globals: the global variables, which Lua code cannot change.
         fuel: the remaining fuel.
+        string_bytes_max: the maximum length of a string.
+        allocated_bytes_max: the limit on the total size of all strings, including those that are no longer in use.
         host: an object for the functions that the host adds to *globals*.
         random_state: the state of ``math.random``, which starts as *seed*.
         depth: the current depth.
@@ -88,6 +90,8 @@ class Runtime:
     def __init__(self, globals: Mapping[bytes, Value], fuel: int, *, seed: int = 0, host: Any = None) -> None:
         self.globals = globals
         self.fuel = fuel
+        self.string_bytes_max = STRING_BYTES_MAX
+        self.allocated_bytes_max = sys.maxsize
         self.host = host
         self.random_state = seed
         self.depth = 0
@@ -95,6 +99,7 @@ class Runtime:
         self.caller_line = 0
         self.has_position = True
         self.missing_names: frozenset[bytes] = frozenset()
+        self._allocated_bytes = 0
         self._reserved_depth = 0
         self._addresses: dict[Value, int] = {}
 
@@ -119,8 +124,11 @@ class Runtime:
 
     def allocate(self, size: int) -> None:
         """Pay for a string of *size* bytes before creating it, or raise ``LimitExceeded``."""
-        if size > STRING_BYTES_MAX:
-            raise LimitExceeded(f"the script built a string of more than {STRING_BYTES_MAX} bytes")
+        if size > self.string_bytes_max:
+            raise LimitExceeded(f"the script built a string of more than {self.string_bytes_max} bytes")
+        self._allocated_bytes += size
+        if self._allocated_bytes > self.allocated_bytes_max:
+            raise LimitExceeded(f"the script used more than {self.allocated_bytes_max} bytes of strings")
         self.spend(1 + size // BYTES_PER_FUEL)
 
     def descend(self, frames: int) -> None:

@@ -32,7 +32,7 @@ DIGEST_BYTES: Final = 32
 BLOCK_BYTES: int = 1 << 17
 """The target size of a snapshot block. Verifying one block holds the GIL for about 1 ms."""
 
-BLOCK_BYTES_MAX: Final = 1 << 26
+BLOCK_BYTES_MAX: Final = 1 << 28
 """The maximum size of a snapshot block: more than ``BLOCK_BYTES`` plus the largest record."""
 
 SYNC_INTERVAL_BYTES: Final = 1 << 22

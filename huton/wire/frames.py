@@ -25,11 +25,11 @@ __all__ = [
 MEMBER_ADDRESSES_MAX: Final = 64
 """The maximum number of addresses in one message, which equals the maximum cluster size."""
 
-FRAME_BYTES_MAX: Final = 32 << 20
+FRAME_BYTES_MAX: Final = 160 << 20
 """The maximum size of a frame's payload.
 
-It leaves headroom above the largest valid AppendEntries, which holds up to 1 MiB of entries
-(``RaftConfig.append_bytes_max``) plus one entry with the largest command (16 MiB), plus framing.
+It leaves headroom above the largest reply to a client (128 MiB). The largest valid AppendEntries holds up to 1 MiB of
+entries (``RaftConfig.append_bytes_max``) plus one entry with the largest command (32 MiB).
 """
 
 HELLO_BYTES_MAX: Final = 32 << 10

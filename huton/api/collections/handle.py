@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, TypeVar
 from huton.api.codecs import Coder, make_coder
 from huton.api.collections.target import Target
 from huton.backend.changes import K
-from huton.kv.limits import COMMAND_BYTES_MAX, check_value, to_builtin
+from huton.kv.limits import VALUE_BYTES_CAP, check_value, to_builtin
 
 __all__ = ["NO_CODEC", "Handle"]
 
@@ -19,7 +19,7 @@ class _NoCodec(Coder[bytes, bytes]):
     """Reports a value of the wrong type as ``Bucket.set`` does, without blaming a codec."""
 
     def encode(self, value: bytes) -> bytes:
-        return check_value(value, COMMAND_BYTES_MAX)
+        return check_value(value, VALUE_BYTES_CAP)
 
 
 NO_CODEC: Final = _NoCodec(make_coder(None).codec)

@@ -9,7 +9,7 @@ from typing import Final, TypeVar, cast
 from huton.errors import CommandFailed
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.keyspace import record_expiry, record_kind, wrong_type
-from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX, RESULT_BYTES_MAX
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, limits_at
 from huton.kv.redis.arguments import parse_key
 from huton.kv.redis.command_table import Words, find_row
 from huton.kv.redis.replies import Reply, command_error
@@ -20,12 +20,9 @@ from huton.kv.trees.tree import Tree
 from huton.kv.work import TOO_MUCH_WORK, WorkMeter
 from huton.statemachine import ApplyContext, StateWriter
 
-__all__ = ["REPLY_ELEMENTS_MAX", "CallContext", "CallEnvironment", "run_command"]
+__all__ = ["CallContext", "CallEnvironment", "run_command"]
 
 T = TypeVar("T", bound=Tree)
-
-REPLY_ELEMENTS_MAX: Final = 100_000
-"""The most elements of a collection that one command returns."""
 
 _MASK: Final = (1 << 64) - 1
 
@@ -35,6 +32,7 @@ class CallEnvironment:
 
     Attributes:
         context: the revision, the cluster time, the data version, and the buffer for changes and messages.
+        limits: the limits of the data version.
         meter: counts the work.
         unix_time: the wall clock of the node that received the command, in nanoseconds.
         value_bytes_max: the size limit for a value or an element, as configured on that node.
@@ -46,6 +44,7 @@ class CallEnvironment:
         self, context: ApplyContext, meter: WorkMeter, unix_time: int, seed: int, value_bytes_max: int
     ) -> None:
         self.context = context
+        self.limits = limits_at(context.version)
         self.meter = meter
         self.unix_time = unix_time
         self.value_bytes_max = value_bytes_max
@@ -75,7 +74,7 @@ def run_command(environment: CallEnvironment, state: StateWriter, bucket: bytes,
         if environment.is_read_only:
             raise command_error("Write commands are not allowed from read-only scripts.")
         longest = max(map(len, words))
-        if longest > max(environment.value_bytes_max, KEY_BYTES_MAX):
+        if longest > max(environment.value_bytes_max, environment.limits.key_bytes):
             limit = environment.value_bytes_max
             raise CommandFailed(VALUE_TOO_LONG, f"expected a value of at most {limit} bytes, got {longest}")
     scratch, changes = ScratchState(state, environment.meter), environment.context.changes
@@ -84,6 +83,7 @@ def run_command(environment: CallEnvironment, state: StateWriter, bucket: bytes,
         call = CallContext(environment, scratch, bucket)
         reply = row.function(call, words)
         call.save()
+        environment.meter.count_written(scratch.changes)
     except CommandFailed:
         changes.truncate(change_count)
         raise
@@ -153,10 +153,11 @@ class CallContext:
         Raises:
             CommandFailed: the reply would be too long; the code is ``TOO_MUCH_WORK``.
         """
-        if elements > REPLY_ELEMENTS_MAX or size > RESULT_BYTES_MAX:
+        limits = self.environment.limits
+        if elements > limits.reply_elements or size > limits.result_bytes:
             raise CommandFailed(
                 TOO_MUCH_WORK,
-                f"a reply is limited to {REPLY_ELEMENTS_MAX} elements and {RESULT_BYTES_MAX} bytes: "
+                f"a reply is limited to {limits.reply_elements} elements and {limits.result_bytes} bytes: "
                 "scan the collection, or read a shorter range",
             )
 

@@ -8,7 +8,7 @@ import msgspec
 
 from huton.kv.declarations import Operation
 from huton.kv.field_types import Revision, Size
-from huton.kv.limits import INTEGER_MAX, KEYS_MAX, VALUE_BYTES_MAX
+from huton.kv.limits import INTEGER_MAX, V9_VALUE_BYTES_MAX, WORDS_MAX
 from huton.kv.redis.call_context import CallEnvironment, run_command
 from huton.kv.redis.command_table import CALLS_SINCE, DELETE, TABLE
 from huton.kv.redis.replies import encode_reply
@@ -17,10 +17,7 @@ from huton.kv.scratch import ScratchState
 from huton.kv.work import WorkMeter
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["WORDS_MAX", "Call", "CallWords", "evaluate_call"]
-
-WORDS_MAX: Final = 2 * KEYS_MAX + 16
-"""The most words in a command: a pair for each of ``KEYS_MAX`` elements, with a name, a key and options."""
+__all__ = ["Call", "CallWords", "evaluate_call"]
 
 CallWords = Annotated[tuple[bytes, ...], msgspec.Meta(min_length=1, max_length=WORDS_MAX)]
 
@@ -38,7 +35,7 @@ class Call(Operation, frozen=True, tag=33):
     words: CallWords
     unix_time: Revision = 0
     seed: Revision = 0
-    bytes_max: Size = VALUE_BYTES_MAX
+    bytes_max: Size = V9_VALUE_BYTES_MAX
 
     since = CALLS_SINCE
 
@@ -64,12 +61,12 @@ class Call(Operation, frozen=True, tag=33):
     def execute(self, context: ApplyContext, state: StateWriter, meter: WorkMeter | None = None) -> CallResult:
         """Run the command. The calls of a transaction share one *meter*."""
         reply = encode_reply(run_command(self.environment(context, meter), state, self.bucket, self.words))
-        check_result_size(len(reply))
+        check_result_size(len(reply), context.version)
         return CallResult(reply, context.revision)
 
     def environment(self, context: ApplyContext, meter: WorkMeter | None, now: int = 0) -> CallEnvironment:
         """Return the environment in which the command runs. Outside the log, *now* is the current cluster time."""
-        meter = WorkMeter() if meter is None else meter
+        meter = WorkMeter(None, context.version) if meter is None else meter
         meter.limit += CALL_WORK
         # A caller without a source of randomness still gets different choices at different times.
         now = max(now, context.cluster_time)

@@ -63,7 +63,7 @@ class ScriptCall(Call, frozen=True, tag=50):
             raise CommandFailed(ENTRY_FULL, "earlier scripts have used this log entry's fuel; nothing was written")
         try:
             reply = encode_reply(self._run(environment, scratch))
-            check_result_size(len(reply))
+            check_result_size(len(reply), context.version)
         except CommandFailed:
             context.changes.truncate(change_count)
             raise

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from huton.errors import CommandFailed
-from huton.kv.limits import BUCKET_NAME_BYTES_MAX
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, RAISED_LIMITS_SINCE
 from huton.kv.redis.call_context import CallContext, CallEnvironment, run_command
-from huton.kv.redis.calls import WORDS_MAX, Call
+from huton.kv.redis.calls import Call
 from huton.kv.redis.command_table import DELETE, TABLE, Words
 from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE, Unsupported, is_refusal
 from huton.kv.redis.replies import INVALID_ARGUMENT, Reply, error_text, format_double
@@ -32,6 +32,9 @@ NEEDS_SPACE: Final = "needs-space"
 COMMAND_FUEL: Final = 100
 """The fuel for a command, apart from the records and elements that it touches. A write costs twice as much."""
 
+EARNED_FUEL: Final = 10
+"""The fuel that a script's Lua code gains for each unit of work that its commands do."""
+
 _NOT_IN_SCRIPTS: Final = frozenset(
     b"AUTH CLIENT CONFIG DISCARD EVAL EVALSHA EVALSHA_RO EVAL_RO EXEC FLUSHALL HELLO INFO MULTI PSUBSCRIBE PUBSUB "
     b"PUNSUBSCRIBE QUIT RESET SCRIPT SUBSCRIBE UNSUBSCRIBE UNWATCH WATCH".split()
@@ -48,7 +51,10 @@ class _InvalidCall(Exception):
 
 
 class ScriptRun:
-    """One run of a script. The script's fuel is the work that is left on the meter of *environment*.
+    """One run of a script. Its commands and its Lua code share the work that is left on the meter of *environment*.
+
+    The Lua code gets only a part of that work as fuel, and earns more as its commands handle data. So a script can
+    process a large backlog, but an endless loop ends early.
 
     Args:
         state: receives the script's writes.
@@ -71,6 +77,10 @@ class ScriptRun:
         self._only_frees = only_frees
         self._aborts = environment.context.version >= REFUSALS_ABORT_SINCE
         self._selected: dict[bytes, None] = {}
+        self._has_raised_limits = environment.context.version >= RAISED_LIMITS_SINCE
+        self._earned_fuel = 0
+        # The work that is left beyond the runtime's fuel.
+        self._reserve = 0
 
     def execute(self, name: bytes, chunk: Chunk, keys: Words, arguments: Words) -> Reply:
         """Run *chunk*, which is the script *name*. A Lua error gives an error reply, and keeps the earlier writes.
@@ -78,10 +88,13 @@ class ScriptRun:
         Raises:
             CommandFailed: huton refuses a part of the script. The caller must discard its writes and change events.
         """
-        meter = self._environment.meter
+        meter, limits = self._environment.meter, self._environment.limits
         variables = {**_GLOBALS, b"KEYS": Table(list(keys)), b"ARGV": Table(list(arguments))}
         seed = self._environment.random_below(1 << 48)
-        runtime = Runtime(variables, meter.limit - meter.spent, seed=seed, host=self)
+        runtime = Runtime(variables, 0, seed=seed, host=self)
+        self._refuel(runtime, limits.lua_fuel)
+        if self._has_raised_limits:
+            runtime.string_bytes_max, runtime.allocated_bytes_max = limits.result_bytes, limits.lua_bytes
         if self._aborts:
             runtime.missing_names = MISSING_NAMES
         try:
@@ -92,12 +105,26 @@ class ScriptRun:
             else:
                 reply = to_reply(runtime, results[0] if results else None)
         except LimitExceeded as error:
-            raise CommandFailed(TOO_MUCH_WORK, f"{error}; nothing was written") from None
+            raise CommandFailed(TOO_MUCH_WORK, f"{error}{self._exceeded_limit(runtime)}{_NOTHING_WRITTEN}") from None
         finally:
-            meter.spent = meter.limit - runtime.fuel
+            meter.spent = meter.limit - runtime.fuel - self._reserve
         for bucket in self._selected:
             CallContext(self._environment, self._state, bucket).save(evict=True)
         return reply
+
+    def _refuel(self, runtime: Runtime, fuel: int) -> None:
+        """Set the fuel of *runtime* to *fuel*, or to the work that is left if that is less."""
+        meter = self._environment.meter
+        runtime.fuel = min(fuel, meter.limit - meter.spent)
+        self._reserve = meter.limit - meter.spent - runtime.fuel
+
+    def _exceeded_limit(self, runtime: Runtime) -> str:
+        """Name the limit if the script is out of fuel."""
+        if runtime.fuel >= 0 or not self._has_raised_limits:
+            return ""
+        if self._reserve:
+            return f" (the limit is {self._environment.limits.lua_fuel + self._earned_fuel:,} units of Lua fuel)"
+        return f" (the limit is {self._environment.meter.limit:,} units of work)"
 
     def refuse(self, reason: str, code: str = INVALID_ARGUMENT) -> None:
         """Abort the script, which ``pcall`` cannot prevent. Before ``REFUSALS_ABORT_SINCE``, return instead."""
@@ -107,14 +134,17 @@ class ScriptRun:
     def call(self, runtime: Runtime, arguments: Sequence[Value]) -> tuple[bool, Value]:
         """Run a command. Return whether it succeeded, and its reply as a Lua value."""
         runtime.spend(COMMAND_FUEL)
-        meter = self._environment.meter
+        meter, limits = self._environment.meter, self._environment.limits
         try:
-            words = _to_words(runtime, arguments)
-            meter.spent = meter.limit - runtime.fuel
+            words = _to_words(runtime, arguments, limits.words)
+            spent = meter.spent = meter.limit - runtime.fuel - self._reserve
             try:
                 reply = self._run(words)
             finally:
-                runtime.spend(runtime.fuel - (meter.limit - meter.spent))  # The script cannot catch a lack of fuel.
+                earned = min(EARNED_FUEL * (meter.spent - spent), limits.lua_earned_fuel - self._earned_fuel)
+                self._earned_fuel += earned
+                self._refuel(runtime, runtime.fuel + earned)
+                runtime.spend(0)  # The script cannot catch a lack of fuel.
         except _InvalidCall as error:
             return False, error_table(str(error).encode())
         except CommandFailed as error:
@@ -171,11 +201,11 @@ class ScriptRun:
             raise _InvalidCall(f"NOPERM the script's credential may not use the bucket '{show(bucket)}'")
 
 
-def _to_words(runtime: Runtime, arguments: Sequence[Value]) -> tuple[bytes, ...]:
+def _to_words(runtime: Runtime, arguments: Sequence[Value], words_max: int) -> tuple[bytes, ...]:
     if not arguments:
         raise _InvalidCall("ERR Please specify at least one argument for this redis lib call")
-    if len(arguments) > WORDS_MAX:
-        reason = f"expected a command of at most {WORDS_MAX} words, got {len(arguments)}"
+    if len(arguments) > words_max:
+        reason = f"expected a command of at most {words_max} words, got {len(arguments)}"
         runtime.host.refuse(reason)
         raise _InvalidCall(f"ERR {reason}")
     words = []

@@ -16,7 +16,7 @@ from huton.kv.keyspace import (
     scan_with_expired,
     value_size,
 )
-from huton.kv.limits import COMMAND_BYTES_MAX, KEY_BYTES_MAX, KEYS_MAX
+from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.redis.arguments import SYNTAX_ERROR, parse_key, parse_scan_options
 from huton.kv.redis.call_context import CallContext
 from huton.kv.redis.command_table import ALL_KEYS, DELETE, NO_KEYS, READ, SLOW_READ, WRITE, Words, command
@@ -180,8 +180,11 @@ def parse_copy_options(words: Words, own_bucket: bytes) -> tuple[bytes, bool]:
 
 def _copy_collection(call: CallContext, record: bytes) -> bytes:
     """Copy the collection in *record* to new pages, and return the payload of the copy."""
-    if record_length(record) > KEYS_MAX or value_size(record) > COMMAND_BYTES_MAX:
-        raise CommandFailed(TOO_MUCH_WORK, f"COPY is limited to {KEYS_MAX} elements and {COMMAND_BYTES_MAX} bytes")
+    limits = call.environment.limits
+    if record_length(record) > limits.keys or value_size(record) > limits.command_bytes:
+        raise CommandFailed(
+            TOO_MUCH_WORK, f"COPY is limited to {limits.keys} elements and {limits.command_bytes} bytes"
+        )
     meter, tag = call.environment.meter, record_kind(record)
     source, target = Collection(call.state, meter, tag, record), Collection(call.state, meter, tag, None)
     target.set_metadata(source.metadata)

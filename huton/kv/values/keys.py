@@ -124,7 +124,7 @@ class Get(Operation, frozen=True, tag=15):
             value = None
             if self.values:
                 size += len(record)
-                check_result_size(size)
+                check_result_size(size, bucket.data_version)
                 value = record_value(record)
             found.append(FoundKey(value, *record_revisions(record), record_expiry(record)))
         return GetResult(tuple(found))

@@ -18,7 +18,7 @@ import msgspec
 from huton.errors import CommandFailed
 from huton.kv.declarations import Operation
 from huton.kv.field_types import AtMostKeysMax, Key
-from huton.kv.limits import INTEGER_MAX, KEYS_MAX, VALUE_BYTES_MAX
+from huton.kv.limits import INTEGER_MAX, V9_KEYS_MAX, VALUE_BYTES_MAX
 from huton.kv.redis.arguments import parse_choice, parse_multi_pop
 from huton.kv.redis.call_context import CallContext, CallEnvironment
 from huton.kv.redis.command_table import CALLS_SINCE, NO_KEYS, Words, command
@@ -158,8 +158,14 @@ class Popped(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
     def split(self) -> Iterator[Popped]:
         """Yield parts that fit in one ``PutBack`` each. Putting them back in this order restores the original order."""
-        for start in reversed(range(0, len(self.elements), KEYS_MAX)):
-            part = slice(start, start + KEYS_MAX)
+        starts: list[int] = []
+        size = 0
+        for position, element in enumerate(self.elements):
+            size += len(element)
+            if not starts or position - starts[-1] == V9_KEYS_MAX or size > VALUE_BYTES_MAX:
+                starts.append(position)
+                size = len(element)
+        for part in reversed(list(map(slice, starts, [*starts[1:], None]))):
             yield msgspec.structs.replace(self, elements=self.elements[part], scores=self.scores[part])
 
 

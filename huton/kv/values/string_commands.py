@@ -11,7 +11,7 @@ import attrs
 
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv.keyspace import record_kind, record_value
-from huton.kv.limits import COMMAND_BYTES_MAX, INTEGER_MIN, OnlyIf
+from huton.kv.limits import INTEGER_MIN, VALUE_BYTES_CAP, OnlyIf
 from huton.kv.redis.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_key
 from huton.kv.redis.call_context import CallContext
 from huton.kv.redis.command_table import ALL_KEYS, DELETE, READ, WRITE, Words, command
@@ -236,7 +236,7 @@ def parse_offset(words: Words, bytes_max: int) -> int:
 
 
 def _bytes_max(call: CallContext) -> int:
-    return min(COMMAND_BYTES_MAX, call.environment.value_bytes_max)
+    return min(VALUE_BYTES_CAP, call.environment.value_bytes_max)
 
 
 @command("string", b"INCR", 2, "Increment by one", WRITE)

@@ -23,6 +23,8 @@ import attr
 import msgspec
 
 from huton.errors import CommandFailed, CorruptRecord, StorageError
+from huton.kv.limits import RAISED_LIMITS_SINCE
+from huton.kv.results import RESULT_TOO_LONG
 from huton.raft.types import Index
 from huton.replica.change_history import ChangeHistory
 from huton.replica.revisions import Revisions
@@ -70,6 +72,7 @@ class Session:
         last_sequence: the highest applied sequence number.
         acked_below: the client has received the results of all commands with lower sequence numbers.
         long_bytes: the total size of the cached results that exceed ``SHORT_RESULT_BYTES_MAX``.
+        is_remote: whether the session is a remote client's, which follows from its id.
     """
 
     used_at: int
@@ -77,6 +80,7 @@ class Session:
     acked_below: int = 1
     results: dict[int, WriteOutcome] = attr.Factory(dict)
     long_bytes: int = 0
+    is_remote: bool = False
 
     def discard_results_below(self, acked_below: int) -> None:
         """Discard the cached results below *acked_below*, which the client has received."""
@@ -130,7 +134,7 @@ def decode_session(key: bytes, record: bytes) -> Session:
         raise CorruptRecord(f"state: session {key.hex()}: {error}") from error
     outcomes = {number: WriteOutcome(status, data, code, message) for number, status, data, code, message in results}
     long_bytes = sum([_long_bytes(data) for _, _, data, _, _ in results])
-    return Session(used, last, acked_below, outcomes, long_bytes)
+    return Session(used, last, acked_below, outcomes, long_bytes, key >= session_key(CLIENT_SESSION_ID_BASE))
 
 
 _KEY_PREFIX: Final = RESERVED_PREFIX + b"s"
@@ -161,11 +165,17 @@ def session_owner(id: int) -> int:
 CLIENT_SESSIONS_SINCE: Final = 5
 """The first data version (format of log and state) that supports sessions for remote clients."""
 
-CACHED_RESULTS_BYTES_MAX: int = 32 << 20
+CACHED_RESULTS_BYTES_MAX: int = 160 << 20
 """The limit on the total size of the results that one session caches, not counting short results.
 
 The session's record must fit into a snapshot. A command fails if its result would exceed the limit.
 """
+
+V9_CACHED_RESULTS_BYTES_MAX: Final = 32 << 20
+"""The same limit before ``RAISED_LIMITS_SINCE``, and always for remote clients, of which there may be thousands."""
+
+CLIENT_RESULT_BYTES_MAX: Final = 31 << 20
+"""The limit on the result of a remote client's write. A client of any release can receive such a result."""
 
 RESULT_CACHE_FULL: Final = "answers-full"
 """The error code of a command whose result would exceed ``CACHED_RESULTS_BYTES_MAX``."""
@@ -425,7 +435,7 @@ class SessionTable:
             # Each restore adds 2^40 to the revision, which would eventually reach the owner's bits.
             number %= 1 << _OWNER_SHIFT
         id = CLIENT_SESSION_ID_BASE | owner << _OWNER_SHIFT | number
-        self._client_sessions[id] = Session(context.cluster_time)
+        self._client_sessions[id] = Session(context.cluster_time, is_remote=True)
         self._changed.add(id)
         return WriteOutcome(OutcomeStatus.DONE, data=id.to_bytes(8, "big"))
 
@@ -487,7 +497,15 @@ def _apply_atomically(
     except Exception as error:
         return WriteOutcome(OutcomeStatus.FAILED, code="machine-error", message=f"{type(error).__name__}: {error}")
     if len(data) > SHORT_RESULT_BYTES_MAX and session is not None:
-        if session.long_bytes + len(data) > CACHED_RESULTS_BYTES_MAX:
+        if session.is_remote and len(data) > CLIENT_RESULT_BYTES_MAX:
+            message = (
+                f"the answer to a remote client would be over {CLIENT_RESULT_BYTES_MAX} bytes; nothing was written"
+            )
+            return WriteOutcome(OutcomeStatus.FAILED, code=RESULT_TOO_LONG, message=message)
+        limit = CACHED_RESULTS_BYTES_MAX
+        if session.is_remote or context.version < RAISED_LIMITS_SINCE:
+            limit = min(limit, V9_CACHED_RESULTS_BYTES_MAX)
+        if session.long_bytes + len(data) > limit:
             return WriteOutcome(OutcomeStatus.FAILED, code=RESULT_CACHE_FULL, message=_RESULT_CACHE_FULL_MESSAGE)
         session.long_bytes += len(data)
     transaction.commit()

@@ -18,7 +18,8 @@ from huton.backend.submit import ReadWriteBackend
 from huton.errors import NoLeader, Overloaded, RequestError, StorageFull
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.kv import receipts
-from huton.kv.commands import KEYS_MAX, Command, encode_command
+from huton.kv.commands import Command, encode_command
+from huton.kv.limits import V9_KEYS_MAX
 from huton.kv.receipts import PopWithReceipt, SettleReceipts
 from huton.kv.redis.calls import Call
 from huton.kv.values.pops import Popped, PutBack, find_popped
@@ -118,7 +119,7 @@ class Deliveries:
 
     def _send_confirmations(self) -> None:
         batch, self._unconfirmed = tuple(self._unconfirmed), []
-        self._start_writes([SettleReceipts(batch[at : at + KEYS_MAX]) for at in range(0, len(batch), KEYS_MAX)])
+        self._start_writes([SettleReceipts(batch[at : at + V9_KEYS_MAX]) for at in range(0, len(batch), V9_KEYS_MAX)])
 
     def _start_writes(self, commands: list[Command]) -> None:
         async def write_all() -> None:

@@ -38,10 +38,10 @@ __all__ = [
     "split_inline",
 ]
 
-ARGUMENTS_MAX: Final = 20_016
-"""Maximum number of arguments per command: 10,000 pairs, as in MSET or ZADD, with a name, a key and options."""
+ARGUMENTS_MAX: Final = 500_016
+"""Maximum number of arguments per command: 250,000 pairs, as in MSET or ZADD, with a name, a key and options."""
 
-COMMAND_BYTES_MAX: Final = 16 << 20
+COMMAND_BYTES_MAX: Final = 32 << 20
 """Maximum total size of a command's arguments. A larger command is a protocol error."""
 
 INLINE_BYTES_MAX: Final = 16_384

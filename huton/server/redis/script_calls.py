@@ -8,7 +8,7 @@ from typing import Final
 from huton.access.policy import WRITE
 from huton.backend.submit import submit
 from huton.errors import CommandFailed, InvalidRequest, StorageFull
-from huton.kv.redis.calls import WORDS_MAX
+from huton.kv.limits import WORDS_MAX
 from huton.kv.redis.replies import FailureReply, decode_reply
 from huton.kv.results import CallResult
 from huton.kv.scripts.operation import ScriptCall

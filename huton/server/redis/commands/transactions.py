@@ -328,8 +328,8 @@ class _CommandRecorder:
             else:
                 resume(encode_result(results[0]))
 
-    def wait_for_cluster(self) -> NoReturn:
-        raise AssertionError("EXEC only runs on a node that is in a cluster")
+    async def wait_for_cluster(self) -> None:
+        """Return at once: EXEC only runs on a node that is in a cluster."""
 
     def confirm_read(self) -> NoReturn:
         raise InvalidRequest("this command is not allowed in a transaction; it had no effect")
