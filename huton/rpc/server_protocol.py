@@ -9,7 +9,15 @@ from functools import partial
 from typing import Protocol
 
 from huton.access.policy import FULL_ACCESS, Permissions, rpc_rule
-from huton.errors import CommandFailed, FrameError, InvalidRequest, NotUpgraded, PermissionDenied, RequestError
+from huton.errors import (
+    CommandFailed,
+    FrameError,
+    InvalidRequest,
+    NotUpgraded,
+    PermissionDenied,
+    RequestError,
+    WrongType,
+)
 from huton.kv.commands import (
     VALUE_BYTES_MAX,
     Append,
@@ -25,6 +33,7 @@ from huton.kv.commands import (
     decode_command,
 )
 from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.parts import asks_for_parts
 from huton.kv.queries import ReadContext, decode_query
 from huton.kv.queues.commands import PutJobs
 from huton.kv.redis.calls import Call
@@ -88,6 +97,7 @@ class RpcRequestHandler:
         value_bytes_max: the maximum size of a value that the node accepts.
         permissions: what the client may do.
         strings_only: see ``ReadContext``.
+        hides_parts: whether the client is too old to read a cached value in parts, and gets a miss instead.
 
     Attributes:
         pending: the number of unanswered requests.
@@ -101,8 +111,10 @@ class RpcRequestHandler:
         permissions: Permissions = FULL_ACCESS,
         *,
         strings_only: bool = False,
+        hides_parts: bool = False,
     ) -> None:
         self._strings_only = strings_only
+        self._hides_parts = hides_parts
         self.pending = 0
         self._node = node
         self._permissions = permissions
@@ -224,7 +236,12 @@ class RpcRequestHandler:
                 strings_only=self._strings_only,
             )
             decoded = decode_query(query)
-            return decoded.encode_result(self._permissions.evaluate(decoded, context))
+            try:
+                return decoded.encode_result(self._permissions.evaluate(decoded, context))
+            except WrongType:
+                if self._hides_parts and asks_for_parts(decoded, context):
+                    return decoded.encode_result(None)
+                raise
         except RequestError as error:
             return error
         except Exception as error:

@@ -40,9 +40,10 @@ __all__ = [
     "encode_hello",
 ]
 
-RPC_VERSION: Final = 3
+RPC_VERSION: Final = 4
 """The newest RPC protocol version. Versions 2 and 3 add request types, but no new message classes. To use those
 requests, a client must offer the version in its ``ClientHello``, and the node must confirm it in its ``ClientWelcome``.
+A client that offers version 4 can read cached values in parts (``huton.kv.parts``).
 """
 
 _Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
