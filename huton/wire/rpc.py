@@ -16,6 +16,7 @@ import attrs
 import msgspec
 
 from huton.errors import FrameError
+from huton.raft.types import DATA_VERSION
 from huton.wire.codec import Codec
 from huton.wire.frames import MEMBER_ADDRESSES_MAX, FrameKind, encode_frame
 
@@ -59,12 +60,14 @@ class ClientHello:
         process: the client's process id, for diagnostics.
         updates: whether the client wants a new ``ClientWelcome`` whenever the cluster's members change, or the node
             loses or regains contact with the cluster.
+        data_version: the newest data version that the client can read from a shared directory; 0 before huton 0.4.
     """
 
     version_min: _Number = 1
     version_max: _Number = 1
     process: _Number = 0
     updates: bool = False
+    data_version: _Number = 0
 
 
 @attrs.frozen
@@ -263,7 +266,7 @@ def compute_proof(token: str, nonce: bytes) -> bytes:
 
 def encode_hello(pid: int, *, updates: bool = False) -> bytes:
     """Return the ``ClientHello`` frame for a client with the process id *pid*."""
-    return encode_client_frame(ClientHello(1, RPC_VERSION, pid, updates))
+    return encode_client_frame(ClientHello(1, RPC_VERSION, pid, updates, DATA_VERSION))
 
 
 def encode_client_frame(message: ClientMessage) -> bytes:
