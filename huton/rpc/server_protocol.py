@@ -50,12 +50,14 @@ from huton.replica.sessions.table import (
 )
 from huton.rpc.errors import error_reply
 from huton.wire.rpc import (
+    RPC_VERSION,
     BeginSession,
     ClientMessage,
     ClientReply,
     EndSession,
     QueryRequest,
     WriteRequest,
+    check_reply_size,
     encode_client_frame,
 )
 
@@ -98,6 +100,7 @@ class RpcRequestHandler:
         permissions: what the client may do.
         strings_only: see ``ReadContext``.
         hides_parts: whether the client is too old to read a cached value in parts, and gets a miss instead.
+        version: the newest RPC version that the client supports.
 
     Attributes:
         pending: the number of unanswered requests.
@@ -112,7 +115,9 @@ class RpcRequestHandler:
         *,
         strings_only: bool = False,
         hides_parts: bool = False,
+        version: int = RPC_VERSION,
     ) -> None:
+        self._version = version
         self._strings_only = strings_only
         self._hides_parts = hides_parts
         self.pending = 0
@@ -237,7 +242,8 @@ class RpcRequestHandler:
             )
             decoded = decode_query(query)
             try:
-                return decoded.encode_result(self._permissions.evaluate(decoded, context))
+                result = decoded.encode_result(self._permissions.evaluate(decoded, context))
+                return check_reply_size(result, self._version)
             except WrongType:
                 if self._hides_parts and asks_for_parts(decoded, context):
                     return decoded.encode_result(None)

@@ -15,10 +15,10 @@ from typing import Annotated, Final
 import attrs
 import msgspec
 
-from huton.errors import FrameError
+from huton.errors import FrameError, InvalidRequest
 from huton.raft.types import DATA_VERSION
 from huton.wire.codec import Codec
-from huton.wire.frames import MEMBER_ADDRESSES_MAX, FrameKind, encode_frame
+from huton.wire.frames import FRAME_BYTES_MAX, MEMBER_ADDRESSES_MAX, FrameKind, encode_frame
 
 __all__ = [
     "RPC_VERSION",
@@ -35,6 +35,7 @@ __all__ = [
     "NodeRequest",
     "QueryRequest",
     "WriteRequest",
+    "check_reply_size",
     "compute_proof",
     "decode_client_frame",
     "encode_client_frame",
@@ -44,8 +45,10 @@ __all__ = [
 RPC_VERSION: Final = 4
 """The newest RPC protocol version. Versions 2 and 3 add request types, but no new message classes. To use those
 requests, a client must offer the version in its ``ClientHello``, and the node must confirm it in its ``ClientWelcome``.
-A client that offers version 4 can read cached values in parts (``huton.kv.parts``).
+A client that offers version 4 can read cached values in parts (``huton.kv.parts``), and replies above 32 MiB.
 """
+
+LARGE_REPLIES_RPC_VERSION: Final = 4
 
 _Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 _Text = Annotated[str, msgspec.Meta(max_length=1000)]
@@ -262,6 +265,14 @@ _CODEC: Final = Codec[ClientMessage](
 def compute_proof(token: str, nonce: bytes) -> bytes:
     """Return the HMAC of *nonce* that proves knowledge of *token* without sending the token."""
     return hmac.digest(token.encode(), b"huton client:" + nonce, "sha256")
+
+
+def check_reply_size(result: bytes, version: int) -> bytes:
+    """Return *result*, or raise ``InvalidRequest`` if it does not fit in a frame for a client of the RPC *version*."""
+    limit = (FRAME_BYTES_MAX if version >= LARGE_REPLIES_RPC_VERSION else 32 << 20) - 1024
+    if len(result) > limit:
+        raise InvalidRequest(f"the result exceeds {limit} bytes, the most that this client can read at once")
+    return result
 
 
 def encode_hello(pid: int, *, updates: bool = False) -> bytes:
