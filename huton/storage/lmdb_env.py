@@ -9,7 +9,7 @@ The flags and their reasons:
     readahead             on for the log (sequential reads), off for the state (random reads)
     max_dbs 0             a single tree; a named database would cost one more page per commit
     max_spare_txns 0      begin + get takes 0.45 us, or 0.39 us with a cached transaction: not worth a reader slot
-    map_size              address space is reserved once, because growing a map during a read crashes the process
+    map_size              the whole quota, so that readers need no lock; under ``ulimit -v``, see ``lmdb_map``
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ import lmdb
 from huton.base.fork_safety import check_fork, detect_fork, release_in_children
 from huton.errors import CorruptRecord, FormatTooNew, NoRoom, StorageError, WrongProcess
 from huton.storage.fsync import sync_file
+from huton.storage.lmdb_map import GrowingMap, initial_map_bytes
 from huton.storage.lmdb_pages import META_PAGES_BYTES_MAX, PageFile, has_all_pages, read_format_version
 from huton.storage.permissions import inherit_access, inherit_access_recursively
 
@@ -42,13 +43,20 @@ Opening another one raises ``StorageError``.
 
 DATA_FILE: Final = "data.mdb"
 
+NEW_MAP_BYTES: Final = 1 << 20
+"""The map size with which an environment is created."""
+
+STATE_MARGIN: Final = 1 / 4
+LOG_MARGIN: Final = 1 / 8
+"""The shares of a limited address space that a growing map leaves free. The log must outlast the state, for deletes."""
+
 
 class LmdbEnvironment:
     """An LMDB environment that raises huton's exception types.
 
     Args:
         path: the environment's directory.
-        map_size_bytes: the address space to reserve, which limits the size of the data.
+        map_size_bytes: the maximum size of the data.
         readahead: whether the operating system should read ahead.
         headroom_bytes: extra address space that is not reported as free. It allows for fragmentation, because large
             values need contiguous pages.
@@ -68,7 +76,9 @@ class LmdbEnvironment:
         if not file.exists() or file.stat().st_size == 0:
             raise CorruptRecord(f"{file} is missing or empty")  # LMDB would silently create a new, empty database.
         _rewrite_meta_pages(file)
-        self.lmdb = _open(path, map_size_bytes + headroom_bytes, readahead)
+        self._map_bytes_max = map_size_bytes + headroom_bytes
+        map_bytes = initial_map_bytes(file.stat().st_size, self._map_bytes_max)
+        self.lmdb = _open(path, map_bytes, readahead)
         # Accessing a mapped page beyond the end of a truncated file crashes the process.
         self.page_bytes: Final[int] = self.lmdb.stat()["psize"]
         size = (self.lmdb.info()["last_pgno"] + 1) * self.page_bytes
@@ -80,6 +90,10 @@ class LmdbEnvironment:
         except OSError:
             self.lmdb.close()
             raise
+        self._growing: GrowingMap | None = None
+        if map_bytes < self._map_bytes_max:
+            self._growing = GrowingMap(self.lmdb, self._map_bytes_max, STATE_MARGIN if headroom_bytes else LOG_MARGIN)
+            self.lmdb = cast("lmdb.Environment", self._growing)
         self.is_open = True
         release_in_children(self)
 
@@ -95,6 +109,7 @@ class LmdbEnvironment:
         Those calls would otherwise use the parent process's slots in LMDB's table of readers.
         """
         self._is_inherited = True
+        self._growing = None
         self._close_file()
         self.lmdb = cast("lmdb.Environment", _InheritedEnvironment(self.path))
 
@@ -141,7 +156,14 @@ class LmdbEnvironment:
     def free_space(self) -> int:
         """Return how many bytes can be added before the map or the file system is full."""
         fs_stats = os.statvfs(self.path)
-        return min(self._map_size_bytes - self.used_bytes, fs_stats.f_bavail * fs_stats.f_frsize)
+        return min(self._capacity - self.used_bytes, fs_stats.f_bavail * fs_stats.f_frsize)
+
+    @property
+    def _capacity(self) -> int:
+        """The maximum size of the data: the quota, or the part of it for which there is address space."""
+        if self._growing is None:
+            return self._map_size_bytes
+        return self._map_size_bytes * self._growing.capacity // self._map_bytes_max
 
     @contextmanager
     def read(self) -> Iterator[lmdb.Transaction[bytes]]:
@@ -205,7 +227,9 @@ class LmdbEnvironment:
         if self._closed:
             return ValueError("the storage is closed")
         if isinstance(error, lmdb.MapFullError):
-            return NoRoom(f"{self.path}: the memory map of {self._map_size_bytes} bytes is full; nothing was written")
+            size = self._capacity
+            cause = ", and the address space is limited (ulimit -v)" if size < self._map_size_bytes else ""
+            return NoRoom(f"{self.path}: the memory map of {size} bytes is full{cause}; nothing was written")
         return _translate_error(error, self.path)
 
 
@@ -239,7 +263,7 @@ def create_environment(path: Path, map_size_bytes: int, records: dict[bytes, byt
     """Create the directory *path* with a synced LMDB environment that contains *records*."""
     path.mkdir(mode=0o700)
     inherit_access(path)
-    environment = _open(path, map_size_bytes, readahead=True)
+    environment = _open(path, min(map_size_bytes, NEW_MAP_BYTES), readahead=True)
     try:
         with environment.begin(write=True) as transaction:
             for key, record in records.items():
@@ -291,8 +315,8 @@ def _open(path: Path, map_size_bytes: int, readahead: bool) -> lmdb.Environment:
         translated = _translate_error(error, path)
         if isinstance(translated, OSError) and translated.errno == errno.ENOMEM:
             message = (
-                f"not enough address space to map {map_size_bytes >> 20} MiB: reduce --quota-mib "
-                "(Config.map_size_bytes) or raise the process limit (ulimit -v)"
+                f"not enough address space to map {map_size_bytes >> 20} MiB: raise the process limit (ulimit -v) "
+                "or, if there is none, reduce --quota-mib (Config.map_size_bytes)"
             )
             raise OSError(errno.ENOMEM, message, str(path)) from error
         raise translated from error

@@ -1,0 +1,210 @@
+"""An LMDB map that grows with its data, for a process with a limited address space (``ulimit -v``).
+
+LMDB grows a map by replacing it, which ends all read transactions. The writer therefore grows the map between two
+commits, and only if every reader is on the latest commit. Each reader then gets a new transaction with the same
+contents. Growth starts long before the map is full, so a write rarely has to wait for an older reader.
+
+Other processes map the file themselves (``huton.storage.mapped``), and are not affected.
+"""
+
+from __future__ import annotations
+
+import errno
+import mmap
+import os
+import resource
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from threading import Condition, Lock, RLock  # noqa: TID251  # starts no thread
+from typing import Any, Final, Self
+
+import lmdb
+
+__all__ = ["GrowingMap", "initial_map_bytes"]
+
+SPARE_BYTES: Final = 128 << 20
+"""A map grows when its unused part is smaller than this, or than half of its used part."""
+
+READERS_TIMEOUT_S: Final = 5.0
+"""How long a write to a full map waits for the readers of earlier commits. It then fails as if the disk were full."""
+
+URGENT_MARGIN: Final = 1 / 16
+"""The share of the address space that remains free even if a write does not fit."""
+
+
+def free_address_space(margin: float = 0.0) -> int:
+    """Return how many more bytes this process can map, if the share *margin* of its limit is to remain free."""
+    limit = resource.getrlimit(resource.RLIMIT_AS)[0]
+    if limit == resource.RLIM_INFINITY:
+        return sys.maxsize
+    try:
+        used = int(Path("/proc/self/statm").read_bytes().split()[0]) * mmap.PAGESIZE
+    except FileNotFoundError:
+        used = limit // 2  # The system has no /proc. ``GrowingMap`` tests each step before it takes it.
+    except OSError:
+        return 0
+    return max(0, int(limit * (1 - margin)) - used)
+
+
+def initial_map_bytes(file_bytes: int, bytes_max: int) -> int:
+    """Return the size at which to map a file. This is *bytes_max*, unless address space is scarce."""
+    free = free_address_space()
+    if free == sys.maxsize or bytes_max <= free // 16:
+        return bytes_max
+    return min(bytes_max, _whole_pages(file_bytes + min(2 * SPARE_BYTES, max(0, free - file_bytes) // 3)))
+
+
+def _whole_pages(size: int) -> int:
+    return size + -size % mmap.PAGESIZE
+
+
+class GrowingMap:
+    """Stands in for *environment*, and grows its map up to *bytes_max*. Thread-safe.
+
+    Args:
+        margin: the share of the process's address space that growth leaves for other uses.
+    """
+
+    def __init__(self, environment: lmdb.Environment, bytes_max: int, margin: float) -> None:
+        self._environment = environment
+        self._bytes_max, self._margin = bytes_max, margin
+        self._size: int = environment.info()["map_size"]
+        self._was_full = False
+        self._write_lock = Lock()
+        # Held while a reader accesses the map. Reentrant, because a finalizer can end a transaction at any time.
+        self.lock: Final = RLock()
+        self._reader_ended = Condition(self.lock)
+        self._reader_ids = count()
+        # The transaction of each open reader, and whether it returns buffers.
+        self._readers: dict[int, tuple[lmdb.Transaction[Any], bool]] = {}
+        self._pid = os.getpid()
+
+    @property
+    def capacity(self) -> int:
+        """The size that the map could have now."""
+        return min(self._bytes_max, self._size + free_address_space(self._margin))
+
+    def stat(self) -> Mapping[str, Any]:
+        with self.lock:
+            return self._environment.stat()
+
+    def close(self) -> None:
+        with self._write_lock, self.lock:
+            self._environment.close()
+
+    def begin(self, *, write: bool = False, buffers: bool = False) -> object:
+        """Begin a transaction. A write transaction needs a ``with`` block."""
+        if write:
+            return self._write()
+        reader = _Reader(self, next(self._reader_ids))
+        with self.lock:
+            self._readers[reader.number] = self._environment.begin(buffers=buffers), buffers
+        return reader
+
+    def transaction_of(self, reader: int) -> lmdb.Transaction[Any]:
+        """Return the transaction of *reader*, which is valid while the caller holds ``lock``."""
+        if reader not in self._readers:
+            raise lmdb.Error("the transaction has ended")
+        return self._readers[reader][0]
+
+    def end_reader(self, reader: int) -> None:
+        if self._pid == os.getpid():  # In a forked child, the lock may never be released.
+            with self.lock:
+                if reader in self._readers:
+                    self._readers.pop(reader)[0].abort()
+                    self._reader_ended.notify()
+
+    @contextmanager
+    def _write(self) -> Iterator[lmdb.Transaction[bytes]]:
+        with self._write_lock:
+            self._grow_if_due()
+            self._was_full = False
+            try:
+                with self._environment.begin(write=True) as transaction:
+                    yield transaction
+            except lmdb.MapFullError:
+                self._was_full = True
+                raise
+
+    def _grow_if_due(self) -> None:
+        size = self._wanted_size()
+        if size <= self._size:
+            return
+        with self.lock:
+            if self._reader_ended.wait_for(self._are_readers_current, READERS_TIMEOUT_S if self._was_full else 0):
+                self._remap(size)
+            elif self._was_full:
+                # Even a small commit would put the newer readers behind too, and the wait might never end.
+                raise lmdb.MapFullError("an open view or backup keeps the map from growing")
+
+    def _wanted_size(self) -> int:
+        if self._was_full:
+            urgent = self._size + min(SPARE_BYTES, free_address_space(URGENT_MARGIN))
+            return min(2 * self._size, max(self.capacity, urgent), self._bytes_max)
+        used: int = (self._environment.info()["last_pgno"] + 1) * self._environment.stat()["psize"]
+        spare = max(SPARE_BYTES, used // 2)
+        return self._size if used + spare <= self._size else min(used + 2 * spare, self.capacity)
+
+    def _are_readers_current(self) -> bool:
+        latest = self._environment.info()["last_txnid"]
+        readers = self._readers.copy().items()
+        return all(transaction.id() == latest for number, (transaction, _) in readers if number in self._readers)
+
+    def _remap(self, size: int) -> None:
+        size = _whole_pages(size)
+        try:
+            # LMDB removes the old map first, and cannot continue if the new one fails.
+            mmap.mmap(-1, size - self._size, flags=mmap.MAP_PRIVATE, prot=0).close()
+        except OSError as error:
+            if error.errno == errno.ENOMEM:
+                return
+            raise
+        readers = self._readers.copy()
+        for transaction, _ in readers.values():
+            transaction.abort()
+        self._environment.set_mapsize(size)
+        self._size = size
+        for number, (_, buffers) in readers.items():
+            renewed = self._environment.begin(buffers=buffers), buffers
+            if number in self._readers:
+                self._readers[number] = renewed
+
+
+class _Reader:
+    """A read transaction that survives growth. Like LMDB's own, it ends when its last reference is dropped."""
+
+    def __init__(self, owner: GrowingMap, number: int) -> None:
+        self._map = owner
+        self.number: Final = number
+
+    def get(self, key: bytes) -> object:
+        with self._map.lock:
+            return self._map.transaction_of(self.number).get(key)
+
+    def id(self) -> int:
+        with self._map.lock:
+            return self._map.transaction_of(self.number).id()
+
+    def stat(self) -> Mapping[str, Any]:
+        with self._map.lock:
+            return self._map.transaction_of(self.number).stat()
+
+    @contextmanager
+    def cursor(self) -> Iterator[lmdb.Cursor[Any]]:
+        """Open a cursor. It points into the map, as do its buffers, so growth waits for the end of the block."""
+        with self._map.lock, self._map.transaction_of(self.number).cursor() as cursor:
+            yield cursor
+
+    def abort(self) -> None:
+        self._map.end_reader(self.number)
+
+    __del__ = abort
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.abort()
