@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, given, settings, strategies
 
 from huton.cli import agent_process
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.kv.limits import LIMITS, V9_LIMITS
 from huton.raft.types import DATA_VERSION
 from tests.support.ports import worker_ports
 
@@ -51,6 +52,13 @@ def transactions(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
         for command, since in COMMAND_SINCE.items():
             if since >= COMMAND_SINCE[TransactionCommand]:
                 monkeypatch.setitem(COMMAND_SINCE, command, DATA_VERSION + 1)
+
+
+@pytest.fixture
+def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lower the limits on work and on replies in this process, so that a test reaches them quickly."""
+    for name in ("keys", "result_bytes", "reply_elements", "receipt_bytes", "work"):
+        monkeypatch.setattr(LIMITS, name, getattr(V9_LIMITS, name))
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar, get_args
 
 import msgspec
 
+from huton.base.pacing import paced
 from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage, bucket_usage
 from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, TransactionCommand
@@ -38,6 +39,7 @@ from huton.kv.keyspace import (
     scan_range,
     string_value,
 )
+from huton.kv.limits import COMMAND_BYTES_MAX
 from huton.kv.preview import Preview, try_operations
 from huton.kv.queues import reads as queues
 from huton.kv.queues.fields import BATCH_JOBS_MAX, BatchSize, QueueName, ScheduleName
@@ -86,7 +88,7 @@ R = TypeVar("R")
 COLLECTIONS_RPC_VERSION: Final = 3
 """The first RPC version whose clients understand entries and changes that describe collections."""
 
-QUERY_BYTES_MAX: int = 16 << 20
+QUERY_BYTES_MAX: int = 128 << 20
 """The maximum total size of the keys and values in a remote client's result. A single key may exceed it."""
 
 PAGE_KEYS: int = 1_000
@@ -190,7 +192,7 @@ class EntriesQuery(Query[list[KeyValue | None]], frozen=True, tag=2):
     def evaluate(self, context: ReadContext) -> list[KeyValue | None]:
         entries: list[KeyValue | None] = []
         size = 0
-        for key in self.keys:
+        for key in paced(self.keys):
             entry = get_entry(context.state, self.bucket, key, context.now)
             entries.append(entry)
             if entry is None:
@@ -566,8 +568,11 @@ _result_decoders: Final[dict[type, msgspec.msgpack.Decoder[Any]]] = {
 
 
 def encode_query(query: Query[Any]) -> bytes:
-    """Encode *query* for a ``QueryRequest``."""
-    return _encoder.encode(query)
+    """Encode *query* for a ``QueryRequest``, or raise ``InvalidRequest`` if it is too large."""
+    data = _encoder.encode(query)
+    if len(data) > COMMAND_BYTES_MAX:
+        raise InvalidRequest(f"expected a read request of at most {COMMAND_BYTES_MAX} bytes, got {len(data)}")
+    return data
 
 
 def decode_query(data: bytes) -> Query[Any]:
@@ -627,7 +632,7 @@ def _to_fields(entries: Sequence[KeyValue | None]) -> list[KeyValueFields | None
             entry.version,
             entry.ttl,
         )
-        for entry in entries
+        for entry in paced(entries)
     ]
 
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
 
+from huton.base.pacing import pace
 from huton.kv.work import WorkMeter
 from huton.statemachine import StateReader, StateWriter
 
 __all__ = ["ScratchState"]
+
+_Change = tuple[bytes, bytes | None]
 
 
 class ScratchState:
@@ -19,12 +23,19 @@ class ScratchState:
 
     Attributes:
         changes: the new value of each changed record, or None for a deletion.
+        deletions_meter: if set, counts the work of each deletion in *changes* that a scan passes. By default, *meter*.
     """
 
     def __init__(self, base: StateReader, meter: WorkMeter | None = None) -> None:
         self.changes: dict[bytes, bytes | None] = {}
         self._base = base
         self._meter = meter
+        self.deletions_meter = meter
+        # Scans need the changes in order. Sorting them all for each scan would take quadratic time, so they are kept
+        # in immutable sorted runs, each less than half as long as the one before.
+        self._runs: list[list[_Change]] = []
+        # The changes that are in no run yet. None before the first scan, when that is true of all changes.
+        self._unsorted: dict[bytes, bytes | None] | None = None
 
     @property
     def cluster_time(self) -> int:
@@ -40,43 +51,71 @@ class ScratchState:
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield (key, value) as of the time of the call. The scan does not see later writes."""
-        changes = [item for item in self.changes.items() if start <= item[0] and (stop is None or item[0] < stop)]
-        # The next change to merge is the last one.
-        changes.sort(reverse=not reverse)
-        return self._merge(changes, self._base.scan(start, stop, reverse=reverse), reverse)
+        self._sort_changes()
+        merged: Iterator[_Change] = self._base.scan(start, stop, reverse=reverse)
+        for run in self._runs:
+            low, high = bisect_left(run, (start,)), len(run) if stop is None else bisect_left(run, (stop,))
+            if low < high:
+                merged = _merge(run, range(high - 1, low - 1, -1) if reverse else range(low, high), merged, reverse)
+        return self._existing(merged)
 
     def put(self, key: bytes, value: bytes) -> None:
         self._count(value)
         self.changes[key] = value
+        if self._unsorted is not None:
+            self._unsorted[key] = value
 
     def delete(self, key: bytes) -> None:
         self._count(None)
         self.changes[key] = None
+        if self._unsorted is not None:
+            self._unsorted[key] = None
+
+    def clear(self) -> None:
+        """Discard the changes."""
+        self.changes, self._runs, self._unsorted = {}, [], None
 
     def write_to(self, state: StateWriter) -> None:
         """Make the same changes in *state*."""
         for key, value in self.changes.items():
+            pace(1)
             if value is None:
                 state.delete(key)
             else:
                 state.put(key, value)
 
-    def _merge(
-        self, changes: list[tuple[bytes, bytes | None]], stored: Iterator[tuple[bytes, bytes]], reverse: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        item = next(stored, None)
-        while changes or item is not None:
-            value: bytes | None
-            if item is None or (changes and (changes[-1][0] >= item[0] if reverse else changes[-1][0] <= item[0])):
-                key, value = changes.pop()
-            else:
-                key, value = item
-            self._count(value)
+    def _sort_changes(self) -> None:
+        newest = self.changes if self._unsorted is None else self._unsorted
+        self._unsorted = {}
+        while self._runs and len(self._runs[-1]) <= 2 * len(newest):
+            newest = dict(self._runs.pop()) | newest
+        if newest:
+            self._runs.append([(key, newest[key]) for key in sorted(newest)])
+
+    def _existing(self, changes: Iterator[_Change]) -> Iterator[tuple[bytes, bytes]]:
+        for key, value in changes:
             if value is not None:
+                self._count(value)
                 yield key, value
-            if item is not None and item[0] == key:
-                item = next(stored, None)
+            elif self.deletions_meter is not None:
+                self.deletions_meter.spend_on_record(0)
 
     def _count(self, value: bytes | None) -> None:
         if self._meter is not None:
             self._meter.spend_on_record(0 if value is None else len(value))
+
+
+def _merge(run: list[_Change], positions: range, older: Iterator[_Change], reverse: bool) -> Iterator[_Change]:
+    """Merge the changes at the *positions* of *run* into *older*, and replace the older changes of the same keys."""
+    item = next(older, None)
+    for position in positions:
+        key = run[position][0]
+        while item is not None and (item[0] > key if reverse else item[0] < key):
+            yield item
+            item = next(older, None)
+        yield run[position]
+        if item is not None and item[0] == key:
+            item = next(older, None)
+    while item is not None:
+        yield item
+        item = next(older, None)

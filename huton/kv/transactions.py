@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Final, Union
 
+from huton.base.pacing import paced
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv import values  # noqa: F401  # declares the operations
 from huton.kv.absence_marks import stayed_absent
@@ -29,7 +30,7 @@ from huton.kv.coordination.semaphores import is_permit_held
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.field_types import AtMostKeysMax
 from huton.kv.keyspace import get_record, record_expiry, record_kind, record_revisions, record_value, scan_records
-from huton.kv.limits import LIMITS, Limits, limits_at
+from huton.kv.limits import LIMITS, RAISED_LIMITS_SINCE, Limits, limits_at
 from huton.kv.queues.commands import QueueOperation
 from huton.kv.queues.reads import is_leased
 from huton.kv.redis.calls import Call, evaluate_call
@@ -45,6 +46,7 @@ from huton.kv.results import (
     TransactionResult,
     check_result_size,
 )
+from huton.kv.scratch import ScratchState
 from huton.kv.scripts import operation as _scripts  # noqa: F401  # declares the operation
 from huton.kv.size_limit import EVICTED_KEYS_MAX, account_key
 from huton.kv.work import WorkMeter
@@ -71,6 +73,9 @@ If a range contains more such keys, the check reports the range as changed, beca
 
 EVICTION_COST_MIN: Final = 100
 """Evicting from a bucket counts as at least this many keys, because it scans all the transaction's changes."""
+
+FEW_OPERATIONS: Final = 8
+"""A transaction with no more operations writes to the state directly, which is faster unless it scans often."""
 
 if TYPE_CHECKING:
     AnyOperation = Operation
@@ -117,12 +122,17 @@ class TransactionCommand(LogCommand, frozen=True, tag=11):
         results: list[CommandResult] = []
         size, meter = 0, WorkMeter(None, context.version)
         operations = self.then if unmet is None else self.otherwise
-        for operation in operations:
-            result = _try_operation(context, operation, state, meter, continue_on_error=self.continue_on_error)
+        # A ``ScratchState`` can scan its changes repeatedly in linear time.
+        scratch = ScratchState(state)
+        scratch.deletions_meter = meter
+        target = scratch if context.version >= RAISED_LIMITS_SINCE and len(operations) > FEW_OPERATIONS else state
+        for operation in paced(operations):
+            result = _try_operation(context, operation, target, meter, continue_on_error=self.continue_on_error)
             if isinstance(result, GetResult | CallResult):
                 size += result_size(result)
                 check_result_size(size, context.version)
             results.append(result)
+        scratch.write_to(state)
         evict_after(context, operations, state)
         return TransactionResult(unmet, context.revision, context.cluster_time, tuple(results))  # type: ignore[arg-type]  # operation results
 
@@ -210,7 +220,7 @@ def result_size(result: GetResult | CallResult) -> int:
 
 def first_unmet(conditions: Sequence[Condition], state: StateReader) -> int | None:
     """Return the index of the first of *conditions* that does not hold, or None if all hold."""
-    for position, condition in enumerate(conditions):
+    for position, condition in enumerate(paced(conditions)):
         if not _holds(condition, state):
             return position
     return None
@@ -239,7 +249,7 @@ def _key_matches(condition: AtRevision | ValueIs | ExpiryIs, record: bytes | Non
 
 def _is_unchanged(condition: RangeUnchanged, state: StateReader) -> bool:
     alive = expired = 0
-    for record in scan_records(state, condition.bucket, condition.start, condition.stop):
+    for record in paced(scan_records(state, condition.bucket, condition.start, condition.stop)):
         if record is None:
             expired += 1
         else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from huton.base.pacing import CHECK_UNITS, pace
 from huton.errors import CommandFailed
 from huton.kv.limits import RAISED_LIMITS_SINCE, limits_at
 
@@ -38,6 +39,7 @@ class WorkMeter:
         self._data_version = data_version
         self._written: dict[bytes, int] = {}
         self._written_bytes = 0
+        self._paced = 0
 
     def spend(self, units: int) -> None:
         """Count *units* of work.
@@ -51,6 +53,9 @@ class WorkMeter:
             if self._data_version >= RAISED_LIMITS_SINCE:
                 reason += f" (the limit is {self.limit:,} units of work)"
             raise CommandFailed(TOO_MUCH_WORK, f"{reason}; nothing was written")
+        if self.spent - self._paced > CHECK_UNITS:
+            self._paced = self.spent
+            pace()
 
     def spend_on_record(self, size: int) -> None:
         """Count the work of reading or writing a record of *size* bytes. Raises as ``spend`` does."""
@@ -63,6 +68,7 @@ class WorkMeter:
             CommandFailed: the total exceeds ``Limits.written_bytes``; the code is ``TOO_MUCH_WORK``.
         """
         for key, record in changes.items():
+            pace(1)
             size = len(key) + (0 if record is None else len(record))
             self._written_bytes += size - self._written.get(key, 0)
             self._written[key] = size

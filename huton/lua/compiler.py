@@ -68,8 +68,8 @@ class _Compiler(ExpressionCompiler):
         def execute(frame: Frame) -> Any:
             runtime = frame[0]
             runtime.fuel -= fuel
-            if runtime.fuel < 0:
-                raise runtime.out_of_fuel()
+            if runtime.fuel < runtime.check_below:
+                runtime.check_fuel()
             for statement in statements:
                 signal = statement(frame)
                 if signal is not None:

@@ -165,6 +165,8 @@ class Matcher:
         limit = min(limit, start + self._runtime.fuel + 1)
         while end < limit and members >> subject[end] & 1:
             end += 1
+            if not end & 0xFFFF:
+                self._runtime.pause()
         self._runtime.spend(3 + end - start)
         return end
 

@@ -10,7 +10,7 @@ The runtime makes sure that Python allows that many frames, so the depth of the 
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import FrameType
 from typing import Any, Final
 
@@ -30,6 +30,9 @@ __all__ = [
 BYTES_PER_FUEL: Final = 64
 TABLE_FUEL: Final = 10
 """The fuel for a new table or function."""
+
+PAUSE_FUEL: Final = 5_000
+"""The fuel between two calls of ``Runtime.pause``."""
 
 STRING_BYTES_MAX: Final = 16 << 20
 
@@ -76,6 +79,8 @@ class Runtime:
     Attributes:
         globals: the global variables, which Lua code cannot change.
         fuel: the remaining fuel.
+        check_below: whoever lowers *fuel* below this must call ``check_fuel``.
+        pause: called regularly, so that the host can do other work during a long run.
         string_bytes_max: the maximum length of a string.
         allocated_bytes_max: the limit on the total size of all strings, including those that are no longer in use.
         host: an object for the functions that the host adds to *globals*.
@@ -89,7 +94,8 @@ class Runtime:
 
     def __init__(self, globals: Mapping[bytes, Value], fuel: int, *, seed: int = 0, host: Any = None) -> None:
         self.globals = globals
-        self.fuel = fuel
+        self.set_fuel(fuel)
+        self.pause: Callable[[], None] = lambda: None
         self.string_bytes_max = STRING_BYTES_MAX
         self.allocated_bytes_max = sys.maxsize
         self.host = host
@@ -115,12 +121,20 @@ class Runtime:
     def spend(self, fuel: int) -> None:
         """Use up *fuel*, or raise ``LimitExceeded``."""
         self.fuel -= fuel
-        if self.fuel < 0:
-            raise self.out_of_fuel()
+        if self.fuel < self.check_below:
+            self.check_fuel()
 
-    def out_of_fuel(self) -> LimitExceeded:
-        """Return the exception for a run whose fuel is negative."""
-        return LimitExceeded("the script used too much time or memory")
+    def set_fuel(self, fuel: int) -> None:
+        """Replace the remaining fuel."""
+        self.fuel = fuel
+        self.check_below = max(0, fuel - PAUSE_FUEL)
+
+    def check_fuel(self) -> None:
+        """Raise ``LimitExceeded`` if the fuel is negative, and otherwise call ``pause``."""
+        if self.fuel < 0:
+            raise LimitExceeded("the script used too much time or memory")
+        self.set_fuel(self.fuel)
+        self.pause()
 
     def allocate(self, size: int) -> None:
         """Pay for a string of *size* bytes before creating it, or raise ``LimitExceeded``."""

@@ -14,6 +14,8 @@ from huton.kv.values.strings import Overwrite
 from huton.kv.work import TOO_MUCH_WORK
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 
+pytestmark = pytest.mark.usefixtures("low_limits")
+
 LONG_MEMBER = b"a" * 300_000
 
 

@@ -38,6 +38,7 @@ from huton.kv.commands import (
 from huton.kv.conditions import AtRevision, RangeUnchanged
 from huton.kv.coordination.turns import Subject
 from huton.kv.keyspace import prefix_end
+from huton.kv.limits import V9_KEYS_MAX
 from huton.kv.machine import KeyValue
 from huton.kv.preview import Preview
 from huton.kv.queries import (
@@ -427,7 +428,7 @@ class TransactionBuffer:
         conditions belong to the earlier reads. Rechecking all of them after every read would take quadratic time. So
         this method instead looks at the changes that were made since the last check.
         """
-        limit = min(CHANGES_MIN + earlier_count + self._read_count, KEYS_MAX)
+        limit = min(CHANGES_MIN + earlier_count + self._read_count, V9_KEYS_MAX)  # Older nodes accept no more.
         try:
             revision, cluster_time, changed = self._query_at(ChangesQuery(*self._read_point, limit), self._read_point)
         except InvalidRequest:  # The member runs an older version, which does not know this query.

@@ -221,7 +221,7 @@ class QueueRestore:
     def take_records(self) -> list[tuple[bytes, bytes]]:
         """Return the state records that were completed since the last call."""
         records = [(key, value) for key, value in self._state.changes.items() if value is not None]
-        self._state.changes.clear()
+        self._state.clear()
         return records
 
 

@@ -15,6 +15,7 @@ from huton.kv.redis.refusals import Unsupported
 from huton.kv.redis.replies import FailureReply, Reply, command_error, encode_reply
 from huton.kv.results import CallResult, check_result_size
 from huton.kv.scratch import ScratchState
+from huton.kv.scripts.cursors import LocalCursors
 from huton.kv.scripts.redis_api import ScriptRun
 from huton.kv.scripts.store import EVALUATED, LOADED, add_script, compile_script, digest, find_script, flush_scripts
 from huton.kv.work import WorkMeter
@@ -72,18 +73,20 @@ class ScriptCall(Call, frozen=True, tag=50):
         scratch.write_to(state)
         return CallResult(reply, context.revision)
 
-    def evaluate(self, state: StateReader, now: int) -> Reply:
+    def evaluate(self, state: StateReader, now: int, cursors: LocalCursors | None = None) -> Reply:
         """Run a command that only reads outside the log. *now* is the current cluster time.
+
+        *cursors* keeps the cursors of the scans that the script leaves unfinished.
 
         Raises:
             CommandFailed: the command failed.
         """
         context = ApplyContext(0, state.cluster_time, 0, INTEGER_MAX)
-        reply = self._run(self.environment(context, None, now), ScratchState(state))
+        reply = self._run(self.environment(context, None, now), ScratchState(state), cursors)
         check_result_size(len(encode_reply(reply)))
         return reply
 
-    def _run(self, environment: CallEnvironment, state: ScratchState) -> Reply:
+    def _run(self, environment: CallEnvironment, state: ScratchState, cursors: LocalCursors | None = None) -> Reply:
         name = self.words[0].upper()
         if name not in SCRIPT_COMMANDS:
             raise command_error(f"unknown command '{show(name)}'")
@@ -92,7 +95,7 @@ class ScriptCall(Call, frozen=True, tag=50):
         store = ScratchState(state, environment.meter)
         try:
             if name != b"SCRIPT":
-                return self._evaluate_script(name, environment, state, store)
+                return self._evaluate_script(name, environment, state, store, cursors)
             reply = self._manage(self.words[1].upper(), self.words[2:], environment.meter, store)
         except RecursionError as error:
             # The interpreter reserves its stack, so the host must have lowered Python's limit meanwhile. That is a
@@ -102,7 +105,12 @@ class ScriptCall(Call, frozen=True, tag=50):
         return reply
 
     def _evaluate_script(
-        self, command: bytes, environment: CallEnvironment, state: ScratchState, store: ScratchState
+        self,
+        command: bytes,
+        environment: CallEnvironment,
+        state: ScratchState,
+        store: ScratchState,
+        cursors: LocalCursors | None,
     ) -> Reply:
         _, source, count, *rest = self.words
         key_count = parse_integer(count)
@@ -121,7 +129,7 @@ class ScriptCall(Call, frozen=True, tag=50):
             add_script(store, EVALUATED, name, text)
             store.write_to(state)
         environment.is_read_only = is_read_only or script.is_read_only
-        run = ScriptRun(environment, state, self.bucket, self.scope, self.only_frees)
+        run = ScriptRun(environment, state, self.bucket, self.scope, self.only_frees, cursors=cursors)
         return run.execute(name, script.chunk, rest[:key_count], rest[key_count:])
 
     def _manage(self, subcommand: bytes, arguments: Words, meter: WorkMeter, store: StateWriter) -> Reply:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, cast
 
+from huton.base.pacing import pace
 from huton.errors import CommandFailed
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, RAISED_LIMITS_SINCE
 from huton.kv.redis.call_context import CallContext, CallEnvironment, run_command
@@ -14,6 +15,7 @@ from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE, Unsupported, is_refusa
 from huton.kv.redis.replies import INVALID_ARGUMENT, Reply, error_text, format_double
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.conversions import error_table, failure, to_lua, to_reply
+from huton.kv.scripts.cursors import NUMERIC_CURSORS_SINCE, LocalCursors, ScriptCursors
 from huton.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES
 from huton.kv.scripts.store import digest
 from huton.kv.values.messages import PUBLISH
@@ -61,13 +63,21 @@ class ScriptRun:
         bucket: the selected bucket.
         scope: the only buckets that the script may use, or empty for all.
         only_frees: whether the script may write only with commands that remove data.
+        cursors: where a script that runs outside the log keeps its cursors.
 
     Attributes:
         protocol: the RESP version in which the script gets replies.
     """
 
     def __init__(
-        self, environment: CallEnvironment, state: ScratchState, bucket: bytes, scope: Sequence[bytes], only_frees: bool
+        self,
+        environment: CallEnvironment,
+        state: ScratchState,
+        bucket: bytes,
+        scope: Sequence[bytes],
+        only_frees: bool,
+        *,
+        cursors: LocalCursors | None = None,
     ) -> None:
         self.protocol = 2
         self._environment = environment
@@ -78,6 +88,7 @@ class ScriptRun:
         self._aborts = environment.context.version >= REFUSALS_ABORT_SINCE
         self._selected: dict[bytes, None] = {}
         self._has_raised_limits = environment.context.version >= RAISED_LIMITS_SINCE
+        self._cursors = ScriptCursors(state, environment.context.revision, cursors)
         self._earned_fuel = 0
         # The work that is left beyond the runtime's fuel.
         self._reserve = 0
@@ -92,9 +103,11 @@ class ScriptRun:
         variables = {**_GLOBALS, b"KEYS": Table(list(keys)), b"ARGV": Table(list(arguments))}
         seed = self._environment.random_below(1 << 48)
         runtime = Runtime(variables, 0, seed=seed, host=self)
+        runtime.pause = pace
         self._refuel(runtime, limits.lua_fuel)
         if self._has_raised_limits:
             runtime.string_bytes_max, runtime.allocated_bytes_max = limits.result_bytes, limits.lua_bytes
+            self._state.deletions_meter = meter
         if self._aborts:
             runtime.missing_names = MISSING_NAMES
         try:
@@ -108,6 +121,7 @@ class ScriptRun:
             raise CommandFailed(TOO_MUCH_WORK, f"{error}{self._exceeded_limit(runtime)}{_NOTHING_WRITTEN}") from None
         finally:
             meter.spent = meter.limit - runtime.fuel - self._reserve
+        self._cursors.save()
         for bucket in self._selected:
             CallContext(self._environment, self._state, bucket).save(evict=True)
         return reply
@@ -115,7 +129,7 @@ class ScriptRun:
     def _refuel(self, runtime: Runtime, fuel: int) -> None:
         """Set the fuel of *runtime* to *fuel*, or to the work that is left if that is less."""
         meter = self._environment.meter
-        runtime.fuel = min(fuel, meter.limit - meter.spent)
+        runtime.set_fuel(min(fuel, meter.limit - meter.spent))
         self._reserve = meter.limit - meter.spent - runtime.fuel
 
     def _exceeded_limit(self, runtime: Runtime) -> str:
@@ -134,6 +148,7 @@ class ScriptRun:
     def call(self, runtime: Runtime, arguments: Sequence[Value]) -> tuple[bool, Value]:
         """Run a command. Return whether it succeeded, and its reply as a Lua value."""
         runtime.spend(COMMAND_FUEL)
+        pace(COMMAND_FUEL)
         meter, limits = self._environment.meter, self._environment.limits
         try:
             words = _to_words(runtime, arguments, limits.words)
@@ -174,9 +189,18 @@ class ScriptRun:
             raise CommandFailed(NEEDS_SPACE, "the script may only remove data; nothing was written")
         if not row.is_read_only:
             self._environment.meter.spend(COMMAND_FUEL)
-        if name in (b"KEYS", b"SCAN", b"ZSCAN", b"FLUSHDB", b"MOVE", b"COPY"):
-            self._environment.meter.spend(len(self._state.changes))  # Each scan of the state visits all changes.
+        if not self._has_raised_limits and name in (b"KEYS", b"SCAN", b"ZSCAN", b"FLUSHDB", b"MOVE", b"COPY"):
+            self._environment.meter.spend(len(self._state.changes))
+        if row.cursor and self._environment.context.version >= NUMERIC_CURSORS_SINCE:
+            return self._scan(words, row.cursor)
         return run_command(self._environment, self._state, self._bucket, words)
+
+    def _scan(self, words: tuple[bytes, ...], at: int) -> Reply:
+        """Run a command that has a cursor at the index *at*."""
+        words = (*words[:at], self._cursors.resolve(self._bucket, words[at]), *words[at + 1 :])
+        position, page = cast("tuple[bytes, Reply]", run_command(self._environment, self._state, self._bucket, words))
+        self._environment.meter.spend(len(position))  # The position stays in memory.
+        return [self._cursors.create(self._bucket, position), page]
 
     def _run_connection_command(self, name: bytes, words: Words) -> Reply:
         if len(words) not in _CONNECTION_ARITIES[name]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from huton.kv.keyspace import prefix_end
-from huton.kv.scripts.store import EVALUATED, LOADED, _number_key, _read_head, add_script
+from huton.kv.scripts.store import CURSORS, EVALUATED, LOADED, _number_key, _read_head, add_script
 from huton.statemachine import StateReader, StateWriter
 
 __all__ = ["audit_scripts", "repair_scripts"]
@@ -13,7 +13,7 @@ __all__ = ["audit_scripts", "repair_scripts"]
 
 def audit_scripts(reader: StateReader) -> Iterator[str]:
     """Check that each queue lists exactly the scripts whose text is stored, and knows their size."""
-    for queue in (LOADED, EVALUATED):
+    for queue in (LOADED, EVALUATED, CURSORS):
         names, texts = _read_queue(reader, queue)
         first, end, size = _read_head(reader, queue)
         if (
@@ -27,14 +27,14 @@ def audit_scripts(reader: StateReader) -> Iterator[str]:
 def repair_scripts(state: StateWriter) -> list[str]:
     """Build each queue again from the texts of its scripts."""
     losses = []
-    for queue in (LOADED, EVALUATED):
+    for queue in (LOADED, EVALUATED, CURSORS):
         names, texts = _read_queue(state, queue)
         for state_key, _ in state.scan(queue, prefix_end(queue)):
             state.delete(state_key)
         for name in (*names.values(), *texts):
             if name in texts:
                 add_script(state, queue, name, texts[name])
-            else:
+            elif queue != CURSORS:
                 losses.append(f"the script {name.decode()} is unreadable: its recent writes may be lost")
     return losses
 

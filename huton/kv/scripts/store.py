@@ -6,7 +6,8 @@
     "S" queue "t" SHA-1         the script's text
 
 A full queue drops its oldest scripts. SCRIPT LOAD and EVAL have separate queues, so a client that generates a new text
-for each EVAL cannot displace the scripts that other clients have loaded.
+for each EVAL cannot displace the scripts that other clients have loaded. A third queue holds the positions of
+unfinished scans in place of texts; see ``huton.kv.scripts.cursors``.
 """
 
 from __future__ import annotations
@@ -23,11 +24,22 @@ from huton.lua.parser import TOKENS_MAX
 from huton.lua.values import SourceTooLarge, show
 from huton.statemachine import StateReader, StateWriter
 
-__all__ = ["EVALUATED", "LOADED", "Script", "add_script", "compile_script", "digest", "find_script", "flush_scripts"]
+__all__ = [
+    "CURSORS",
+    "EVALUATED",
+    "LOADED",
+    "Script",
+    "add_script",
+    "compile_script",
+    "digest",
+    "find_script",
+    "flush_scripts",
+]
 
 LOADED: Final = b"Sl"
 EVALUATED: Final = b"Se"
-"""The prefixes of the two queues."""
+CURSORS: Final = b"Sc"
+"""The prefixes of the queues."""
 
 SCRIPT_BYTES_MAX: Final = 256 << 10
 QUEUE_SCRIPTS_MAX: int = 1000

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from heapq import merge
 from itertools import islice
 from math import isnan
 from typing import Final
 
 import attrs
 
+from huton.base.pacing import paced
 from huton.kv.keyspace import record_kind
 from huton.kv.redis.arguments import SYNTAX_ERROR, parse_choice, parse_integer
 from huton.kv.redis.call_context import CallContext
@@ -26,6 +28,8 @@ __all__: list[str] = []
 
 MEMBER_WORK: Final = 10
 """The units of work for decoding, weighting and sorting one member of an input."""
+
+SORT_RUN_MEMBERS: Final = 65_536
 
 Aggregate = Callable[[float, float], float]
 
@@ -131,7 +135,11 @@ def _evaluate(call: CallContext, words: Words, position: int) -> tuple[list[byte
         entries = _difference(inputs)
     else:
         entries = (_union if name.startswith(b"ZUNION") else _intersection)(inputs, aggregate)
-    return sorted([pack_score(score) + member for member, score in entries]), with_scores
+    # A single sort could not pause.
+    runs = []
+    while run := sorted([pack_score(score) + member for member, score in paced(islice(entries, SORT_RUN_MEMBERS))]):
+        runs.append(run)
+    return list(paced(merge(*runs))), with_scores
 
 
 def _smallest_first(inputs: list[_Input]) -> list[_Input]:

@@ -49,7 +49,7 @@ TARGET_BYTES_MAX: Final = 8_192
 HEADER_BYTES_MAX: Final = 32_768
 """Maximum buffered size of an incomplete request line and headers. A larger request is rejected with status 431."""
 
-BODY_BYTES_MAX: Final = 16 << 20
+BODY_BYTES_MAX: Final = 32 << 20
 """Maximum size of a request body; a larger body is rejected with status 413. The value size limit may be lower."""
 
 IDLE_TIMEOUT_S: Final = 75.0

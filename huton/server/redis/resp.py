@@ -18,6 +18,7 @@ from typing import Final
 
 import attrs
 
+from huton.base.pacing import paced
 from huton.kv.redis.replies import FailureReply, KeyedReply, NullArray, PairsReply, SetReply, TaggedReply, format_double
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 
@@ -439,12 +440,12 @@ def _encode_into(pieces: list[bytes], reply: Reply, protocol: int) -> None:
             _encode_tagged(pieces, reply, protocol)
         case Mapping():
             pieces.append(b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply)))
-            for key, value in reply.items():
+            for key, value in paced(reply.items()):
                 _encode_into(pieces, key, protocol)
                 _encode_into(pieces, value, protocol)
         case _:
             pieces.append(b"*%d\r\n" % len(reply))
-            for item in reply:
+            for item in paced(reply):
                 _encode_into(pieces, item, protocol)
 
 
@@ -454,12 +455,12 @@ def _encode_tagged(pieces: list[bytes], reply: TaggedReply, protocol: int) -> No
     elif isinstance(reply, FailureReply):
         _encode_into(pieces, ErrorReply(reply.value), protocol)
     elif isinstance(reply, PairsReply) and protocol == 2:
-        _encode_into(pieces, [item for pair in reply.value for item in pair], protocol)
+        _encode_into(pieces, [item for pair in paced(reply.value) for item in pair], protocol)
     elif isinstance(reply, KeyedReply) and protocol == 3:
         _encode_into(pieces, {pair[0]: pair[1] for pair in reply.value}, protocol)
     elif isinstance(reply, SetReply) and protocol == 3:
         pieces.append(b"~%d\r\n" % len(reply.value))
-        for member in reply.value:
+        for member in paced(reply.value):
             _encode_into(pieces, member, protocol)
     else:
         _encode_into(pieces, reply.value, protocol)

@@ -19,6 +19,8 @@ from huton.kv.work import TOO_MUCH_WORK
 from huton.statemachine import ENTRY_FULL
 from tests.kv.scripts.harness import Scripts, operation
 
+pytestmark = pytest.mark.usefixtures("low_limits")
+
 WRITE = b"redis.call('SET', 'k', 1) redis.call('PUBLISH', 'news', 1) "
 BIG = b"local s = ('x'):rep(2^23) "
 

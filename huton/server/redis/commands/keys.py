@@ -15,7 +15,7 @@ from huton.kv.commands import (
     check_keys,
 )
 from huton.kv.entry import string_size
-from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.limits import KEY_BYTES_MAX, LIMITS
 from huton.kv.machine import KeyValue
 from huton.kv.redis.arguments import SCAN_COUNT_MAX, parse_scan_options
 from huton.kv.redis.patterns import compile_pattern
@@ -46,9 +46,6 @@ __all__ = ["matching_keys", "random_key"]
 
 RANDOM_KEY_SAMPLES: Final = 8
 """The number of keys that RANDOMKEY samples before it picks one of them."""
-
-KEYS_MAX: Final = 100_000
-"""Maximum number of keys that KEYS examines. If more would be needed, KEYS fails and recommends SCAN."""
 
 
 # ------------------------------------------------------------- individual keys
@@ -155,26 +152,27 @@ def _sample_key(state: StateReader, bucket: bytes, random_bits: Callable[[int], 
 @GENERIC.register(b"KEYS", alone, 2, "List the keys that match a pattern", SLOW_READ, in_transaction=False)
 async def list_keys(session: RedisSession, command: Command) -> Reply:
     """Handle ``KEYS pattern``: reply with the keys of the selected bucket that match the glob pattern."""
-    return await matching_keys(session, command[1])
-
-
-async def matching_keys(session: RedisSession, text: bytes) -> list[bytes]:
-    """Return the keys that match the pattern *text*."""
-    pattern = compile_pattern(text)
-    key_range = KeyRange(prefix=pattern.prefix)
     keys: list[bytes] = []
-    scanned = 0
-    more = True
-    while more:
-        page = await read_page(session.backend, session.bucket, key_range, SCAN_COUNT_MAX, session.server.reply_budget)
-        keys += [entry.key for entry in page.entries if pattern.matches(entry.key)]
-        scanned += len(page.entries)
-        more = page.has_more
-        if more:
-            key_range = key_range.after(page.entries[-1].key)
-        if scanned > KEYS_MAX:
-            raise InvalidRequest(f"KEYS would scan more than {KEYS_MAX} keys; use SCAN")
+    size = 0
+    start: bytes | None = b""
+    while start is not None:
+        page, start = await matching_keys(session, command[1], start)
+        keys += page
+        size += sum(map(len, page))
+        if len(keys) > LIMITS.reply_elements or size > LIMITS.result_bytes:
+            raise InvalidRequest(
+                f"KEYS is limited to {LIMITS.reply_elements} keys and {LIMITS.result_bytes} bytes; use SCAN"
+            )
     return keys
+
+
+async def matching_keys(session: RedisSession, text: bytes, start: bytes) -> tuple[list[bytes], bytes | None]:
+    """Read one page from *start*. Return its keys that match the pattern *text*, and the next page's start, if any."""
+    pattern = compile_pattern(text)
+    key_range = KeyRange(prefix=pattern.prefix, start=start)
+    page = await read_page(session.backend, session.bucket, key_range, SCAN_COUNT_MAX, session.server.reply_budget)
+    keys = [entry.key for entry in page.entries if pattern.matches(entry.key)]
+    return keys, page.entries[-1].key + b"\0" if page.has_more else None
 
 
 @GENERIC.register(b"SCAN", alone, -2, "Iterate over keys", SLOW_READ, in_transaction=False)

@@ -14,7 +14,7 @@ from typing import Final
 
 from huton.backend.submit import submit
 from huton.errors import InvalidRequest
-from huton.kv.commands import KEYS_MAX, Delete, DeleteResult, check_keys
+from huton.kv.commands import Delete, DeleteResult
 from huton.kv.scripts.store import digest
 from huton.server.redis.commands.keys import matching_keys
 from huton.server.redis.numbers import parse_integer
@@ -59,11 +59,12 @@ def find_known_script(session: RedisSession, command: Command) -> Callable[[], A
 
 async def _delete_matching(session: RedisSession, keys: Sequence[bytes], _arguments: Sequence[bytes]) -> Reply:
     """Delete the keys that match a pattern, and return how many there were."""
-    found = await matching_keys(session, keys[0])
     deleted = 0
-    for first in range(0, len(found), KEYS_MAX):
-        batch = check_keys(found[first : first + KEYS_MAX])
-        deleted += (await submit(session.backend, Delete(session.bucket, batch), DeleteResult)).count
+    start: bytes | None = b""
+    while start is not None:
+        found, start = await matching_keys(session, keys[0], start)
+        if found:
+            deleted += (await submit(session.backend, Delete(session.bucket, tuple(found)), DeleteResult)).count
     return deleted
 
 
