@@ -275,6 +275,8 @@ class Config:
             to 4, because many Redis clients send a request again after 5 seconds.
         view_age_max: seconds after which a view (a read-only picture of the data at one moment) expires. An open view
             keeps old data on disk and in memory.
+        pause_time_while_down: stop TTLs, rate limits and job delays while the directory is closed, the machine is
+            suspended or the cluster has no leader. Set it on all members.
         max_value_bytes: the maximum size of a value. A setting above 16 MiB is capped, with a warning in the log.
         map_size_bytes: the virtual address space reserved for each of the two LMDB maps: the memory-mapped database
             files that hold the log and the data.
@@ -319,6 +321,7 @@ class Config:
     heartbeat_interval: float = attrs.field(default=0.25, converter=to_seconds)
     request_timeout: float = attrs.field(default=5.0, converter=to_seconds)
     view_age_max: float = attrs.field(default=10.0, converter=to_seconds)
+    pause_time_while_down: bool = False
     max_value_bytes: int = 8 << 20
     map_size_bytes: int = 64 << 30
     disk_reserve_bytes: int = 64 << 20
@@ -423,6 +426,7 @@ class Settings(TypedDict, total=False):
     heartbeat_interval: Seconds
     request_timeout: Seconds
     view_age_max: Seconds
+    pause_time_while_down: bool
     max_value_bytes: int
     map_size_bytes: int
     disk_reserve_bytes: int
