@@ -43,6 +43,7 @@ LIMITS: Final = (
     "election_timeout",
     "heartbeat_interval",
     "view_age_max",
+    "pause_time_while_down",
     "max_value_bytes",
     "map_size_bytes",
     "disk_reserve_bytes",

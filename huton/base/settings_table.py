@@ -196,6 +196,9 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "view_age_max": Setting(
         Kind.SECONDS, "Time after which a view expires. An open view keeps old data on disk and in memory."
     ),
+    "pause_time_while_down": Setting(
+        Kind.FLAG, "Stop TTLs, rate limits and job delays while the cluster is down, suspended or without a leader."
+    ),
     # Sizes
     "max_value_bytes": Setting(
         Kind.BYTES,

@@ -34,7 +34,7 @@ class Clock(Protocol):
     def utc(self) -> int:
         """Return the wall-clock time in nanoseconds since the Unix epoch.
 
-        It may jump in either direction, so use it only for display, never for decisions.
+        It may jump in either direction, so no safety property may depend on it.
         """
         ...
 
@@ -169,6 +169,7 @@ class Env:
             incarnation: an id that is stored in the directory if it is new, and identifies it from then on. Raises
             ``StorageError``.
         offload: worker threads.
+        boot_id: equal in two processes only if their monotonic clocks are the same clock. Empty if unknown.
     """
 
     clock: Clock
@@ -176,6 +177,7 @@ class Env:
     network: Network
     open_storage: Callable[[Path, str, bytes], Storage]
     offload: Offload
+    boot_id: bytes = b""
 
 
 @attrs.frozen

@@ -23,6 +23,7 @@ from huton.eventloop.reactor import Reactor
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.node.admin import AdminRequests, MembershipAdmin
 from huton.node.bootstrap import BootstrapDriver, bootstrap_protocol_for
+from huton.node.clock_store import ClockStore, StateAt
 from huton.node.cross_thread import CrossThreadReader, GuardedStorage
 from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
@@ -84,6 +85,7 @@ class NodeCore:
         self.serve_rpc_client: ServeRpcClient | None = None
         self._storage = storage
         self.driver: ReplicaDriver | None = None
+        self._clock_store: ClockStore | None = None
         self._snapshot_transfers: SnapshotTransfers
         self._admin_requests: AdminRequests
         self.members: MembershipAdmin
@@ -187,9 +189,14 @@ class NodeCore:
                 nursery.start_soon(self._read_snapshots.run)
                 nursery.start_soon(self._readiness_logger.run)
                 task_status.started()
+        except Exception:
+            self._failed = True
+            raise
         finally:
             self.guard.close()
             self.bootstrapped.set()  # Wake the waiters, so that they see that the node is closed.
+            if self._clock_store is not None and not self._failed:
+                await self._clock_store.close()
 
     # ------------------------------------------------------------------ for callers
 
@@ -248,7 +255,7 @@ class NodeCore:
         state = self.state()
         assert self.driver is not None
         replica = self.driver.replica
-        return self._read_snapshots.open(state, replica.revision, replica.cluster_time)
+        return self._read_snapshots.open(state, replica.revision, max(replica.cluster_time, state.cluster_time))
 
     def state(self) -> LiveState:
         """Return the state that this node has applied so far.
@@ -259,9 +266,7 @@ class NodeCore:
         """
         if get_ident() != self.guard.thread_id[0]:
             self.guard.raise_wrong_context()
-        if self.driver is None or self._refusal is not None:
-            return self._checked_state()
-        return self.driver.replica.state
+        return self._checked_state()
 
     def single_key_reader(self) -> StateReader:
         """Return a reader that can look up one key in this node's state. Any thread may call this method.
@@ -272,9 +277,7 @@ class NodeCore:
         """
         if get_ident() != self.guard.thread_id[0]:
             return self._cross_thread_reader
-        if self.driver is None or self._refusal is not None:
-            return self._checked_state()
-        return self.driver.replica.state
+        return self._checked_state()
 
     async def free_space(self) -> FreeSpace:
         """Return the free disk space.
@@ -289,7 +292,11 @@ class NodeCore:
             raise NoLeader(self._refusal)
         if self.driver is None:
             raise NoLeader("this node does not belong to a cluster yet")
-        return self.driver.replica.state
+        replica = self.driver.replica
+        cluster_time = replica.raft.time_after_gap(self.env.clock.now())
+        if cluster_time and cluster_time > replica.state.cluster_time:
+            return cast("LiveState", StateAt(replica.state, cluster_time))
+        return replica.state
 
     # ------------------------------------------------------------------ internals
 
@@ -363,7 +370,8 @@ class NodeCore:
     async def _start_replica(self) -> None:
         """Recover the replica from disk and start it. The cluster info must already be durable."""
         replica = await recover_replica(self.config, self.env, self.me.id, self._storage)
-        storage = cast("Storage", GuardedStorage(self._storage, self.guard))
+        clock_store = self._clock_store = ClockStore(self.env, self._storage, replica)
+        storage = cast("Storage", GuardedStorage(self._storage, self.guard, clock_store.save))
         driver = ReplicaDriver(
             self.env,
             self.reactor,
@@ -406,6 +414,7 @@ class NodeCore:
         self._nursery.start_soon(self._run_driver, driver)
         self._nursery.start_soon(self._snapshot_transfers.run)
         self._nursery.start_soon(OutageLogger(self.env.clock, replica.raft, self.peers.is_reachable).run)
+        self._nursery.start_soon(clock_store.run)
         self._nursery.start_soon(scrub, self.env.clock, driver.disk)
         self._transport.redial_all()
         self.bootstrapped.set()

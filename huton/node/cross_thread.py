@@ -46,9 +46,13 @@ class GuardedStorage:
     """Wraps *storage*, and delays the deletion of a replaced database until other threads have finished reading it.
 
     The database that holds the key-value state is replaced when the node installs a snapshot.
+
+    Args:
+        before_persist: called before each write to the log, in the thread that writes.
     """
 
-    def __init__(self, storage: Storage, guard: ThreadGuard) -> None:
+    def __init__(self, storage: Storage, guard: ThreadGuard, before_persist: Callable[[], None]) -> None:
+        self._before_persist = before_persist
         self._storage = storage
         self._guard = guard
 
@@ -57,6 +61,7 @@ class GuardedStorage:
 
     def persist(self, batch: Sequence[Persist]) -> None:
         """Call ``Storage.persist``. Defined here because ``__getattr__`` would slow down every write."""
+        self._before_persist()
         self._storage.persist(batch)
 
     def release_replaced(self) -> bool:

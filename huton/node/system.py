@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
+from huton.base.boot_clock import boot_clock_ns, read_boot_id
 from huton.base.fork_safety import close_in_children, detect_fork
 from huton.config import Config
 from huton.eventloop.env import Clock, Env, Network, Poller
@@ -85,15 +86,12 @@ STALL_COOLDOWN_NS: Final = 30_000_000_000
 A disk that has stalled tends to stall again, and a leader cannot send heartbeats while its event loop is blocked.
 """
 
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-
 
 class _SystemClock:
     """The system clock: CLOCK_BOOTTIME if available, otherwise CLOCK_MONOTONIC."""
 
     def __init__(self) -> None:
-        # A partial is faster than a method, and each write reads the clock ten times.
-        self.now: Final[Callable[[], int]] = partial(time.clock_gettime_ns, _CLOCK)
+        self.now: Final[Callable[[], int]] = boot_clock_ns
 
     def utc(self) -> int:
         return time.time_ns()
@@ -389,6 +387,7 @@ def system_env(config: Config, *, may_block: bool = False) -> Env:
 
     return Env(
         clock=clock,
+        boot_id=read_boot_id(),
         # A fast generator seeded by the system: ids and timeouts must be unique, not secret.
         random=Random(system.getrandbits(256)),
         network=_TcpNetwork(),

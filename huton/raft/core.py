@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from huton.raft.apply import apply_committed, handle_applied
+from huton.raft.cluster_clock import ClusterClock
 from huton.raft.disk_full import defer, handle_disk_space_changed
 from huton.raft.effects import ConfigurationChanged, DropSnapshot, Effect, MessageRefused, RoleChanged
 from huton.raft.election import (
@@ -71,7 +72,7 @@ from huton.raft.messages import (
     TimeoutNow,
 )
 from huton.raft.progress import Progress
-from huton.raft.reads import read_index, reject_reads
+from huton.raft.reads import confirm_read_rounds, read_index, reject_reads
 from huton.raft.replication import (
     handle_append_reply,
     handle_log_read,
@@ -85,7 +86,19 @@ from huton.raft.replication import (
 )
 from huton.raft.snapshots import compact, finish_restoring, handle_checkpointed, handle_snapshot, handle_snapshot_sent
 from huton.raft.state import RaftState, new_state
-from huton.raft.types import CANDIDATE, LEADER, Index, NodeId, RaftConfig, RaftStatus, RecoveredState, Role, Term
+from huton.raft.types import (
+    CANDIDATE,
+    LEADER,
+    Entry,
+    EntryKind,
+    Index,
+    NodeId,
+    RaftConfig,
+    RaftStatus,
+    RecoveredState,
+    Role,
+    Term,
+)
 from huton.raft.validation import NUMBER_BITS, validate_message, validate_snapshot
 
 __all__ = ["HANDLERS", "Raft"]
@@ -111,6 +124,8 @@ def persisted(state: RaftState, now: int, event: Persisted) -> None:
         maybe_commit(state)
         if state.durable_subscribers:
             announce_durable_index(state)
+        if state.clock.gap_index:
+            confirm_read_rounds(state)
     else:
         acknowledge_durable(state)
         if state.leader_durable_index > state.commit_index:
@@ -179,6 +194,7 @@ class Raft:
     Attributes:
         state: private to ``huton.raft``; drivers use the read-only properties instead. Only tests and the simulator's
             white-box checks and recorder may access it.
+        clock: relates cluster time to this member's clock. The driver restores it before the first step.
     """
 
     def __init__(
@@ -189,6 +205,7 @@ class Raft:
         frees_space: Callable[[bytes], bool],
     ) -> None:
         self.state: Final = new_state(config, recovered, timeouts, frees_space)
+        self.clock: Final[ClusterClock] = self.state.clock
         self._announced_role: RoleChanged | None = None
         self._configuration = self.state.configuration
 
@@ -239,6 +256,26 @@ class Raft:
         The leader advances this clock, and followers keep the last value that they received.
         """
         return self.state.cluster_time
+
+    @property
+    def counts_downtime(self) -> bool:
+        """Whether time passes without a leader."""
+        return self.state.counts_downtime
+
+    @property
+    def trusted_clock_offset(self) -> int | None:
+        """Cluster time minus this member's clock, or None unless that clock alone decides how much time has passed."""
+        return self.clock.offset if self.state.keeps_time_alone else None
+
+    def time_after_gap(self, now: int) -> int:
+        """Sole voter: return the cluster time after the latest restart or pause, even if it is not applied yet.
+
+        Return 0 if the applied state needs no such correction. Any thread may call this method.
+        """
+        state, clock = self.state, self.clock
+        if state.role is LEADER and now - (state.stepped_at or 0) <= state.config.election_timeout_ns:
+            return clock.gap_time if clock.gap_index > state.applied else 0
+        return clock.estimate(now) if state.keeps_time_alone else 0
 
     @property
     def stepped_at(self) -> int | None:
@@ -415,9 +452,13 @@ class Raft:
 def _advance_clock(state: RaftState, now: int) -> None:
     """Advance cluster time, the replicated clock, if this node is the leader.
 
-    Entries are stamped with cluster time. It advances by at most one election timeout per step, so a pause of the
-    process can make keys expire late, but never early.
+    Entries are stamped with cluster time. It advances by at most one election timeout per step, so a jump of one
+    member's clock expires nothing early.
     """
+    if state.config.counts_downtime:
+        if state.stepped_at is not None and now - state.stepped_at > state.config.election_timeout_ns:
+            _handle_pause(state, now, now - state.stepped_at)
+        state.clock.suspended_after = now + state.config.suspend_ns
     if state.stepped_at is None:
         # First event: start the election timer. A sole voter campaigns immediately.
         state.reset_election_timer(now)
@@ -428,6 +469,25 @@ def _advance_clock(state: RaftState, now: int) -> None:
         # Cluster time stops at its ceiling: nothing expires any more, but the cluster keeps working.
         state.cluster_time = min(state.cluster_time + elapsed, CLUSTER_TIME_CEILING)
     state.stepped_at = now
+
+
+def _handle_pause(state: RaftState, now: int, pause_ns: int) -> None:
+    """Handle a pause of the process or the machine that was longer than an election timeout."""
+    clock, timeout_ns = state.clock, state.config.election_timeout_ns
+    if state.role is LEADER and state.keeps_time_alone:
+        state.cluster_time = min(state.cluster_time + pause_ns, CLUSTER_TIME_CEILING)
+        for progress in state.progress.values():
+            progress.last_contact_at += pause_ns
+        state.append([Entry(state.current_term, EntryKind.NOOP, state.cluster_time, b"")])
+        state.mark_gap()
+        state.stepped_at = now
+    elif now > clock.suspended_after and state.counts_downtime:
+        clock.waking_until = now + timeout_ns
+        if state.role is LEADER:
+            # Only a majority can confirm that this much time has passed, which it does in an election.
+            state.become_follower(now, state.current_term, None)
+    elif state.role is LEADER:
+        clock.observe(now, state.current_term, state.cluster_time + timeout_ns)
 
 
 def _receive(state: RaftState, now: int, event: Receive[Message]) -> None:

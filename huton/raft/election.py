@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from huton.raft.cluster_clock import Estimate
 from huton.raft.data_version import maybe_upgrade_data_version
 from huton.raft.events import PeerRestarted, PeerUnreachable, Propose, Receive, Timeout
 from huton.raft.follower_commit import is_commit_blocked_by_full_disks
@@ -175,6 +176,7 @@ def _become_candidate(state: RaftState, now: int, *, force: bool) -> None:
     state.role = Role.CANDIDATE
     state.enter_term(Term(state.current_term + 1), state.id)
     state.votes = {}
+    state.clock.estimates = {}
     state.reset_election_timer(now)
     message = RequestVote(
         term=state.current_term,
@@ -198,6 +200,8 @@ def handle_vote_reply(state: RaftState, now: int, event: Receive[Message]) -> No
     reply = event.message
     assert isinstance(reply, RequestVoteReply)
     state.votes[event.sender] = reply.granted
+    if reply.estimate is not None:
+        state.clock.estimates[event.sender] = reply.estimate
     if not reply.granted:
         yield_to_legacy_voter(state, event.sender)
     _decide_vote(state, now)
@@ -263,7 +267,15 @@ def handle_request_vote(state: RaftState, now: int, event: Receive[Message]) -> 
     )
     if granted:
         _vote_for(state, now, event.sender)
-    state.send_when_durable(event.sender, RequestVoteReply(term=state.current_term, granted=granted))
+    reply = RequestVoteReply(term=state.current_term, granted=granted, estimate=_estimate(state, now))
+    state.send_when_durable(event.sender, reply)
+
+
+def _estimate(state: RaftState, now: int) -> Estimate | None:
+    if not state.counts_downtime:
+        return None
+    known = max((state.cluster_time_term, state.cluster_time), (state.log.last_term, state.log.last_cluster_time))
+    return state.clock.estimate(now), known
 
 
 def _vote_for(state: RaftState, now: int, candidate: NodeId) -> None:

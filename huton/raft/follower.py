@@ -32,6 +32,7 @@ def handle_append_entries(state: RaftState, now: int, event: Receive[Message]) -
         state.round_seen = message.round
     if message.stamp > state.cluster_time or message.term > state.cluster_time_term:
         state.cluster_time, state.cluster_time_term = message.stamp, message.term
+        state.clock.observe(now, message.term, message.stamp)
     prev, entries = message.prev_log_index, message.entries
     if entries and state.disk_full:
         # Treat the remaining entries as lost. The leader retries at most once per heartbeat.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import attrs
 
+from huton.raft.cluster_clock import Estimate
 from huton.raft.fast_struct import fast_struct
 from huton.raft.types import Entry, Index, Term
 
@@ -73,10 +74,15 @@ class RequestVote:
 
 @attrs.frozen(kw_only=True)
 class RequestVoteReply:
-    """Grants or denies a vote. A granted vote is durable before the reply is sent (rule R1 in docs/disk.md)."""
+    """Grants or denies a vote. A granted vote is durable before the reply is sent (rule R1 in docs/disk.md).
+
+    Attributes:
+        estimate: the voter's estimate of cluster time, if it counts downtime. Older versions omit it.
+    """
 
     term: Term
     granted: bool
+    estimate: Estimate | None = None
 
 
 @fast_struct(kw_only=True)

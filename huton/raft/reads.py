@@ -55,6 +55,8 @@ def _is_confirmed(state: RaftState, event: ReadIndex) -> bool:
     """
     if event.requester is None or event.term != state.current_term or not _has_committed_in_term(state):
         return False
+    if state.clock.gap_index > state.commit_index:
+        return False
     if state.announced_durable_index > state.commit_index:
         return False
     return bool(acknowledged_by_majority(state.quorums, {state.id: 1, event.requester: 1}, 0))
@@ -81,6 +83,7 @@ def start_read_round(state: RaftState) -> None:
         return
     state.round += 1
     index = max(state.commit_index, state.announced_durable_index)
+    index = max(index, state.clock.gap_index)
     state.read_rounds.append(ReadRound(state.round, index, tuple(state.reads_waiting)))
     state.reads_waiting.clear()
     confirm_read_rounds(state)

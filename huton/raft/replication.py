@@ -6,6 +6,7 @@ Source: Raft paper §5.3, §5.4.2, Figure 2 "AppendEntries RPC"; thesis §3.5, �
 from __future__ import annotations
 
 from huton.raft.apply import apply_committed, apply_loaded_entries
+from huton.raft.cluster_clock import GAP_NS_MAX
 from huton.raft.effects import Committed, FailureReason, ReadLog, RequestRejected
 from huton.raft.events import LogRead, PeerRestarted, PeerUnreachable, Propose, Receive
 from huton.raft.leader_transfer import send_timeout_now_if_ready
@@ -42,6 +43,11 @@ def init_leader(state: RaftState, now: int) -> None:
         max(state.cluster_time, state.log.last_cluster_time),
         state.current_term,
     )
+    if state.counts_downtime:
+        last_entry = state.log.last_term, state.log.last_cluster_time
+        agreed = state.clock.agreed_time(now, state.id, state.quorums, last_entry)
+        state.cluster_time += min(max(agreed - state.cluster_time, 0), GAP_NS_MAX)
+    state.clock.observe(now, state.current_term, state.cluster_time)
     state.progress = {peer: new_progress(state, Index(state.log.last_index + 1)) for peer in state.peers}
     state.snapshot_targets = set()
     state.round = 0
@@ -49,6 +55,7 @@ def init_leader(state: RaftState, now: int) -> None:
     state.heartbeat_deadline = now + config.heartbeat_interval_ns
     state.quorum_deadline = now + config.election_timeout_ns
     state.append([Entry(state.current_term, EntryKind.NOOP, state.cluster_time, b"")])
+    state.mark_gap()
 
 
 def handle_propose(state: RaftState, now: int, event: Propose) -> None:

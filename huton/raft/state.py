@@ -11,6 +11,7 @@ from typing import Final
 
 import attr
 
+from huton.raft.cluster_clock import DOWNTIME_SINCE, ClusterClock
 from huton.raft.durability import Durability
 from huton.raft.effects import (
     ChangeFinished,
@@ -148,6 +149,7 @@ class RaftState:
         cluster_time: advanced by the leader; other members keep the last value that they received.
         cluster_time_term: the term of ``cluster_time``. A later leader may start from a lower value, because time that
             an isolated leader counted is discarded.
+        clock: relates cluster time to this member's clock.
         stepped_at: when the last event was processed.
         disk_full: whether only commands that free disk space are accepted.
         reserve_bytes: bytes of other commands that a full disk still accepts from a leader.
@@ -199,6 +201,7 @@ class RaftState:
     next_transfer_at: int = 0
     cluster_time: int = 0
     cluster_time_term: Term = Term(0)
+    clock: ClusterClock = attr.Factory(ClusterClock)
     stepped_at: int | None = None
     disk_full: bool = False
     reserve_bytes: int = 0
@@ -232,6 +235,21 @@ class RaftState:
     def other_voters(self) -> tuple[NodeId, ...]:
         """Every voter but this one."""
         return tuple(voter for voter in self.voters if voter != self.id)
+
+    @property
+    def counts_downtime(self) -> bool:
+        """Whether time passes without a leader."""
+        return self.config.counts_downtime and self.log.configurations.newest.version >= DOWNTIME_SINCE
+
+    @property
+    def keeps_time_alone(self) -> bool:
+        """Whether this member counts downtime and is the only voter, so that its own clock decides."""
+        return self.counts_downtime and self.quorums == ((self.id,),)
+
+    def mark_gap(self) -> None:
+        """Leader: note that the last entry records a gap in time, which a sole voter's reads must see."""
+        self.clock.gap_time = self.cluster_time
+        self.clock.gap_index = self.log.last_index if self.keeps_time_alone else Index(0)
 
     def append(self, entries: list[Entry]) -> None:
         """Add *entries* to this node's log, in memory now and on disk at the end of the step."""

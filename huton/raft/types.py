@@ -303,6 +303,8 @@ class RaftConfig:
             of log and state) without waiting for that follower.
         was_admitted: whether this node has joined or bootstrapped the cluster. If so, it accepts a removal notice even
             with an empty log. A node that is still waiting to be added ignores such notices.
+        counts_downtime: whether time passes without a leader; see ``huton.raft.cluster_clock``.
+        suspend_ns: a member whose steps are further apart was suspended. At least an election timeout.
     """
 
     id: NodeId
@@ -320,6 +322,8 @@ class RaftConfig:
     data_version: int = 1
     absent_ns: int = 600_000_000_000
     was_admitted: bool = False
+    counts_downtime: bool = False
+    suspend_ns: int = 5_000_000_000
 
 
 @attrs.frozen(kw_only=True)

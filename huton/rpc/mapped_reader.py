@@ -19,10 +19,11 @@ from zlib import crc32
 
 import msgspec
 
+from huton.base.boot_clock import boot_clock_ns
 from huton.base.declined import DECLINED, Declined
 from huton.base.fork_safety import process_local_int
 from huton.errors import WrongType
-from huton.kv.keyspace import get_value
+from huton.kv.keyspace import get_value, is_expired
 from huton.storage.mapped.layout import (
     CHANGES_FILE,
     DATA_VERSION_MAX,
@@ -238,6 +239,7 @@ class _PublishedState:
     __slots__ = (
         "_cache",
         "_changes",
+        "_clock_offset",
         "_read_value",
         "_tree",
         "cluster_time",
@@ -254,11 +256,23 @@ class _PublishedState:
         self.is_publisher_alive = subscription.is_publisher_alive
         self.mapped_header, self.encoded_header = subscription.mapped_header, encoded
         self.is_linearizable, self.revision = header.is_linearizable, header.revision
-        self.cluster_time = header.cluster_time
+        self.cluster_time, self._clock_offset = header.cluster_time, header.clock_offset
         self._changes, self._tree, self._read_value = changes, tree, subscription.read_value
         self._cache: dict[bytes, bytes | None] = {}
 
     def get(self, key: bytes) -> bytes | None:
+        """Return the record of a user's key."""
+        record = self._read(key)
+        if (
+            record is not None
+            and self._clock_offset
+            and is_expired(record, boot_clock_ns() + self._clock_offset)
+            and not is_expired(record, self.cluster_time)
+        ):
+            raise Unreadable  # The node has yet to record the time, for example after a suspend.
+        return record
+
+    def _read(self, key: bytes) -> bytes | None:
         if key not in self._changes:
             return self._tree.get(key)
         value = self._changes[key]
@@ -270,7 +284,7 @@ class _PublishedState:
         try:
             return self._cache[key]
         except KeyError:
-            value = self.get(key)
+            value = self._read(key)
         if len(self._cache) < CACHED_KEYS_MAX:
             self._cache[key] = value
         return value

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 import attrs
+import msgspec
 
 from huton.raft.effects import Persist
 from huton.raft.fast_struct import fast_struct
@@ -20,6 +21,7 @@ from huton.statemachine import StateReader
 
 __all__ = [
     "Birth",
+    "ClockRecord",
     "ClusterInfo",
     "FreeSpace",
     "Identity",
@@ -164,6 +166,22 @@ class FreeSpace:
     log_used: int = 0
 
 
+class ClockRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Relates cluster time to a member's clocks; see ``huton.replica.clock_record``.
+
+    Attributes:
+        term, steady_since, offset: see ``ClusterClock``.
+        wall_offset: cluster time minus the wall clock.
+        boot_id: identifies the monotonic clock that ``offset`` refers to. If empty, only the wall clock counts.
+    """
+
+    term: int
+    steady_since: tuple[int, int]
+    offset: int
+    wall_offset: int
+    boot_id: bytes
+
+
 class Storage(Protocol):
     """A node's durable log and state. All calls block, and a write is synced to disk when its call returns.
 
@@ -172,7 +190,7 @@ class Storage(Protocol):
     - Only one log write may run at a time: ``persist``, ``restore``, ``save_cluster_info`` or ``save_promise``.
     - Only one state write may run at a time: ``checkpoint`` or ``restore``.
 
-    Reads and ``save_peers`` may run at any time.
+    Reads, ``save_peers`` and ``save_clock`` may run at any time.
 
     Raises (any call):
         CorruptRecord: a record failed its checksum; the message names the record.
@@ -208,6 +226,15 @@ class Storage(Protocol):
 
     def save_peers(self, peers: bytes) -> None:
         """Replace the stored record of the peers' addresses, which ``peers`` returns."""
+        ...
+
+    @property
+    def clock(self) -> bytes | None:
+        """The record last passed to ``save_clock``, or None. It is empty if the member stopped counting downtime."""
+        ...
+
+    def save_clock(self, clock: bytes) -> None:
+        """Replace the record that relates cluster time to this member's clocks."""
         ...
 
     def save_cluster_info(

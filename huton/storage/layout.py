@@ -41,6 +41,7 @@ from huton.storage.records import (
 __all__ = [
     "BASE_KEY",
     "CHECKPOINT_KEY",
+    "CLOCK_KEY",
     "CLUSTER_INFO_KEY",
     "DEFAULT_SALT",
     "ENTRIES_STOP",
@@ -57,6 +58,7 @@ __all__ = [
     "checksum_salt",
     "decode_base",
     "decode_checkpoint",
+    "decode_clock",
     "decode_cluster_info",
     "decode_entry",
     "decode_entry_header",
@@ -70,6 +72,7 @@ __all__ = [
     "decode_value",
     "encode_base",
     "encode_checkpoint",
+    "encode_clock",
     "encode_cluster_info",
     "encode_entries",
     "encode_entry",
@@ -97,6 +100,7 @@ HARD_STATE_KEY: Final = b"H"
 IDENTITY_KEY: Final = b"I"
 JOURNAL_KEY: Final = b"J"
 BASE_KEY: Final = b"L"
+CLOCK_KEY: Final = b"K"
 PEERS_KEY: Final = b"N"
 PROMISE_KEY: Final = b"P"
 ENTRY_PREFIX: Final = b"e"
@@ -306,6 +310,14 @@ def encode_peers(salt: int, peers: bytes) -> bytes:
 
 def decode_peers(salt: int, record: bytes) -> bytes:
     return decode_record(salt, PEERS_KEY, record, "log: peers")
+
+
+def encode_clock(salt: int, clock: bytes) -> bytes:
+    return encode_record(salt, CLOCK_KEY, clock)
+
+
+def decode_clock(salt: int, record: bytes) -> bytes:
+    return decode_record(salt, CLOCK_KEY, record, "log: clock")
 
 
 def encode_promise(salt: int, promise: bytes) -> bytes:

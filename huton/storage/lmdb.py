@@ -143,6 +143,14 @@ class LmdbStorage:
         self._require_bootstrapped()
         self._metadata.save_peers(peers)
 
+    @property
+    def clock(self) -> bytes | None:
+        return self._metadata.clock
+
+    def save_clock(self, clock: bytes) -> None:
+        self._require_bootstrapped()
+        self._metadata.save_clock(clock)
+
     def save_cluster_info(
         self, cluster_info: ClusterInfo, records: Iterable[tuple[bytes, bytes]] | None = None
     ) -> None:

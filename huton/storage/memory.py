@@ -260,6 +260,7 @@ class MemoryStorage:
         self._cluster_info: ClusterInfo | None = None
         self._promise: bytes | None = None
         self._peers: bytes | None = None
+        self._clock: bytes | None = None
         self._durable: MemoryLog
         self._written: MemoryLog
         self._unsynced: list[Sequence[Persist] | MemorySnapshotWriter] = []
@@ -298,6 +299,14 @@ class MemoryStorage:
     def save_peers(self, peers: bytes) -> None:
         self._require_bootstrapped()
         self._peers = peers
+
+    @property
+    def clock(self) -> bytes | None:
+        return self._clock
+
+    def save_clock(self, clock: bytes) -> None:
+        self._require_bootstrapped()
+        self._clock = clock
 
     def save_cluster_info(
         self, cluster_info: ClusterInfo, records: Iterable[tuple[bytes, bytes]] | None = None
@@ -577,6 +586,7 @@ class MemoryStorage:
         self._peers, self._durable, self._written = image.peers, image.log, image.log.copy()
         self._applied, self._checkpoint, self._state = image.applied, image.checkpoint, image.state
         self._summary = image.summary
+        self._clock = None
         self._unsynced.clear()
         self._damaged.clear()
         self._sync_failed = False

@@ -1,4 +1,4 @@
-"""Node metadata in a data directory: the node's identity, its cluster and its peers' addresses."""
+"""Node metadata in a data directory: the node's identity, its cluster, its peers' addresses and its clock."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class NodeMetadata:
     """The node metadata that is stored in the log's LMDB environment.
 
     Attributes:
-        identity, cluster_info, promise, peers: see ``Storage``.
+        identity, cluster_info, promise, peers, clock: see ``Storage``.
         generation: the number of the current state directory.
         salt: the cluster's ``checksum_salt``, once the node is bootstrapped.
     """
@@ -31,6 +31,7 @@ class NodeMetadata:
         self.cluster_info: ClusterInfo | None = None
         self.promise: bytes | None = None
         self.peers: bytes | None = None
+        self.clock: bytes | None = None
         self.generation = 0
         self.salt: int
 
@@ -52,6 +53,8 @@ class NodeMetadata:
         promise, peers = transaction.get(layout.PROMISE_KEY), transaction.get(layout.PEERS_KEY)
         self.promise = None if promise is None else layout.decode_promise(node_salt, promise)
         self.peers = None if peers is None else layout.decode_peers(node_salt, peers)
+        clock = transaction.get(layout.CLOCK_KEY)
+        self.clock = None if clock is None else layout.decode_clock(node_salt, clock)
         cluster_info = transaction.get(layout.CLUSTER_INFO_KEY)
         if cluster_info is not None:
             self._set_cluster_info(layout.decode_cluster_info(node_salt, cluster_info))
@@ -70,6 +73,11 @@ class NodeMetadata:
         with self._environment.write() as transaction:
             transaction.put(layout.PEERS_KEY, layout.encode_peers(self._node_salt, peers))
         self.peers = peers
+
+    def save_clock(self, clock: bytes) -> None:
+        with self._environment.write() as transaction:
+            transaction.put(layout.CLOCK_KEY, layout.encode_clock(self._node_salt, clock))
+        self.clock = clock
 
     def save_cluster_info(self, cluster_info: ClusterInfo, generation: int, bounds: LogBounds) -> None:
         """Store the cluster info, the log's *bounds* and the state directory's number (*generation*) atomically."""

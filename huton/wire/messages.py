@@ -105,6 +105,11 @@ def _vote_in_range(message: PreVote | RequestVote) -> bool:
     )
 
 
+def _vote_reply_in_range(message: RequestVoteReply) -> bool:
+    time, (known_term, known_time) = message.estimate or (0, (0, 0))
+    return _fit_number_bits(message.term | time | known_term | known_time)
+
+
 def _pre_vote_reply_in_range(message: PreVoteReply) -> bool:
     return _fit_number_bits(message.term) and _fit_count_bits(message.removed_at | message.data_version)
 
@@ -196,7 +201,7 @@ _CODEC: Final = Codec[PeerMessage](
         PreVote: _vote_in_range,
         PreVoteReply: _pre_vote_reply_in_range,
         RequestVote: _vote_in_range,
-        RequestVoteReply: lambda message: _fit_number_bits(message.term),
+        RequestVoteReply: _vote_reply_in_range,
         AppendEntries: _append_in_range,
         AppendEntriesReply: _reply_in_range,
         ForwardWrites: _writes_in_range,

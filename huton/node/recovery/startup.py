@@ -36,6 +36,9 @@ The follower must also have missed 2 heartbeats. A false suspicion is harmless: 
 contact with the leader, they reject the follower's pre-vote.
 """
 
+SUSPEND_NS_MIN: Final = 5_000_000_000
+"""A leader that was paused for this long, and for 2 election timeouts, lets an election count the lost time."""
+
 CHECKPOINT_SIZE_DIVISOR: Final = 32
 """A checkpoint is due at the latest when the changes not yet written to the database reach 1/32 of the quota.
 
@@ -79,6 +82,8 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
         log_bytes_kept=_cap_to_quota(config, "log_bytes_kept", LOG_SIZE_DIVISOR),
         data_version=DATA_VERSION,
         was_admitted=True,
+        counts_downtime=not config.pause_time_while_down,
+        suspend_ns=max(SUSPEND_NS_MIN, 2 * election_timeout_ns),
     )
     return Replica(
         ReplicaConfig(

@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from huton.raft import Raft
+from huton.raft.cluster_clock import ClusterClock
 from huton.raft.configurations import ConfigurationHistory
 from huton.raft.durability import Durability, PendingPersist
 from huton.raft.log import LogSizes, RaftLog
@@ -55,7 +56,10 @@ FIELDS: Final[Mapping[type, Fields]] = {
     Raft: Fields(
         "_announced_role",
         nested="state",
-        omitted={"_configuration": "It equals the log's newest configuration after every step."},
+        omitted={
+            "_configuration": "It equals the log's newest configuration after every step.",
+            "clock": "The state has it.",
+        },
     ),
     RaftState: Fields(
         "current_term voted_for commit_index applied applying_index checkpoint_index restoring apply_reading_from role "
@@ -70,7 +74,7 @@ FIELDS: Final[Mapping[type, Fields]] = {
             ),
             "leader_contact_at": "With ``silence_ns=0``, contact with a leader is never recent.",
             "suspected_leader": "It only matters if some members run an older version.",
-            "cluster_time_term": "Cluster time is always 0.",
+            "cluster_time_term clock": "Cluster time is always 0.",
             "next_transfer_at": LATENCY,
             "votes": "A campaign starts with new votes. ``core_key`` adds the votes during a campaign.",
         },
@@ -83,6 +87,9 @@ FIELDS: Final[Mapping[type, Fields]] = {
             "_window_bytes_max _delivered_bytes_max": "They never change.",
             "_sizes": "The payloads are too small to reach a limit in bytes.",
         },
+    ),
+    ClusterClock: Fields(
+        "offset term steady_since highest_offset suspended_after waking_until gap_index gap_time", nested="estimates"
     ),
     LogSizes: Fields("_total", nested="_indexes _bytes"),
     ConfigurationHistory: Fields(

@@ -35,13 +35,13 @@ __all__ = [
 CHANGES_FILE: Final = "shared.changes"
 VALUES_FILE: Final = "shared.values"
 
-MAGIC: Final = b"huton-2\n"
+MAGIC: Final = b"huton-3\n"
 """The first bytes of the file. A reader ignores a file with other bytes, so a new format needs a new value."""
 
 DATA_VERSION_MAX: Final = 10
 """The highest data version that a reader understands. The node may run a newer version of huton than its readers."""
 
-HEADER: Final = Struct(">8s?HIQQQQQQQ")
+HEADER: Final = Struct(">8s?HIQQQQQQQq")
 CHECKSUM_BYTES: Final = 4
 HEADER_BYTES: Final = HEADER.size + CHECKSUM_BYTES
 
@@ -69,6 +69,7 @@ class Header(NamedTuple):
         revision: the revision of the state.
         cluster_time: the replicated clock's value in the state, which decides whether a key has expired.
         number: a counter that increases each time the header is written, so that no header equals an earlier one.
+        clock_offset: cluster time minus the machine's monotonic clock, or 0 unless that clock alone decides expiry.
     """
 
     is_linearizable: bool
@@ -81,6 +82,7 @@ class Header(NamedTuple):
     revision: int
     cluster_time: int
     number: int
+    clock_offset: int = 0
 
 
 def encode_header(header: Header) -> bytes:

@@ -1,0 +1,24 @@
+"""The machine's monotonic clock, which all its processes share, and which keeps running during a suspend."""
+
+from __future__ import annotations
+
+import time  # noqa: TID251  # nodes get this clock through ``Env``
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+__all__ = ["boot_clock_ns", "read_boot_id"]
+
+# A partial is faster than a function, and each write reads the clock ten times.
+boot_clock_ns: Final[Callable[[], int]] = partial(
+    time.clock_gettime_ns, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+)
+
+
+def read_boot_id() -> bytes:
+    """Return an id that changes whenever the clock starts again, or b"" if the system has none."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
+    except OSError:
+        return b""
