@@ -202,8 +202,8 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     # Sizes
     "max_value_bytes": Setting(
         Kind.BYTES,
-        "Maximum size of a value that clients of this node may write. Capped at 16MiB, the limit for a whole write.",
-        cap=16 << 20,  # COMMAND_BYTES_MAX, which is in a higher layer
+        "Maximum size of a value that clients of this node may write. Capped at 16MiB.",
+        cap=16 << 20,  # VALUE_BYTES_CAP, which is in a higher layer
         alias="value_mib",
     ),
     "map_size_bytes": Setting(

@@ -8,6 +8,7 @@ from functools import partial
 from threading import get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
 from typing import Final, NoReturn, cast
 
+import attrs
 import trio
 
 from huton.access.credentials import Credentials
@@ -42,7 +43,7 @@ from huton.node.transport.handshake_policy import HandshakePolicy, make_peer_aut
 from huton.node.transport.peer_callbacks import NodePeerCallbacks
 from huton.peers import Peers
 from huton.raft.effects import ChangeFinished, ConfigurationChanged, Removed, RoleChanged, SendSnapshot
-from huton.raft.types import Configuration, Member, NodeId
+from huton.raft.types import DATA_VERSION, Configuration, Member, NodeId
 from huton.statemachine import StateReader
 from huton.storage.interface import FreeSpace, LiveState, Storage
 from huton.wire import Frame, FrameReader, ProcessId
@@ -71,6 +72,7 @@ class NodeCore:
         reactor: runs the connection handlers and the replica.
         credentials: the clients' named credentials, if the node has a credentials file.
         serve_rpc_client: serves a remote client that connects to the peer port.
+        check_directory: raises ``StorageError`` if the data directory is no longer at its path. Set it before ``run``.
     """
 
     def __init__(self, config: Config, env: Env, storage: Storage, address: Address) -> None:
@@ -83,6 +85,8 @@ class NodeCore:
         self.env: Final = env
         self.credentials: Credentials | None = None
         self.serve_rpc_client: ServeRpcClient | None = None
+        self.check_directory: Callable[[], None] = lambda: None
+        self._holds_data_version = False
         self._storage = storage
         self.driver: ReplicaDriver | None = None
         self._clock_store: ClockStore | None = None
@@ -241,9 +245,25 @@ class NodeCore:
             await self._admin_requests.transfer_before_shutdown(lambda: any(map(self.peers.is_reachable, others)))
 
     def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:
-        """Run *work* in a background task that ends with the node. *work* must not raise."""
+        """Run *work* in a background task that ends with the node. An error in *work* stops the node."""
         if self._nursery is not None and self.guard.is_open:
             self._nursery.start_soon(work, *args)
+
+    def hold_data_version(self, is_held: bool) -> None:
+        """Keep the cluster at its current data version, or stop doing so. May be called before ``run``.
+
+        The member then acts like one of an older release, which cannot read a newer version.
+        """
+        self._holds_data_version = is_held
+        if self.driver is not None:
+            state = self.driver.replica.raft.state
+            readable = state.configuration.version if is_held else DATA_VERSION
+            state.config = attrs.evolve(state.config, data_version=readable)
+
+    @property
+    def has_read_snapshots(self) -> bool:
+        """Whether a view or a backup is open."""
+        return self._read_snapshots.count > 0
 
     def open_read_snapshot(self) -> ReadSnapshot:
         """Return a point-in-time snapshot of this node's key-value state, for reading.
@@ -371,7 +391,7 @@ class NodeCore:
         """Recover the replica from disk and start it. The cluster info must already be durable."""
         replica = await recover_replica(self.config, self.env, self.me.id, self._storage)
         clock_store = self._clock_store = ClockStore(self.env, self._storage, replica)
-        storage = cast("Storage", GuardedStorage(self._storage, self.guard, clock_store.save))
+        storage = cast("Storage", GuardedStorage(self._storage, self.guard, self.check_directory, clock_store.save))
         driver = ReplicaDriver(
             self.env,
             self.reactor,
@@ -408,6 +428,8 @@ class NodeCore:
             listens=not self.me.address.endswith(":0"),
         )
         self.driver = driver
+        if self._holds_data_version:
+            self.hold_data_version(True)
         self._peer_callbacks.attach_replica(driver, self._admin_requests)
         self._on_configuration_changed(replica.status().configuration)
         assert self._nursery is not None

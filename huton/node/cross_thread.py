@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.raft.effects import Persist
 from huton.statemachine import StateReader
-from huton.storage.interface import Storage
+from huton.storage.interface import FreeSpace, Storage
 
 __all__ = ["CrossThreadReader", "GuardedStorage"]
 
@@ -47,12 +47,15 @@ class GuardedStorage:
 
     The database that holds the key-value state is replaced when the node installs a snapshot.
 
-    Args:
-        before_persist: called before each write to the log, in the thread that writes.
+    *check_directory* fails a write to a data directory that was deleted, moved or replaced. *save_clock* runs before
+    each write to the log, in the thread that writes.
     """
 
-    def __init__(self, storage: Storage, guard: ThreadGuard, before_persist: Callable[[], None]) -> None:
-        self._before_persist = before_persist
+    def __init__(
+        self, storage: Storage, guard: ThreadGuard, check_directory: Callable[[], None], save_clock: Callable[[], None]
+    ) -> None:
+        self._check_directory = check_directory
+        self._save_clock = save_clock
         self._storage = storage
         self._guard = guard
 
@@ -60,9 +63,15 @@ class GuardedStorage:
         return getattr(self._storage, name)
 
     def persist(self, batch: Sequence[Persist]) -> None:
-        """Call ``Storage.persist``. Defined here because ``__getattr__`` would slow down every write."""
-        self._before_persist()
+        """Check the directory and save the clock, then call ``Storage.persist``."""
+        self._check_directory()
+        self._save_clock()
         self._storage.persist(batch)
+
+    def free_space(self) -> FreeSpace:
+        """Check the directory, then call ``Storage.free_space``."""
+        self._check_directory()
+        return self._storage.free_space()
 
     def release_replaced(self) -> bool:
         """Wait for reads in other threads to finish, then call ``Storage.release_replaced``."""

@@ -51,7 +51,7 @@ class ClusterClock:
         highest_offset: the highest ``offset`` since that moment.
         estimates: candidate: the estimates that came with the votes of this term.
         suspended_after: if the next step is later than this, the member was suspended.
-        waking_until: until then, a message may have waited in a buffer while the member was suspended.
+        stale_below: a message with a lower cluster time may have waited in a buffer while the member was suspended.
         gap_index, gap_time: sole voter: the index and the time of the entry that records the latest gap.
     """
 
@@ -61,20 +61,20 @@ class ClusterClock:
     highest_offset: int = 0
     estimates: dict[NodeId, Estimate] = attr.Factory(dict)
     suspended_after: int = NEVER
-    waking_until: int = 0
+    stale_below: int = 0
     gap_index: Index = Index(0)
     gap_time: int = 0
 
     def observe(self, now: int, term: int, cluster_time: int) -> None:
         """Record that the leader of *term* has reached *cluster_time*."""
-        if term == self.term and now < self.waking_until:
+        if term == self.term and cluster_time < self.stale_below:
             return
         offset = cluster_time - now
         if not self.term or offset < self.highest_offset - TOLERANCE_NS:
             self.steady_since, self.highest_offset = (term, cluster_time), offset
         elif offset > self.highest_offset:
             self.highest_offset = offset
-        self.offset = offset
+        self.offset, self.stale_below = offset, 0
         self.term = term  # Last, because the disk's thread must not see a new term with an old offset.
 
     def estimate(self, now: int) -> int:

@@ -482,7 +482,7 @@ def _handle_pause(state: RaftState, now: int, pause_ns: int) -> None:
         state.mark_gap()
         state.stepped_at = now
     elif now > clock.suspended_after and state.counts_downtime:
-        clock.waking_until = now + timeout_ns
+        clock.stale_below = state.cluster_time + timeout_ns
         if state.role is LEADER:
             # Only a majority can confirm that this much time has passed, which it does in an election.
             state.become_follower(now, state.current_term, None)

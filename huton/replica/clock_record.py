@@ -24,6 +24,7 @@ def changed_record(raft: Raft, stored: ClockRecord | None, now: int, utc: int, b
         stored is not None
         and stored.term == term
         and stored.steady_since == clock.steady_since
+        and abs(stored.offset - offset) <= TOLERANCE_NS
         and abs(stored.wall_offset - wall_offset) <= TOLERANCE_NS
     ):
         return None
@@ -38,4 +39,6 @@ def restore_clock(raft: Raft, record: ClockRecord, utc: int, now: int, boot_id: 
     if boot_id and boot_id == record.boot_id:
         # Lease holders can outlive the node's process. Setting the wall clock must not end their leases.
         offset = min(offset, record.offset)
+    if raft.other_voters:
+        offset -= TOLERANCE_NS  # A paused leader may have lost this much time without changing the record.
     raft.clock.offset, raft.clock.steady_since = offset, record.steady_since

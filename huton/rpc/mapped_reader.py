@@ -66,13 +66,16 @@ class MappedReader:
     Any thread may use a reader, and so may a forked child. A reader takes no lock that another process needs, and
     writes nothing that another process sees. A stopped or killed reader therefore cannot affect the node.
 
+    The reader follows a restarted node only if *is_same_directory* confirms that the directory has not been replaced.
+
     Attributes:
         revision: the highest revision that this reader has seen. If the client later reads from the node through a
             socket, that read must not return an older state.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, is_same_directory: Callable[[], bool] = lambda: True) -> None:
         self.revision = 0
+        self._is_same_directory = is_same_directory
         self._directory = directory
         self._is_closed = False
         self._reset()
@@ -136,7 +139,10 @@ class MappedReader:
                 self._subscription = None
                 if self._is_closed:
                     raise Unreadable
-                subscription = self._subscription = _Subscription(self._directory)
+                subscription = _Subscription(self._directory)
+                if not self._is_same_directory():
+                    raise Unreadable
+                self._subscription = subscription
             state = subscription.latest_state()
             # A restarted node publishes older states until it has replayed its log.
             if state.revision < self.revision:

@@ -388,7 +388,11 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         3,
         {"term": 3, "last_log_index": 2, "last_log_term": 1, "handed_over": False},
     ),
-    (RequestVoteReply(term=Term(1), granted=False), 4, {"term": 1, "granted": False}),
+    (
+        RequestVoteReply(term=Term(1), granted=False, estimate=(9, (1, 5))),
+        4,
+        {"term": 1, "granted": False, "estimate": [9, [1, 5]]},
+    ),
     (
         AppendEntries(
             term=Term(6),

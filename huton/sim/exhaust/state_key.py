@@ -89,7 +89,7 @@ FIELDS: Final[Mapping[type, Fields]] = {
         },
     ),
     ClusterClock: Fields(
-        "offset term steady_since highest_offset suspended_after waking_until gap_index gap_time", nested="estimates"
+        "offset term steady_since highest_offset suspended_after stale_below gap_index gap_time", nested="estimates"
     ),
     LogSizes: Fields("_total", nested="_indexes _bytes"),
     ConfigurationHistory: Fields(
