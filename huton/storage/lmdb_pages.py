@@ -173,10 +173,11 @@ class Page:
     """A branch or leaf page. Creating it checks only its header; call ``check_offsets`` before you read its items.
 
     Attributes:
+        data: the page's bytes, from the position that offsets are relative to.
         offsets: the offset of each item, in key order. The methods identify an item by its offset.
     """
 
-    __slots__ = ("_data", "_file", "_items_start", "_kind", "number", "offsets")
+    __slots__ = ("_file", "_items_start", "_kind", "_last_rank", "data", "number", "offsets")
 
     def __init__(self, file: PageFile, number: int, kind: int) -> None:
         data = file.read(number, kind, file.page_bytes)
@@ -185,17 +186,18 @@ class Page:
         if count < 1 or not lower <= upper <= len(data) - file.base:
             raise file.error(number, "invalid node count")
         self._file, self.number, self._kind, self._items_start = file, number, kind, upper
-        self._data = data[file.base :]
+        self.data = data[file.base :]
+        self._last_rank = b"", 0
         self.offsets: tuple[int, ...] = _offset_array(count).unpack_from(data, file.header.size)
 
     def key(self, offset: int) -> bytes:
         """Return the key of an item."""
         start = offset + _NODE_BYTES
-        return self._data[start : start + _unpack_node(self._data, offset)[3]]
+        return self.data[start : start + _unpack_node(self.data, offset)[3]]
 
     def child(self, offset: int) -> int:
         """Return the page number in an item of a branch page."""
-        low, middle, high, _ = _unpack_node(self._data, offset)
+        low, middle, high, _ = _unpack_node(self.data, offset)
         number: int = low | middle << 16 | high << 32
         return number
 
@@ -203,14 +205,14 @@ class Page:
         """Return the key and the value of an item of a leaf page."""
         key, value = self.inline_item(offset)
         if value is None:
-            low, high, _, _ = _unpack_node(self._data, offset)
+            low, high, _, _ = _unpack_node(self.data, offset)
             skip = self._file.header.size
             value = self._file.read(self.overflow_pages(offset).start, OVERFLOW, skip + (low | high << 16))[skip:]
         return key, value
 
     def inline_item(self, offset: int) -> tuple[bytes, bytes | None]:
         """Like ``item``, but the value is None if it is in overflow pages."""
-        data = self._data
+        data = self.data
         low, high, flags, key_bytes = _unpack_node(data, offset)
         offset += _NODE_BYTES
         start = offset + key_bytes + (key_bytes & self._file.key_padding)
@@ -218,18 +220,21 @@ class Page:
 
     def rank(self, key: bytes) -> int:
         """Return the number of items of a leaf page whose keys are below *key*."""
-        return bisect_left(self.offsets, key, key=self.key)
+        last = self._last_rank  # A scan asks twice: to check the neighbors of its start, and to begin there.
+        if last[0] != key:
+            last = self._last_rank = key, bisect_left(self.offsets, key, key=self.key)
+        return last[1]
 
     def overflow_pages(self, offset: int) -> range:
         """Return the numbers of the pages that hold the value of an item of a leaf page. A short value has none."""
-        low, high, flags, key_bytes = _unpack_node(self._data, offset)
+        low, high, flags, key_bytes = _unpack_node(self.data, offset)
         if not flags:
             return _NO_PAGES
         if flags != BIG_DATA:
             raise self.error("a node has unexpected flags")
         file = self._file
         start = offset + _NODE_BYTES + key_bytes + (key_bytes & file.key_padding)
-        first = int.from_bytes(self._data[start : start + PAGE_NUMBER.size], sys.byteorder)
+        first = int.from_bytes(self.data[start : start + PAGE_NUMBER.size], sys.byteorder)
         return range(first, first + 1 + (file.header.size + (low | high << 16) - 1) // file.page_bytes)
 
     def listed_pages(self, offset: int) -> list[int]:
@@ -242,7 +247,7 @@ class Page:
 
     def has_offset(self, offset: int) -> bool:
         """Return whether an item can start at *offset*. The free space may still hold items that were deleted."""
-        return bool(self._items_start <= offset <= len(self._data) - _NODE_BYTES)
+        return bool(self._items_start <= offset <= len(self.data) - _NODE_BYTES)
 
     def check_offsets(self) -> None:
         """Check that the offsets are distinct, and point into the area of the items."""
@@ -250,11 +255,15 @@ class Page:
         if not (self.has_offset(offsets[0]) and self.has_offset(offsets[-1])) or len(set(offsets)) < len(offsets):
             raise self.error("a node offset is out of bounds or repeated")
 
-    def check_sizes(self) -> None:
-        """Check that the items fill their area. Otherwise a damaged header may hide the last ones."""
-        data, padding, reference_bytes = self._data, self._file.key_padding, self._file.reference_bytes
-        used_bytes, is_leaf = _NODE_BYTES * len(self.offsets), self._kind == LEAF
-        for offset in self.offsets:
+    def check_sizes(self, used_bytes: int = 0, unmeasured: int | None = None) -> None:
+        """Check that the items fill their area. Otherwise a damaged header may hide the last ones.
+
+        A caller that has measured all but the first *unmeasured* items passes their total size as *used_bytes*.
+        """
+        data, padding, reference_bytes = self.data, self._file.key_padding, self._file.reference_bytes
+        offsets, is_leaf = self.offsets[:unmeasured], self._kind == LEAF
+        used_bytes += _NODE_BYTES * len(offsets)
+        for offset in offsets:
             low, high, flags, size = _unpack_node(data, offset)
             if is_leaf:
                 size += (size & padding) + (reference_bytes if flags else low | high << 16)

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
-from itertools import chain
 from struct import Struct
 from typing import Final
 from zlib import crc32
 
 from huton.errors import CorruptRecord
-from huton.storage.lmdb_pages import BRANCH, LEAF, NO_PAGE, Page, PageFile
+from huton.storage.lmdb_pages import BRANCH, LEAF, NO_PAGE, NODE, Page, PageFile
 
 __all__ = ["STATE_PREFIX", "VALUE_HEAD", "VALUE_VERSION", "CheckedTree"]
 
@@ -35,6 +34,8 @@ VALUE_HEAD: Final = Struct(">BI")
 VALUE_VERSION: Final = 1
 
 _pack_head: Final = VALUE_HEAD.pack
+_unpack_node: Final = NODE.unpack_from
+_NODE_BYTES: Final = NODE.size
 _HEAD_BYTES: Final = VALUE_HEAD.size
 
 
@@ -80,26 +81,40 @@ class CheckedTree:
         first = self._neighbors(stop)[0] if reverse else self._neighbors(start)[1]
         if not start <= first < stop:
             return
-        # The neighbors may be known from another path through the tree than the one that this scan takes.
-        leaves = self._leaves(stop if reverse else start, reverse)
-        leaf = next((leaf for leaf in leaves if leaf[1]), None)
-        if leaf is None or leaf[0].key(leaf[1][0]) != first:
-            raise self._missed_error(first)
-        last, seed = stop if reverse else b"", self._checksum_seed
-        for page, offsets in chain((leaf,), leaves):
+        last, seed, padding = stop if reverse else b"", self._checksum_seed, self._file.key_padding
+        for page, offsets in self._leaves(stop if reverse else start, reverse):
+            if first and offsets:
+                # The neighbors may be known from another path through the tree than the one that this scan takes.
+                if page.key(offsets[0]) != first:
+                    break
+                first = b""
+            data, used_bytes = page.data, 0
+            # This loop takes most of a scan's time, so it decodes each item only once, and without ``Page.item``.
             for offset in offsets:
-                key, record = page.inline_item(offset)
+                low, high, flags, key_bytes = _unpack_node(data, offset)
+                at = offset + _NODE_BYTES + key_bytes
+                key = data[offset + _NODE_BYTES : at]
                 if key >= last if reverse else key <= last:
                     raise page.error(f"key {key!r} is out of order after {last!r}")
                 if key < start if reverse else key >= stop:
                     self._intact_key(page, offset)
                     return
-                if record is None:
+                at += key_bytes & padding
+                if flags or high:
                     record = page.item(offset)[1]
+                    end = at + (self._file.reference_bytes if flags else low | high << 16)
+                else:
+                    end = at + low
+                    record = data[at:end]
+                used_bytes += (end - offset + 1) & -2
                 last, name, value = key, key[1:], record[_HEAD_BYTES:]
-                if not record.startswith(_pack_head(VALUE_VERSION, crc32(value, crc32(name, seed)))):
+                if record[:_HEAD_BYTES] != _pack_head(VALUE_VERSION, crc32(value, crc32(name, seed))):
                     raise _checksum_error(page, key)
                 yield name, value
+            if not reverse:
+                page.check_sizes(used_bytes, len(page.offsets) - len(offsets))
+        if first:
+            raise self._missed_error(first)
 
     def _neighbors(self, key: bytes) -> tuple[bytes, bytes]:
         """Return the last key below *key* and the key after it, both verified. The ends are b"" and ``STATE_STOP``."""
@@ -128,10 +143,16 @@ class CheckedTree:
         for page, offsets in self._leaves(key, reverse):
             for offset in offsets:
                 return self._intact_key(page, offset)
+            if not reverse:
+                page.check_sizes()
         return b"" if reverse else STATE_STOP
 
     def _leaves(self, key: bytes, reverse: bool) -> Iterator[tuple[Page, tuple[int, ...]]]:
-        """Yield leaf pages with the offsets of their items, from *key* onward or, if *reverse*, below *key*."""
+        """Yield leaf pages with the offsets of their items, from *key* onward or, if *reverse*, below *key*.
+
+        Only a walk across the end of a page can miss hidden items. Unless *reverse*, the caller gets there first, and
+        must then call ``Page.check_sizes``.
+        """
         if self._root == NO_PAGE:
             return
         for number, low, high in self._walk(self._root, self._depth, b"", STATE_STOP, key, reverse=reverse):
@@ -140,12 +161,9 @@ class CheckedTree:
             if not low <= page.key(offsets[0]) <= page.key(offsets[-1]) < high:
                 raise page.error("its keys are outside the range that its parent page gives")
             position = 0 if key <= low else len(offsets) if key >= high else page.rank(key)
-            if not reverse:
-                yield page, offsets[position:]
-            if not reverse or position == len(offsets):
-                page.check_sizes()  # Only a walk across the end of the page can miss hidden items.
-            if reverse:
-                yield page, offsets[:position][::-1]
+            if reverse and position == len(offsets):
+                page.check_sizes()
+            yield page, offsets[:position][::-1] if reverse else offsets[position:]
 
     def _walk(
         self, number: int, height: int, low: bytes, high: bytes, key: bytes, *, reverse: bool
@@ -156,7 +174,10 @@ class CheckedTree:
             return
         is_whole = key >= high if reverse else key <= low
         for child, first, stop in self._children(number, None if is_whole else key, reverse):
-            yield from self._walk(child, height - 1, max(low, first), min(high, stop), key, reverse=reverse)
+            if height == 2:
+                yield child, max(low, first), min(high, stop)
+            else:
+                yield from self._walk(child, height - 1, max(low, first), min(high, stop), key, reverse=reverse)
 
     def _children(self, number: int, key: bytes | None, reverse: bool) -> Iterator[tuple[int, bytes, bytes]]:
         """Like ``_walk``, for the children of the branch page *number*. Without a *key*, yield them all."""

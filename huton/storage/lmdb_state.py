@@ -162,7 +162,7 @@ class LmdbState:
             if checkpoint is None:
                 raise CorruptRecord("state: checkpoint is missing")
             yield layout.CHECKPOINT_KEY, checkpoint
-            for key, value in _scan_stored(self.environment, tree, b"", None, reverse=False):
+            for key, value in _scan(self.environment, tree, b"", None, reverse=False, as_stored=True):
                 count += 1
                 yield STATE_PREFIX + key, layout.encode_value(self.reader.checksum_seed, key, value)
             expected = transaction.stat()["entries"]
@@ -358,32 +358,36 @@ def _get_checked(transaction: lmdb.Transaction[bytes], tree: CheckedTree, seed: 
 
 
 def _scan(
-    environment: LmdbEnvironment, tree: CheckedTree, start: bytes, stop: bytes | None, reverse: bool
+    environment: LmdbEnvironment,
+    tree: CheckedTree,
+    start: bytes,
+    stop: bytes | None,
+    reverse: bool,
+    *,
+    as_stored: bool = False,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the state's keys and values in the range ``start <= key < stop``."""
-    ranges = stored_ranges(start, stop)
-    for first, end in reversed(ranges) if reverse else ranges:
-        for item in _scan_stored(environment, tree, first, end, reverse):
-            if len(item[0]) <= PLAIN_KEY_BYTES_MAX:
-                yield item
-            else:
-                yield from expand_entry(partial(_scan_stored, environment, tree, reverse=reverse), item[1], start, stop)
+    """Yield the state's keys and values in the range ``start <= key < stop``.
 
-
-def _scan_stored(
-    environment: LmdbEnvironment, tree: CheckedTree, start: bytes, stop: bytes | None, reverse: bool
-) -> Iterator[tuple[bytes, bytes]]:
-    """Like ``_scan``, but yield the slots and entries of long keys as they are stored."""
-    first, end = STATE_PREFIX + start, layout.STATE_STOP if stop is None else STATE_PREFIX + stop
-    item = None
-    try:
-        for item in tree.scan(first, end, reverse):
-            yield item
-            if not environment.is_open:
-                environment.check_open()
-    except CorruptRecord:
-        mark_damage(environment, STATE_PREFIX + item[0] if item else end if reverse else first)
-        raise
+    Args:
+        as_stored: yield the slots and entries of ``huton.storage.long_keys`` instead of the long keys.
+    """
+    ranges = [(start, stop)] if as_stored else stored_ranges(start, stop)
+    for low, high in reversed(ranges) if reverse else ranges:
+        first, end = STATE_PREFIX + low, layout.STATE_STOP if high is None else STATE_PREFIX + high
+        item = None
+        try:
+            for item in tree.scan(first, end, reverse):
+                if len(item[0]) <= PLAIN_KEY_BYTES_MAX or as_stored:
+                    yield item
+                else:
+                    scan_stored = partial(_scan, environment, tree, reverse=reverse, as_stored=True)
+                    yield from expand_entry(scan_stored, item[1], start, stop)
+                if not environment.is_open:
+                    environment.check_open()
+        except CorruptRecord:
+            if not has_damage_mark(environment):  # The scan of a branch's children may have marked the exact place.
+                mark_damage(environment, STATE_PREFIX + item[0] if item else end if reverse else first)
+            raise
 
 
 def _raise_read_error(environment: LmdbEnvironment, key: bytes, error: BaseException) -> NoReturn:

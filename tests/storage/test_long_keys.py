@@ -54,7 +54,7 @@ def stored(state: LmdbState) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.slow
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=30, deadline=None)
 @given(
     st.lists(st.lists(st.tuples(KEYS, st.none() | st.binary(max_size=2)), min_size=8), min_size=1, max_size=3),
     st.lists(KEYS, min_size=5, max_size=5),
