@@ -29,10 +29,12 @@ from huton.kv.commands import (
     check_items,
     decode_result,
     encode_command,
+    v9_refusal,
 )
 from huton.kv.conditions import LeaseHeld
 from huton.kv.entry import string_size
 from huton.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns
+from huton.kv.limits import RAISED_LIMITS_SINCE
 from huton.kv.results import FailureResult, TransactionResult
 from huton.kv.transactions import is_too_large
 from huton.replica import CommandSource, Overtaken
@@ -55,7 +57,7 @@ __all__ = [
 
 A = TypeVar("A", bound=CommandResult)
 
-VALUES_BYTES_MAX: Final = 64 << 20
+VALUES_BYTES_MAX: Final = 128 << 20
 """The maximum total size of the values that one read returns.
 
 Without this limit, a small request could produce a huge reply by listing the key of a large value many times.
@@ -166,6 +168,10 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
     min_version = COMMAND_SINCE.get(type(command), 1)
     if backend.data_version < min_version:
         await require_version(backend, min_version)
+    if backend.data_version < RAISED_LIMITS_SINCE and (refusal := v9_refusal(command)) is not None:
+        await backend.wait_for_cluster()  # A remote client learns the current data version.
+        if backend.data_version < RAISED_LIMITS_SINCE:
+            raise refusal
     result = decode_result(await backend.submit(partial(encode_command, command)))
     if not isinstance(result, expected):
         raise RemoteError(f"unexpected result {type(result).__name__} for the command {type(command).__name__}")
@@ -218,7 +224,7 @@ async def submit_transaction(backend: WriteBackend, transaction: TransactionComm
     """Execute the validated *transaction* atomically, and return its result.
 
     Raises:
-        InvalidRequest: the transaction involves more than 10,000 keys.
+        InvalidRequest: the transaction involves more than ``KEYS_MAX`` keys.
         CommandFailed: an operation aborted the transaction, or the result would be too large; nothing was changed.
         NotUpgraded, RequestError: see ``submit``.
     """
