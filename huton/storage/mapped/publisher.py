@@ -70,7 +70,7 @@ class ChangePublisher:
         self._first_sequence = self._next_sequence = self._header_count = 0
         self._end = RECORDS_OFFSET
 
-    def publish(self, revision: int, data_version: int, *, is_linearizable: bool) -> None:
+    def publish(self, revision: int, data_version: int, *, is_linearizable: bool, clock_offset: int = 0) -> None:
         """Make the node's current state visible to other processes. Call this before any reply reveals that state."""
         overlay = self._overlay
         has_new_base = overlay.base_count != self._base_count
@@ -97,6 +97,7 @@ class ChangePublisher:
                 revision,
                 overlay.cluster_time,
                 self._header_count,
+                clock_offset,
             )
             self._write(encode_header(header), 0)
         except (OSError, StorageError) as error:
