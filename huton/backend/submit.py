@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from huton.backend.fencing import FencingToken, fencing_condition, lock_lost_error
+from huton.base.pacing import pace
 from huton.errors import InvalidRequest, NotUpgraded, RemoteError, command_failed
 from huton.kv.commands import (
     COMMAND_SINCE,
@@ -56,6 +57,9 @@ __all__ = [
 ]
 
 A = TypeVar("A", bound=CommandResult)
+
+READ_UNITS: Final = 4
+"""The work of reading one key, in the units of ``pace``."""
 
 VALUES_BYTES_MAX: Final = 128 << 20
 """The maximum total size of the values that one read returns.
@@ -314,6 +318,7 @@ def read_entries(state: StateReader, bucket: bytes, keys: Sequence[bytes], now: 
     entries: list[KeyValue | None] = []
     size = 0
     for key in keys:
+        pace(READ_UNITS)
         entry = get_entry(state, bucket, key, now)
         size += 0 if entry is None else string_size(entry)
         if size > VALUES_BYTES_MAX:

@@ -17,6 +17,7 @@ from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton.errors import RequestError, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.kv.commands import RevisionResult, Set, check_key, check_value, decode_result
+from huton.kv.limits import V9_KEY_BYTES_MAX
 from huton.replica import Overtaken
 
 __all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "leadership_terms", "set_key"]
@@ -77,6 +78,8 @@ def set_key(loop: Loop, bucket: Bucket, key: Key, value: bytes) -> int:
     if start_write is None:
         return call(loop, None, bucket.set, key, value)
     command = Set(bucket._name, check_key(key_bytes(key)), check_value(value, bucket._backend.value_bytes_max))
+    if len(command.key) > V9_KEY_BYTES_MAX:  # The task checks that all members support long keys.
+        return call(loop, None, bucket.set, key, value)
     results: list[bytes | RequestError | None] = []
     waiter = Waiter()
     waiter.acquire()

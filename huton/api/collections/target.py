@@ -10,7 +10,7 @@ from huton.api.arguments import Key, Seconds, key_bytes
 from huton.api.collections.arguments import Command, batch
 from huton.backend.ttl import ttl_ns
 from huton.kv.commands import Expire, Operation
-from huton.kv.limits import INTEGER_MAX, KEY_BYTES_MAX, check_integer, check_key, check_value
+from huton.kv.limits import INTEGER_MAX, V9_KEY_BYTES_MAX, check_integer, check_key, check_value
 from huton.kv.queries import CallQuery
 from huton.kv.redis.calls import Call
 from huton.kv.redis.command_table import TABLE, WRITE
@@ -44,7 +44,7 @@ class Target:
         """
         operations: list[Operation] = []
         for name, *arguments in commands:
-            check_value(max(arguments, key=len, default=b""), max(bytes_max, KEY_BYTES_MAX))
+            check_value(max(arguments, key=len, default=b""), max(bytes_max, V9_KEY_BYTES_MAX))
             operations.append(Call(self.bucket, (name, self.key, *arguments), bytes_max=bytes_max))
         if self.ttl_ns is not None and any(TABLE[command[0]].flags == WRITE for command in commands):
             operations.append(Expire(self.bucket, self.key, self.ttl_ns))

@@ -13,7 +13,7 @@ from huton.api.arguments import Seconds
 from huton.api.codecs import Coder, make_coder
 from huton.backend.ttl import ttl_ns
 from huton.errors import InvalidRequest
-from huton.kv.limits import INTEGER_MAX, KEY_BYTES_MAX, KEYS_MAX, check_integer, describe_value, to_builtin
+from huton.kv.limits import INTEGER_MAX, KEYS_MAX, V9_KEY_BYTES_MAX, check_integer, describe_value, to_builtin
 from huton.kv.queues.commands import JobSettings, PutJobs
 from huton.kv.queues.fields import (
     JOB_BYTES_MAX,
@@ -62,7 +62,7 @@ class QueueOptions:
 
     def put_command(self, value: object, delay: object, priority: object, key: object, bytes_max: int) -> PutJobs:
         """Return the command for ``Queue.put``. *bytes_max* is the node's limit on values."""
-        checked_key = b"" if key is None else check_name("key", key, KEY_BYTES_MAX)
+        checked_key = b"" if key is None else check_name("key", key, V9_KEY_BYTES_MAX)
         data = (self._encode(value, bytes_max),)
         return PutJobs(self.name, data, self.settings, delay_ns(delay), _check_priority(priority), checked_key)
 

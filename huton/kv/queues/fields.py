@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from huton.kv.limits import KEY_BYTES_MAX, TTL_NS_MAX
+from huton.kv.limits import TTL_NS_MAX, V9_KEY_BYTES_MAX
 
 __all__ = [
     "ALONE",
@@ -63,7 +63,7 @@ REASON_CHARACTERS_MAX: Final = 2_000
 
 QueueName = Annotated[bytes, msgspec.Meta(min_length=1, max_length=QUEUE_NAME_BYTES_MAX)]
 ScheduleName = Annotated[bytes, msgspec.Meta(max_length=QUEUE_NAME_BYTES_MAX)]
-JobKey = Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES_MAX)]
+JobKey = Annotated[bytes, msgspec.Meta(max_length=V9_KEY_BYTES_MAX)]
 Payload = Annotated[bytes, msgspec.Meta(max_length=JOB_BYTES_MAX)]
 Priority = Annotated[int, msgspec.Meta(ge=-PRIORITY_MAX, le=PRIORITY_MAX)]
 Tries = Annotated[int, msgspec.Meta(ge=1, le=TRIES_MAX)]

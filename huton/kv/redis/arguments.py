@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX
+from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, V9_KEY_BYTES_MAX
 from huton.kv.redis.command_table import Words, arity_error
 from huton.kv.redis.patterns import GlobPattern, MeteredPattern, compile_pattern
 from huton.kv.redis.refusals import Unsupported
@@ -25,7 +25,6 @@ __all__ = [
     "parse_at_least",
     "parse_choice",
     "parse_integer",
-    "parse_key",
     "parse_multi_pop",
     "parse_pop_count",
     "parse_scan_options",
@@ -104,8 +103,8 @@ def is_redis_cursor(argument: bytes) -> bool:
 
 def parse_key(key: bytes) -> bytes:
     """Return *key*, or raise ``CommandFailed`` if it is empty or too long."""
-    if not 1 <= len(key) <= KEY_BYTES_MAX:
-        raise Unsupported(f"expected a key of 1 to {KEY_BYTES_MAX} bytes, got {len(key)}")
+    if not 1 <= len(key) <= V9_KEY_BYTES_MAX:
+        raise Unsupported(f"expected a key of 1 to {V9_KEY_BYTES_MAX} bytes, got {len(key)}")
     return key
 
 
@@ -141,7 +140,9 @@ class ScanOptions:
         return self.type in (None, type.encode()) and self.pattern.matches(key)
 
 
-def parse_scan_options(options: Words, meter: WorkMeter | None = None, *, allows_type: bool = False) -> ScanOptions:
+def parse_scan_options(
+    options: Words, meter: WorkMeter | None = None, key_bytes_max: int = KEY_BYTES_MAX, *, allows_type: bool = False
+) -> ScanOptions:
     """Parse the words that follow the cursor of a scan command, or raise ``CommandFailed``.
 
     If there is a *meter*, it counts the work of the pattern.
@@ -159,8 +160,11 @@ def parse_scan_options(options: Words, meter: WorkMeter | None = None, *, allows
             type = options[position + 1].lower()
         else:
             raise command_error(SYNTAX_ERROR)
-    if not allows_type and len(pattern) > KEY_BYTES_MAX:
+    if not allows_type and len(pattern) > key_bytes_max:
         # ``compile_pattern`` assumes that no longer text exists, but an element may be longer than a key.
-        raise Unsupported(f"expected a pattern of at most {KEY_BYTES_MAX} bytes, got {len(pattern)}")
-    compiled = compile_pattern(pattern) if meter is None else MeteredPattern(pattern, meter)
-    return ScanOptions(compiled, min(count, SCAN_COUNT_MAX), type)
+        raise Unsupported(f"expected a pattern of at most {key_bytes_max} bytes, got {len(pattern)}")
+    count = min(count, SCAN_COUNT_MAX)
+    if meter is not None:
+        return ScanOptions(MeteredPattern(pattern, meter, key_bytes_max), count, type)
+    glob = compile_pattern(pattern, key_bytes_max)
+    return ScanOptions(glob, glob.limit_page(count), type)

@@ -91,6 +91,14 @@ class TableRow:
         """Whether the command never writes."""
         return "readonly" in self.flags
 
+    def longest_value(self, words: Words) -> int:
+        """Return the length of the longest of *words* that is not a key. The limit for values may be the lower one."""
+        if words[0].upper().endswith((b"MPOP", b"STORE")):
+            return 0  # These take only keys and options, and ``keys`` cannot describe their positions.
+        first, last, step = self.keys
+        keys = range(first, last % len(words) + 1, step or 1)
+        return max([len(word) for at, word in enumerate(words) if at not in keys], default=0)
+
 
 TABLE: Final[dict[bytes, TableRow]] = {}
 """The commands by upper-case name. Importing ``huton.kv.commands`` fills the table."""

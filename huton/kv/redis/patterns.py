@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.limits import KEY_BYTES_MAX, V9_KEY_BYTES_MAX
 from huton.kv.work import WorkMeter
 
 __all__ = ["GlobPattern", "MeteredPattern", "compile_pattern"]
@@ -22,6 +22,9 @@ __all__ = ["GlobPattern", "MeteredPattern", "compile_pattern"]
 COMPILE_WORK_PER_BYTE: Final = 50
 COMPARISONS_PER_UNIT: Final = 32
 """The units of work for each byte of a pattern, and the byte comparisons that a search makes for one unit."""
+
+PAGE_COMPARISONS: Final = 1 << 27
+"""The most byte comparisons for one page of a scan whose work is not metered."""
 
 _ANY_BYTE: Final = b"[\\x00-\\xff]"
 
@@ -47,6 +50,10 @@ class GlobPattern:
     search_count: int = 0
     search_width: int = 0
 
+    def limit_page(self, count: int) -> int:
+        """Return *count*, or fewer if matching that many of the longest keys could exceed ``PAGE_COMPARISONS``."""
+        return min(count, PAGE_COMPARISONS // (KEY_BYTES_MAX * max(self.search_width, 1)))
+
     def matches(self, key: bytes) -> bool:
         """Return whether the whole of *key* matches."""
         if self.exact:
@@ -70,12 +77,12 @@ _MATCH_NOTHING: Final = GlobPattern(b"", False, (re.compile(b"(?!)"),), (1,))
 """A pattern that matches no key."""
 
 
-def compile_pattern(pattern: bytes) -> GlobPattern:
+def compile_pattern(pattern: bytes, key_bytes_max: int = V9_KEY_BYTES_MAX) -> GlobPattern:
     """Compile the glob *pattern*.
 
     Every byte string is a valid pattern: a character class without a closing ``]`` extends to the end of the pattern.
-    If a pattern could only match keys longer than the maximum key size, parsing stops early and the result matches
-    nothing.
+    If a pattern could only match keys longer than *key_bytes_max*, parsing stops early and the result matches nothing.
+    The default suits channels.
     """
     pieces: list[list[bytes]] = [[]]
     length = 0
@@ -89,7 +96,7 @@ def compile_pattern(pattern: bytes) -> GlobPattern:
         if atom is not None:
             pieces[-1].append(atom)
             length += 1
-            if length > KEY_BYTES_MAX:
+            if length > key_bytes_max:
                 return _MATCH_NOTHING
         elif pieces[-1] or len(pieces) == 1:
             # Consecutive stars are equivalent to one.
@@ -116,9 +123,9 @@ class MeteredPattern:
         prefix: the literal prefix of every match.
     """
 
-    def __init__(self, pattern: bytes, meter: WorkMeter) -> None:
+    def __init__(self, pattern: bytes, meter: WorkMeter, key_bytes_max: int = V9_KEY_BYTES_MAX) -> None:
         meter.spend(COMPILE_WORK_PER_BYTE * len(pattern))
-        self._glob = compile_pattern(pattern)
+        self._glob = compile_pattern(pattern, key_bytes_max)
         self._meter = meter
         self.prefix = self._glob.prefix
 

@@ -16,7 +16,7 @@ from huton.errors import RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.kv.commands import Set, encode_command_unchecked
 from huton.kv.keyspace import get_value
-from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.limits import V9_KEY_BYTES_MAX
 from huton.kv.redis.command_table import TABLE
 from huton.kv.redis.replies import decode_reply
 from huton.kv.results import CallResult, RevisionResult, decode_result, encode_result
@@ -33,7 +33,7 @@ SET_PREFIX: Final = b"*3\r\n$3\r\nSET\r\n"
 LOWER_GET_PREFIX: Final = GET_PREFIX.lower()
 LOWER_SET_PREFIX: Final = SET_PREFIX.lower()
 
-KEY_LENGTH_HEADERS: Final = {length: b"$%d" % length for length in range(1, KEY_BYTES_MAX + 1)}
+KEY_LENGTH_HEADERS: Final = {length: b"$%d" % length for length in range(1, V9_KEY_BYTES_MAX + 1)}
 
 GET_HEADERS_BY_LENGTH: Final = {
     len(GET_PREFIX) + len(length_header) + length + 4: (
