@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -56,6 +57,9 @@ ADMIN_VERSION_MIN: Final = 2
 
 SHUTDOWN_TRANSFER_TIMEOUT_S: Final = 0.5
 """The maximum time that a leader waits for a leadership transfer when it shuts down."""
+
+ELIGIBLE_WAIT_S: Final = 2.0
+"""How long a transfer waits for an eligible target. A new leader has none until its followers have replied."""
 
 LEADER_POLL_S: Final = 0.005
 """How often a leader that is shutting down checks whether another member has become leader."""
@@ -188,7 +192,7 @@ class AdminRequests:
         """
         previous = self._status().leader
         if to is None or to != previous:
-            await self.request(lambda number: AdminTransferLeadership(id=number, to=to))
+            await self._request_transfer(to)
             with trio.move_on_after(self._timeout_s):
                 while (leader := self._status().leader) is None or leader == previous:
                     await self._role_changed.wait()
@@ -198,6 +202,15 @@ class AdminRequests:
                 raise OrderRefused(
                     f"{member_name(leader)} became leader instead of {member_name(to)}: retry the transfer"
                 )
+
+    async def _request_transfer(self, to: NodeId | None) -> None:
+        request = partial(self.request, lambda number: AdminTransferLeadership(id=number, to=to))
+        for _ in range(round(ELIGIBLE_WAIT_S / RETRY_DELAY_S)):
+            with suppress(InvalidRequest):
+                await request()
+                return
+            await trio.sleep(RETRY_DELAY_S)
+        await request()
 
     def on_role_changed(self) -> None:
         """Wake the tasks that are waiting for a leader change."""
@@ -425,6 +438,8 @@ class MembershipAdmin:
 
     async def transfer(self, to: str | None) -> None:
         """Transfer leadership to the member *to*, or to the most up-to-date member if *to* is None."""
+        if to is None:
+            await self._driver.confirm_read()  # This node may not know the current leader yet.
         node = None if to is None else self._find_member(await self._read_changeable_configuration(), to).id
         await self._admin_requests.transfer(node)
 

@@ -15,6 +15,7 @@ from huton.api.open import open_node
 from huton.config import Config
 from huton.errors import ConfigError, InvalidRequest, MemberRemoved, NameTaken, OrderRefused
 from huton.node.admin import MembershipAdmin
+from huton.raft import leader_transfer
 from huton.raft.types import MemberRole
 from huton.storage.interface import ClusterInfo
 from huton.storage.lmdb import open_lmdb_storage
@@ -251,7 +252,7 @@ async def test_leader_transfers_leadership_on_shutdown(tmp_path: Path) -> None:
 
 async def test_leadership_is_transferred_to_the_named_member(tmp_path: Path) -> None:
     """Any member accepts the request. A transfer to the current leader does nothing."""
-    async with local_cluster(tmp_path) as cluster:
+    async with local_cluster(tmp_path, election_timeout=2) as cluster:  # A transfer gets one election timeout.
         await cluster.ready()
         for name in ("n1", "n2", "n3", "n3"):
             await cluster.node("n1").transfer_leadership(name)
@@ -260,6 +261,22 @@ async def test_leadership_is_transferred_to_the_named_member(tmp_path: Path) -> 
         assert cluster.node("n2").status().leader != "n3"
         with pytest.raises(InvalidRequest, match="there is no member 'n9'"):
             await cluster.node("n1").transfer_leadership("n9")
+
+
+async def test_a_transfer_waits_until_the_target_is_eligible(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Right after an election, the leader has not heard from every follower yet."""
+    async with local_cluster(tmp_path, election_timeout=2) as cluster:
+        await cluster.ready()
+        leader = await cluster.leader()
+        target = next(name for name in cluster.names if name != leader)
+        answers, eligible = [False], leader_transfer._can_transfer_to
+        monkeypatch.setattr(
+            leader_transfer, "_can_transfer_to", lambda *args: answers.pop() if answers else eligible(*args)
+        )
+
+        await cluster.node(leader).transfer_leadership(target)
+
+        assert (cluster.node(leader).status().leader, answers) == (target, [])
 
 
 @pytest.mark.parametrize(
