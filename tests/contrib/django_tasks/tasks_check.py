@@ -37,6 +37,8 @@ from huton.contrib.django.task_backend.worker import WorkerLost
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block
 
+pytestmark = pytest.mark.real_time
+
 SHOP = "tests.contrib.django_tasks.shop"
 TIMEOUT_S = 60
 
@@ -436,6 +438,12 @@ def test_tasks_that_outlast_the_grace_period_are_ready_again(shop, start):
     assert [until(result, "READY").errors for result in results] == [[], []]
     (settings.BASE_DIR / "grace").touch()
     assert [(run(it).return_value, it.attempts, it.errors) for it in results] == [(os.getpid(), 2, [])] * 2
+
+
+def test_a_signal_that_does_not_interrupt_the_main_thread_stops_the_worker(shop, start):
+    shop.signal_own_thread.enqueue()
+
+    assert start().wait(TIMEOUT_S) == 0
 
 
 def test_a_second_signal_ends_the_worker(shop, start):

@@ -35,6 +35,9 @@ T = TypeVar("T")
 TEMPORARY_ERRORS: Final = (huton.NoLeader, huton.Overloaded, huton.StorageFull, huton.OutcomeUnknown)
 RETRY_INTERVAL_S: Final = 0.5
 
+SIGNAL_POLL_S: Final = 0.5
+"""A signal does not interrupt the main thread's wait if it arrives just before the wait, or in another thread."""
+
 SUSPECT_REASON: Final = "the lease expired"
 ALONE_FROM_ATTEMPT: Final = 3
 """``Queue.work`` runs a job alone from this attempt on, if its last try failed with ``SUSPECT_REASON``."""
@@ -100,7 +103,8 @@ class Worker:
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join()
+            while thread.is_alive():
+                thread.join(SIGNAL_POLL_S)
         if errors:
             raise errors[0]
 
@@ -139,7 +143,7 @@ class _Delivery:
         self._id: Final = job.value[:32].decode(errors="replace")
         self._call_key, self._state_key = keys_of(self._id)
         self._call: Call | None = None
-        self._started: tuple[State, int] | None = None  # The state RUNNING, and its revision.
+        self._started: State | None = None
 
     def __str__(self) -> str:
         name = "task" if self._call is None else self._call.path
@@ -182,15 +186,18 @@ class _Delivery:
     def abandon(self) -> None:
         """After the job was released, mark its task as ready, unless the task's state has changed since it started."""
         log.warning("%s did not finish within the grace period, and will run again", self)
-        if self._started is not None:
-            state, revision = self._started
+        if (state := self._started) is not None:
             with suppress(huton.RequestError):
-                self._bucket.compare_and_set(self._state_key, state.ready().encode(), expected_revision=revision)
+                [entry] = self._bucket.get_many([self._state_key])
+                if entry is not None and entry.value == state.encode():
+                    self._bucket.compare_and_set(
+                        entry.key, state.ready().encode(), expected_revision=entry.mod_revision
+                    )
 
     def _execute(self, call: Call, before: State) -> None:
-        state = before.started(self._worker_id, self._job.attempt, time.time())
+        state = self._started = before.started(self._worker_id, self._job.attempt, time.time())
         # This precedes the task's import, so that an import that kills the process also counts as a try.
-        self._started = (state, self._store(state))
+        self._store(state)
         log.info("%s started (attempt %d)", self, len(state.worker_ids))
         began = time.monotonic()
         try:
@@ -227,8 +234,8 @@ class _Delivery:
         log.error("%s failed with %s", self, _describe(error), exc_info=error)
         self._send_finished(call, state)
 
-    def _store(self, state: State) -> int:
-        return self._persist(partial(self._bucket.set, self._state_key, state.encode(), holding=self._job.token))
+    def _store(self, state: State) -> None:
+        self._persist(partial(self._bucket.set, self._state_key, state.encode(), holding=self._job.token))
 
     def _finish(self, state: State) -> None:
         """Store the final *state*, start the result's TTL and acknowledge the job, in one transaction."""

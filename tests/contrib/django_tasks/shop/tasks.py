@@ -93,6 +93,12 @@ async def wait_in_coroutine(name):
 
 
 @task
+def signal_own_thread():
+    time.sleep(0.2)  # Let the main thread block first.
+    signal.raise_signal(signal.SIGTERM)
+
+
+@task
 def nap(seconds):
     time.sleep(seconds)
 
