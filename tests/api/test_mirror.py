@@ -45,7 +45,8 @@ def test_a_mirror_follows_its_prefix(node: huton.sync.Node) -> None:
     revision = bucket.set_many({"other": 0, **{f"p/{key}": value for key, value in expected.items()}})
 
     with bucket.mirror("p/") as mirror:
-        assert (mirror.revision, mirror.in_contact, len(mirror)) == (revision, True, 1500)
+        assert mirror.revision >= revision  # The sweeps after an earlier ``clear`` also use revisions.
+        assert (mirror.in_contact, len(mirror)) == (True, 1500)
         assert mirror == expected
         bucket.clear()
         bucket.set_many({"p/b": 2, "p/c": 3, "q/d": 4})
@@ -59,7 +60,7 @@ def test_a_mirror_follows_its_prefix(node: huton.sync.Node) -> None:
         with pytest.raises(TypeError):
             mirror["c"] = 3  # type: ignore[index]
         with pytest.raises(TimeoutError):
-            mirror.wait(mirror.revision + 1, timeout=0.01)
+            mirror.wait(mirror.revision + 1000, timeout=0.01)
 
     assert not mirror.in_contact
     with pytest.raises(huton.Closed):
