@@ -255,7 +255,7 @@ def test_a_rejected_call_stores_nothing(shop):
     with pytest.raises(TypeError):
         shop.echo.enqueue(object())
     with pytest.raises(huton.InvalidRequest):
-        shop.echo.enqueue("x" * (2 << 20))
+        shop.echo.enqueue("x" * (9 << 20))
     with pytest.raises(InvalidTask, match="to be a Task, got function"):
         task(shop.plain).enqueue()
     with pytest.raises(InvalidTask, match="queue name"):
