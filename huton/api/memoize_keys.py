@@ -8,7 +8,7 @@ the digest. Invalidation deletes all variants of a basic key, so it does not dep
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -18,7 +18,7 @@ from typing import Final
 from huton.api.arguments import Key, key_bytes
 from huton.api.memoize_methods import Receiver
 from huton.api.memoize_names import captured_variables, has_unique_code, owns_name, qualified_name, script_of
-from huton.api.memoize_values import PLAIN_TYPES, ExactEncoder, NoStableKey, encode
+from huton.api.memoize_values import PLAIN_TYPES, ExactEncoder, NoStableKey, encode, is_plain
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
 
@@ -31,6 +31,11 @@ DIGEST_CHARS: Final = 64
 
 VARIANT_CHARS: Final = 32
 """How many characters at the end of the digest differ between variants."""
+
+SHAPES_MAX: Final = 64
+"""How many valid ways to pass its arguments a function remembers. Any other way is checked on each call."""
+
+_NO_DEFAULT: Final = inspect.Parameter.empty
 
 
 class Uncacheable(Exception):
@@ -68,6 +73,10 @@ class CallKeys:
         scope = getattr(function, "__qualname__", "").rpartition(".")[0]
         self._class_name: Final = "" if scope.endswith("<locals>") else scope
         self._key_function: Final = key
+        self._parameters: Final = tuple(self._signature.parameters.values())
+        self._has_plain_defaults: Final = all(map(_has_plain_default, self._parameters))
+        self._is_variadic: Final = any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in self._parameters)
+        self._valid_shapes: Final[set[tuple[object, ...]]] = set()
         self._is_wrapper: Final = _is_wrapper(function)
         # All scripts have the same module name.
         script, code = script_of(function), getattr(inspect.unwrap(function), "__code__", None)
@@ -80,8 +89,8 @@ class CallKeys:
             return self._script
         if (
             isinstance(function, FunctionType)
-            and not (vars(function) or any(captured_variables(function)))
-            and all(_has_plain_default(parameter) for parameter in self._signature.parameters.values())
+            and self._has_plain_defaults
+            and not (self._script or vars(function) or any(captured_variables(function)))
             and has_unique_code(function)
         ):
             return b""
@@ -99,7 +108,7 @@ class CallKeys:
         parts = self._encode_call(args, kwargs)
         key, details = self._basic_key(parts), []
         for index, (value, basic) in enumerate(parts):
-            if basic and type(value) not in PLAIN_TYPES:
+            if basic and not is_plain(value):
                 exact = _encode_exactly(ExactEncoder(), value, "an argument holds", "a key= that returns plain values")
                 if not basic.endswith(exact):
                     details.append(b"%d %b" % (index, exact))
@@ -140,8 +149,8 @@ class CallKeys:
 
     def _is_shortest_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bool:
         """Return whether all arguments are positional, and the last one does not repeat its default."""
-        parameters = list(self._signature.parameters.values())
-        if kwargs or not 0 < len(args) <= len(parameters):
+        parameters = self._parameters
+        if kwargs or not 0 < len(args) <= len(parameters) or parameters[len(args) - 1].default is _NO_DEFAULT:
             return not kwargs
         with suppress(NoStableKey, RecursionError):
             return encode(parameters[len(args) - 1].default) != encode(args[-1])
@@ -153,7 +162,7 @@ class CallKeys:
     def _encode_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> list[tuple[object, bytes]]:
         """Return the values that identify a call, each with its part of the basic key."""
         try:
-            bound = self._signature.bind(*args, **kwargs)
+            bound = self._bind(args, kwargs)
         except TypeError:
             if not self._is_wrapper:
                 raise
@@ -163,8 +172,21 @@ class CallKeys:
             return [(value, self._encode_checked("the result of key=", value))]
         if bound is None:
             return [(value, self._encode_checked("an argument", value)) for value in (args, dict(kwargs))]
+        return [(value, self._encode_argument(name, value)) for name, value in bound]
+
+    def _bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Iterable[tuple[str, object]]:
+        """Return the name and the value of each parameter. Raises ``TypeError`` if the arguments do not match."""
+        count, shape = len(args), (len(args), *kwargs)
+        if shape in self._valid_shapes:
+            return [
+                (parameter.name, args[index] if index < count else kwargs.get(parameter.name, parameter.default))
+                for index, parameter in enumerate(self._parameters)
+            ]
+        bound = self._signature.bind(*args, **kwargs)
+        if not self._is_variadic and len(self._valid_shapes) < SHAPES_MAX:
+            self._valid_shapes.add(shape)
         bound.apply_defaults()
-        return [(value, self._encode_argument(name, value)) for name, value in bound.arguments.items()]
+        return bound.arguments.items()
 
     def _encode_argument(self, name: str, value: object) -> bytes:
         try:

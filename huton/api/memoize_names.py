@@ -16,7 +16,15 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 from weakref import WeakKeyDictionary, ref
 
-__all__ = ["captured_variables", "has_unique_code", "is_global", "owns_name", "qualified_name", "script_of"]
+__all__ = [
+    "ANALYZED_MAX",
+    "captured_variables",
+    "has_unique_code",
+    "is_global",
+    "owns_name",
+    "qualified_name",
+    "script_of",
+]
 
 # Any, throughout this module: a class, a function or another callable.
 
@@ -37,13 +45,20 @@ def script_of(named: Any) -> str | None:
     """Return the file name of the script that defines *named*: "" in a notebook, and None in an imported module."""
     if getattr(named, "__module__", None) not in ("__main__", "__mp_main__"):
         return None
-    return PurePath(getattr(sys.modules.get(named.__module__), "__file__", None) or "").name
+    return _file_name(getattr(sys.modules.get(named.__module__), "__file__", None) or "")
+
+
+@lru_cache(1)
+def _file_name(path: str) -> str:
+    return PurePath(path).name
 
 
 def is_global(value: Any) -> bool:
     """Return whether *value* can be imported by its name."""
     name = getattr(value, "__qualname__", None)
-    return isinstance(name, str) and _resolve(value, name) is value and _claim(value, "global", value)
+    if not isinstance(name, str) or "<locals>" in name:
+        return False
+    return _resolve(value, name) is value and _claim(value, "global", value)
 
 
 def owns_name(function: Any) -> bool:

@@ -13,7 +13,8 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone, tzinfo  # noqa: TID251  # used only as types
 from decimal import Decimal
 from enum import Enum
-from functools import cache, cached_property, partial
+from functools import cache, cached_property, lru_cache, partial
+from hashlib import sha256
 from pathlib import Path, PurePath
 from re import Pattern
 from types import BuiltinMethodType, CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType, NoneType
@@ -24,10 +25,17 @@ import attrs
 import msgspec
 
 from huton.api.memoize_arrays import describe_array, python_number
-from huton.api.memoize_names import captured_variables, has_unique_code, is_global, qualified_name, script_of
+from huton.api.memoize_names import (
+    ANALYZED_MAX,
+    captured_variables,
+    has_unique_code,
+    is_global,
+    qualified_name,
+    script_of,
+)
 from huton.api.pydantic_models import is_model
 
-__all__ = ["PLAIN_TYPES", "ExactEncoder", "NoStableKey", "encode"]
+__all__ = ["PLAIN_TYPES", "ExactEncoder", "NoStableKey", "encode", "is_plain"]
 
 # Any, throughout this module: the attributes of a value depend on its type.
 
@@ -66,6 +74,13 @@ class NoStableKey(Exception):
 def encode(value: Any) -> bytes:  # noqa: PLR0911  # one for each type
     """Encode *value* and its basic type, so that ``1``, ``1.0`` and ``True`` differ. Raises ``NoStableKey``."""
     kind = type(value)
+    # The two most common types skip ``_encode_scalar``, which takes several times as long.
+    if kind is str:
+        body = value.encode("utf-8", "surrogatepass")
+        return b"str %d %b" % (len(body), body)
+    if kind is int:
+        body = b"%x" % value
+        return b"int %d %b" % (len(body), body)
     if kind is list or kind is tuple:
         return _tagged(kind.__name__, *map(encode, value))
     if kind is set or kind is frozenset:
@@ -85,6 +100,29 @@ def encode(value: Any) -> bytes:  # noqa: PLR0911  # one for each type
     raise NoStableKey(value)
 
 
+def is_plain(value: Any) -> bool:
+    """Return True only if ``encode``, which must have accepted *value*, leaves nothing out of it."""
+    kind = type(value)
+    if kind in PLAIN_TYPES:
+        return True
+    if kind is list or kind is tuple or kind is set:
+        return PLAIN_TYPES.issuperset(map(type, value)) or all(map(is_plain, value))
+    if kind is dict:
+        return all(map(is_plain, value.items()))
+    if kind is datetime:
+        return _is_plain_zone(value.tzinfo)
+    return not callable(value) and (isinstance(value, Enum) or _is_plain_dataclass(value)) and is_global(kind)
+
+
+def _is_plain_dataclass(value: Any) -> bool:
+    """Return whether *value* is a dataclass that holds nothing but plain values in its fields."""
+    kind = type(value)
+    if kind.__bases__ != (object,) or hasattr(kind, "__slots__") or not dataclasses.is_dataclass(kind):
+        return False
+    fields = _fields(value) or {}
+    return vars(value).keys() <= fields.keys() and all(map(is_plain, fields.values()))
+
+
 class ExactEncoder:
     """Encodes what ``encode`` leaves out too: exact types, and attributes that are not fields.
 
@@ -98,7 +136,7 @@ class ExactEncoder:
         self._has_key_function: Final = has_key_function
         self._enclosing: Final[list[object]] = []
 
-    def encode(self, value: Any) -> bytes:
+    def encode(self, value: Any) -> bytes:  # noqa: PLR0911  # one for each type
         """Encode *value*. Raises ``NoStableKey``."""
         kind = type(value)
         if kind in PLAIN_TYPES:
@@ -114,6 +152,8 @@ class ExactEncoder:
                 return _tagged("cycle", encode(depth))
         self._enclosing.append(value)
         try:
+            if isinstance(value, FunctionType) and not is_global(value):
+                return self._encode_function(value)
             return self._encode_object(value)
         finally:
             self._enclosing.pop()
@@ -152,8 +192,6 @@ class ExactEncoder:
                 return "method", value.__func__, value.__self__
             case BuiltinMethodType():
                 return "method", value.__name__, value.__self__
-            case FunctionType():
-                return self._describe_function(value)
             case CodeType():
                 names = value.co_qualname, value.co_names, value.co_varnames, value.co_freevars
                 return "code", *names, value.co_code, value.co_consts, value.co_exceptiontable
@@ -175,19 +213,30 @@ class ExactEncoder:
             return ("lock",)
         return ("constant", repr(value)) if value is ... or type(value) is complex else None
 
-    def _describe_function(self, function: Any) -> tuple[object, ...]:
+    def _encode_function(self, function: Any) -> bytes:
+        """Encode the definition and the current state of a function that is not global."""
         keys = getattr(function, "__memoize_keys__", None)
         if keys is not None and keys.function is function.__wrapped__:
-            return "memoized", keys.name, None if keys.is_named else keys.function
-        defaults = [*enumerate(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).items()]
-        # A bare object as a default is a sentinel.
-        state = [*captured_variables(function), *[item for item in defaults if type(item[1]) is not object]]
-        copied = getattr(getattr(function, "__wrapped__", None), "__dict__", {})  # by functools.wraps
-        state += [(name, item) for name, item in vars(function).items() if name[:2] != "__" and name not in copied]
+            return _tagged("memoized", encode(keys.name), b"" if keys.is_named else self.encode(keys.function))
+        state: list[tuple[object, object]] = list(captured_variables(function))
+        if function.__defaults__ or function.__kwdefaults__:
+            defaults = [*enumerate(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).items()]
+            state += [item for item in defaults if type(item[1]) is not object]  # A bare object is a sentinel.
+        if attributes := vars(function):
+            copied = getattr(getattr(function, "__wrapped__", None), "__dict__", {})  # by functools.wraps
+            state += [(name, item) for name, item in attributes.items() if name[:2] != "__" and name not in copied]
         if self._has_key_function:
             state = [(name, item) for name, item in state if type(item) in PLAIN_TYPES or type(item) in _FUNCTIONS]
-        code = None if has_unique_code(function) else function.__code__
-        return "function", qualified_name(function), script_of(function), code, state
+        script = script_of(function)
+        code = None if script is None and has_unique_code(function) else function.__code__
+        source = _digest_source(qualified_name(function), script, code, function.__code__.co_qualname)
+        return _tagged("function", source, *[encode(name) + self.encode(item) for name, item in state])
+
+
+@lru_cache(ANALYZED_MAX)
+def _digest_source(name: str, script: str | None, code: CodeType | None, code_name: str) -> bytes:
+    """Return a digest of a function's definition. Code objects that compare equal can differ in their *code_name*."""
+    return sha256(ExactEncoder().encode((name, script, code, code_name))).digest()
 
 
 def _state(value: Any, fields: dict[str, object]) -> Iterator[object]:

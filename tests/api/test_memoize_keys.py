@@ -24,6 +24,7 @@ from hypothesis import strategies as st
 
 from huton import InvalidRequest
 from huton.api.memoize_keys import CallKeys, Uncacheable
+from huton.api.memoize_values import ExactEncoder, encode, is_plain
 
 
 @dataclass
@@ -295,3 +296,32 @@ def test_numpy_and_pandas_objects_are_keyed_by_all_that_they_hold() -> None:
     assert keys == list(map(key, values()))
     assert len(set(keys)) == len(keys)
     assert key(np.int64(1)).startswith(*CallKeys(function, "f", None).prefixes((1,), {}))
+
+
+def test_a_repeated_call_has_the_key_of_a_first_call() -> None:
+    """``CallKeys`` checks each way to pass the arguments only once."""
+
+    def report(a, /, b=2, *, c=3):
+        pass
+
+    keys = CallKeys(report, "f", None)
+    for value in (2, 3, "x"):
+        for call in [((value,), {}), ((1, value), {}), ((1,), {"c": value}), ((1,), {"c": 1, "b": value})]:
+            assert keys.key(*call) == CallKeys(report, "f", None).key(*call)
+        with pytest.raises(TypeError):
+            keys.key((1, 2), {"b": value})
+
+
+def test_values_that_skip_the_exact_encoding_lose_nothing() -> None:
+    extended, zone = Data(1), timezone(timedelta(0), "other")
+    extended.y = 2
+    values = [1, Level.ONE, Data(1), extended, {1}, frozenset([1]), bytearray(1), datetime.now(UTC), datetime.now(zone)]
+    for value in values:
+        for outer in (value, [value], {"k": value}, Data(value)):
+            assert is_plain(outer) == (encode(outer) == ExactEncoder().encode(outer))
+
+
+def test_functions_whose_constants_are_equal_but_distinct_have_different_identities() -> None:
+    """The digest of a function's code is cached by equality."""
+    sources = ["1", "1.0", "True", "0.0", "-0.0", "(1,)", "(True,)"]
+    assert len({ExactEncoder().encode(eval(f"lambda: {source}")) for source in sources}) == len(sources)
