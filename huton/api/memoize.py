@@ -204,7 +204,7 @@ def _wrap_plain(function: Callable[..., object], results: _Results, runner: Bloc
         key, identity = results.key(args, kwargs)
         if key is None:
             return results.round_trip(keys.prefix, function(*args, **kwargs))[1]
-        data: object = store.backend.try_get(store.bucket, key, None)
+        data: object = store.try_get(key)
         while (result := results.decode(key, data)) is _MISS:
             computation = Computation(store, key, runner.caller(), data if isinstance(data, bytes) else None)
             try:
@@ -239,7 +239,7 @@ def _wrap_async(function: Callable[..., Awaitable[object]], results: _Results, r
         key, identity = results.key(args, kwargs)
         if key is None:
             return results.round_trip(keys.prefix, await function(*args, **kwargs))[1]
-        data: object = store.backend.try_get(store.bucket, key, None)
+        data: object = store.try_get(key)
         if isinstance(data, bytes):
             await runner.checkpoint()
         while (result := results.decode(key, data)) is _MISS:

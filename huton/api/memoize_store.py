@@ -7,7 +7,7 @@ with the result, so a computation that began before an invalidation cannot store
 If the function fails or its result does not fit, the callers that waited for it stop waiting for each other. Otherwise
 the last of them would wait for as many failures as there are callers.
 
-Everything in this module runs in the node's event loop.
+Except for ``ResultStore.try_get``, everything in this module runs in the node's event loop.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from huton.api.iteration import AsyncPageIterator, key_of, page_query, read_page
 from huton.api.locks import Lock
 from huton.backend.fencing import fencing_condition
 from huton.backend.interface import NodeBackend
+from huton.backend.parts import check_fits, read_value, write_parts
 from huton.backend.submit import put, submit, submit_transaction
 from huton.base.text import quote_bytes
 from huton.errors import (
@@ -32,11 +33,13 @@ from huton.errors import (
     LockLost,
     LockTaken,
     NoLeader,
+    NotUpgraded,
     OutcomeUnknown,
     Overloaded,
     RequestError,
     StorageFull,
     ValueTooLarge,
+    WrongType,
 )
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.commands import (
@@ -48,7 +51,7 @@ from huton.kv.commands import (
     TransactionCommand,
     check_value,
 )
-from huton.kv.conditions import AtRevision
+from huton.kv.conditions import AtRevision, Condition
 from huton.kv.queries import ValueQuery
 
 __all__ = ["Computation", "ResultStore"]
@@ -80,6 +83,13 @@ class ResultStore:
     ttl_ns: int | None
     lease_ns: int
     timeout: float | None
+
+    def try_get(self, key: bytes) -> object:
+        """Return the result at *key* as bytes, if it exists and can be read without waiting."""
+        try:
+            return self.backend.try_get(self.bucket, key, None)
+        except WrongType:  # The result is stored in parts.
+            return None
 
     async def invalidate(self, prefix: bytes, key_length: int) -> None:
         """Delete the results whose keys have *prefix* and *key_length*, and keep running computations from storing."""
@@ -207,19 +217,28 @@ class Computation:
 
     async def save(self, data: bytes) -> None:
         """Store the result *data*, unless the lock was lost, the key was invalidated, or the cluster cannot take it."""
+        if self._lock is None or not self._marker_revision:
+            return
+        unchanged = AtRevision(self._bucket, self._marker, (self._marker_revision,))
         try:
-            name, items = self._bucket, ((self._key, check_value(data, self._backend.value_bytes_max)),)
-            if self._lock is None or not self._marker_revision:
-                return
-            unchanged = AtRevision(name, self._marker, (self._marker_revision,))
-            transaction = TransactionCommand(
-                (unchanged,) if self._is_unlocked else (fencing_condition(self._lock), unchanged),
-                (Delete(name, (self._marker,)), SetWithOptions(name, items, self._store.ttl_ns)),
-            )
+            conditions = (unchanged,) if self._is_unlocked else (fencing_condition(self._lock), unchanged)
             with suppress(NoLeader, Overloaded, OutcomeUnknown):
-                self._has_result = (await submit_transaction(self._backend, transaction)).unmet is None
+                self._has_result = await self._write(data, conditions)
+                if self._is_unlocked and not self._has_result:
+                    # Another caller has replaced the marker, so the write did not show whether the result fits.
+                    with suppress(NotUpgraded):
+                        await check_fits(self._backend, self._bucket, len(self._key) + len(data))
         except (InvalidRequest, StorageFull, ValueTooLarge) as error:
             await self._skip(error)
+
+    async def _write(self, data: bytes, conditions: tuple[Condition, ...]) -> bool:
+        """Replace the marker with the result *data* if the *conditions* hold, and return whether they did."""
+        backend, name, ttl_ns = self._backend, self._bucket, self._store.ttl_ns
+        unmark = Delete(name, (self._marker,))
+        with suppress(InvalidRequest):  # The result is too large for one write.
+            write = SetWithOptions(name, ((self._key, check_value(data, backend.value_bytes_max)),), ttl_ns)
+            return (await submit_transaction(backend, TransactionCommand(conditions, (unmark, write)))).unmet is None
+        return await write_parts(backend, name, self._key, data, ttl_ns, conditions=conditions, operations=(unmark,))
 
     async def _skip(self, error: RequestError) -> None:
         self.refusal = error
@@ -247,7 +266,7 @@ class Computation:
             await lock.release()
 
     async def _read(self) -> bytes | None:
-        data = await self._backend.query(ValueQuery(self._bucket, self._key))
+        data = await read_value(self._backend, self._bucket, self._key)
         return None if data == self._unreadable else data
 
     def _remaining_s(self, started: int) -> float:

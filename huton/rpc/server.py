@@ -16,6 +16,7 @@ from huton.errors import FrameError, HutonError, NoLeader, NotCertified, Overloa
 from huton.eventloop.coroutines import InTask
 from huton.eventloop.polled_stream import PolledStream
 from huton.eventloop.reactor import ReactorWakeup
+from huton.kv.parts import PARTS_RPC_VERSION
 from huton.kv.queries import COLLECTIONS_RPC_VERSION
 from huton.node.transport.connections import certificate_names
 from huton.rpc.errors import error_reply
@@ -236,7 +237,7 @@ class _ServerConnection:
         self._stream = polled_stream
         self._get_welcome = get_welcome
         self._welcome = get_welcome()
-        self._is_remote = self._strings_only = False
+        self._is_remote = self._strings_only = self._hides_parts = False
         self._call_node = call_node
         self._permissions = permissions
         self._handler: RpcRequestHandler | None = None
@@ -273,6 +274,7 @@ class _ServerConnection:
         reader.payload_bytes_max = FRAME_BYTES_MAX
         self._hello = hello
         self._strings_only = hello.version_max < COLLECTIONS_RPC_VERSION
+        self._hides_parts = hello.version_max < PARTS_RPC_VERSION
         self._send_welcome(hello)
 
     def _send_welcome(self, hello: ClientHello) -> None:
@@ -372,6 +374,7 @@ class _ServerConnection:
                 self._core.config.max_value_bytes,
                 self._permissions,
                 strings_only=self._strings_only,
+                hides_parts=self._hides_parts,
             )
         self._handler.handle(message)
 

@@ -323,7 +323,8 @@ def test_a_result_that_does_not_decode_is_replaced(any_cache) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize(("size", "size_limit"), [(1 << 21, None), (20_000, 10_000)])
+@pytest.mark.slow
+@pytest.mark.parametrize(("size", "size_limit"), [(9 << 20, 1 << 20), (20_000, 10_000)])
 def test_a_result_that_is_too_large_is_returned(any_cache, caplog, size: int, size_limit: int | None) -> None:
     memoizer = any_cache.memoize(ttl=60, name="f")
     memoizer._with_coder(None)(lambda: b"an older result")()
@@ -356,6 +357,7 @@ def test_a_full_store_does_not_break_calls(tmp_path) -> None:
 @pytest.mark.parametrize("outcome", ["raises", "too large", "recovers"])
 def test_waiters_do_not_fail_one_after_another(huton_cluster: SyncCluster, processes, tasks, outcome) -> None:
     calls, durations = [], []
+    huton_cluster.bucket("cache").set_size_limit(10_000)
 
     async def program(node):
         @node.bucket("cache").memoize(ttl=600, name="rates")
@@ -364,7 +366,7 @@ def test_waiters_do_not_fail_one_after_another(huton_cluster: SyncCluster, proce
             await trio.sleep(1)
             if outcome == "raises" or len(calls) == 1:
                 raise TimeoutError
-            return bytes(1 << 21 if outcome == "too large" else 1)
+            return bytes(20_000 if outcome == "too large" else 1)
 
         async def call():
             started = trio.current_time()
@@ -486,3 +488,19 @@ async def test_no_call_returns_a_result_from_before_a_finished_invalidation(clus
 
     cluster.start(program)
     await cluster.finished(200)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_a_large_result_is_stored_in_parts(any_cache) -> None:
+    memoizer, text = any_cache.memoize(ttl=6000, name="f"), "1234567" * 1_300_000
+
+    @memoizer
+    async def small():
+        return "small"
+
+    assert {memoizer(lambda: text)(), memoizer(lambda: "small")(), asyncio.run(small())} == {text}
+    [key] = any_cache
+    assert 600 < any_cache.ttl(key) <= 6000
+    asyncio.run(small.invalidate())
+    assert any_cache.count() == 0

@@ -61,3 +61,37 @@ def test_worker_uses_the_shared_node_of_another_version(tmp_path: Path, node_is_
     output = subprocess.check_output([*first, "-c", FIRST_WORKER, data, *second, "-c", SECOND_WORKER, data], text=True)
 
     assert output == f"{node_version} {worker_version}\n"
+
+
+CACHING_WORKER = """
+import subprocess, sys
+from django.conf import settings
+from huton.contrib.django import HutonCache
+
+settings.configure()
+cache = HutonCache(sys.argv[1], {"TIMEOUT": None, "OPTIONS": {"max_value_bytes": 1000, "request_timeout": 60}})
+memoize = cache.options.nodes.get().bucket("memo").memoize(ttl=None, name="f")
+large, small = memoize(lambda n: bytes(5000)), memoize(lambda n: b"small")
+"""
+
+WRITES_PARTS = """
+assert cache.set_many(dict.fromkeys("abc", bytes(5000))) == []
+assert large(1) == large(2) == small(1)
+subprocess.run(sys.argv[2:], check=True)
+assert cache.get_many("abc") == {"b": 1, "c": bytes(5000)}
+assert small(1) == large(2) == b"small"
+"""
+
+MEETS_PARTS = """
+assert (cache.get("a", "miss"), cache.get_many("a"), cache.get_or_set("c", 1)) == ("miss", {}, 1)
+assert cache.delete("a")
+cache.set("b", 1)
+small.invalidate(1)
+assert small(2) == b"small"
+"""
+
+
+def test_a_value_in_parts_is_a_miss_that_an_old_worker_can_invalidate(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    old = (*released_python("8d4e31dd", tmp_path / "released"), "-c", CACHING_WORKER + MEETS_PARTS, data)
+    subprocess.run([sys.executable, "-c", CACHING_WORKER + WRITES_PARTS, data, *old], check=True)

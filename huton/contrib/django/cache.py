@@ -21,6 +21,7 @@ from django.core.exceptions import ImproperlyConfigured
 import huton
 import huton.aio
 import huton.sync
+from huton.bridge.parts import read_value, write_parts
 from huton.contrib.django.encoding import (
     batches,
     decode_builtin_value,
@@ -62,6 +63,8 @@ class HutonCache(BaseCache):
 
     Values are pickled, so anyone who can write to the cache's buckets can run code in the site's processes.
 
+    A value that is too large for one write is stored in parts, unless it is a session.
+
     Sessions have a bucket of their own, which has no size limit and which ``clear`` does not touch. ``close`` does
     nothing, because all requests of a process share one node.
 
@@ -101,14 +104,21 @@ class HutonCache(BaseCache):
     # ------------------------------------------------------------------ reads
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        data = self._buckets().sync[_is_session(key)].get(self._key(key, version))
+        bucket, name = self._buckets().sync[_is_session(key)], self._key(key, version)
+        try:
+            data = bucket.get(name)
+        except huton.WrongType:  # Here and below, this means that the value is stored in parts.
+            data = read_value(bucket, name)
         return default if data is None else self._decode(key, data, default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         # Switching threads takes much longer than a hit, so stay in the event loop while no code of the site can run.
         if not self._has_builtin_key(key, version):
             return await super().aget(key, default, version)
-        data = await self._bind(await self.options.nodes.aget()).aio[_is_session(key)].get(self._key(key, version))
+        try:
+            data = await self._bind(await self.options.nodes.aget()).aio[_is_session(key)].get(self._key(key, version))
+        except huton.WrongType:
+            return await super().aget(key, default, version)
         if data is None:
             return default
         with suppress(Exception):
@@ -116,7 +126,7 @@ class HutonCache(BaseCache):
         return await sync_to_async(self._decode)(key, data, default)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        return self._buckets().sync[_is_session(key)].get(self._key(key, version)) is not None
+        return _exists(self._buckets().sync[_is_session(key)], self._key(key, version))
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         return bool(await sync_to_async(self.has_key)(key, version))
@@ -124,13 +134,14 @@ class HutonCache(BaseCache):
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
         for is_session, batch in work:
+            bucket = self._buckets().sync[is_session]
             try:
-                entries = self._buckets().sync[is_session].get_many(list(batch))
+                entries = bucket.get_many(list(batch))
             except huton.InvalidRequest:  # The values are too large for one reply.
                 if not work.split():
                     raise
             else:
-                found.update({key: self._decode(key, data, _MISSING) for key, data in work.by_key(entries).items()})
+                found.update({key: self._decode(key, data, _MISSING) for key, data in work.by_key(bucket, entries)})
         return {key: value for key, value in found.items() if value is not _MISSING}
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
@@ -144,7 +155,7 @@ class HutonCache(BaseCache):
             self._buckets().sync[_is_session(key)].delete(name)
             return
         try:
-            self._buckets().for_storing(_is_session(key)).set(name, data, ttl=ttl)
+            self._store(key, name, data, ttl)
         except DOES_NOT_FIT as error:
             self._skip([key], error)
             self._delete_outdated([name])
@@ -166,14 +177,9 @@ class HutonCache(BaseCache):
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store *value* unless *key* exists, and return whether it was stored. Only one concurrent caller succeeds."""
         name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
-        bucket = self._buckets().for_storing(_is_session(key))
         if ttl == 0:
-            return bucket.get(name) is None
-        try:
-            bucket.set(name, data, ttl=ttl, only_if="absent")
-        except huton.CompareFailed:
-            return False
-        return True
+            return not _exists(self._buckets().sync[_is_session(key)], name)
+        return self._store(key, name, data, ttl, if_absent=True)
 
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -185,7 +191,11 @@ class HutonCache(BaseCache):
                 self._buckets().sync[is_session].delete(*batch)
                 continue
             try:
-                self._buckets().for_storing(is_session).set_many(batch, ttl=ttl)
+                if len(batch) == 1:
+                    [(name, value)] = batch.items()
+                    self._store(work.current_keys()[0], name, value, ttl)
+                else:
+                    self._buckets().for_storing(is_session).set_many(batch, ttl=ttl)
             except DOES_NOT_FIT as error:
                 if isinstance(error, huton.StorageFull) or not work.split():
                     self._skip(work.current_keys(), error)
@@ -212,7 +222,7 @@ class HutonCache(BaseCache):
                 return bucket.increment(name, delta, only_if="present")
             except huton.CompareFailed:
                 raise _not_found(key) from None
-            except huton.NotAnInteger:
+            except (huton.NotAnInteger, huton.WrongType):
                 pass
         return node.transact(_add_to_value, bucket.name, name, key, delta)
 
@@ -240,6 +250,21 @@ class HutonCache(BaseCache):
         self._buckets().sync[False].clear()
 
     # ------------------------------------------------------------------ internals
+
+    def _store(self, key: Any, name: bytes, data: bytes, ttl: float | None, *, if_absent: bool = False) -> bool:
+        """Store *data* under *name*, in parts if necessary. Return False if *if_absent* is true and the key exists."""
+        bucket = self._buckets().for_storing(_is_session(key))
+        try:
+            bucket.set(name, data, ttl=ttl, only_if="absent" if if_absent else None)
+        except huton.CompareFailed:
+            return False
+        except huton.InvalidRequest:
+            # A value in parts can be a miss while it is replaced, which would log a user out.
+            if _is_session(key) or _is_custom_session(key):
+                raise
+        else:
+            return True
+        return write_parts(bucket, name, data, ttl, if_absent=if_absent)
 
     def _add_and_get(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
         """Store *value* unless another caller was faster, and return the value that *key* then has."""
@@ -425,10 +450,20 @@ class _Batches:
         """Return the caller's keys of the current batch."""
         return [key for name in self._current[1] for key in self._keys[name]]
 
-    def by_key(self, entries: Iterable[huton.KeyValue | None]) -> dict[Any, bytes]:
-        """Return the values of the *entries* that exist, by the caller's keys."""
-        strings = [entry for entry in entries if entry is not None and entry.type == "string"]
-        return {key: entry.value for entry in strings for key in self._keys[entry.key]}
+    def by_key(self, bucket: huton.sync.Bucket, entries: list[huton.KeyValue | None]) -> Iterator[tuple[Any, bytes]]:
+        """Yield the caller's keys and the values of the *entries* that exist. Parts are read from *bucket*."""
+        for entry in filter(None, entries):
+            data = entry.value if entry.type == "string" else read_value(bucket, entry.key)
+            if data is not None:
+                for key in self._keys[entry.key]:
+                    yield key, data
+
+
+def _exists(bucket: huton.sync.Bucket, name: bytes) -> bool:
+    try:
+        return bucket.get(name) is not None
+    except huton.WrongType:
+        return True
 
 
 def _is_session(key: object) -> bool:
@@ -450,7 +485,10 @@ def _encode_values(data: Mapping[Any, Any]) -> dict[Any, bytes]:
 def _add_to_value(transaction: huton.sync.Transaction, bucket_name: bytes, name: bytes, key: Any, delta: Any) -> Any:
     """Add numbers that huton cannot increment by itself, such as floats and integers beyond 64 bits."""
     bucket = transaction.bucket(bucket_name)
-    data = bucket.get(name)
+    try:
+        data = bucket.get(name)
+    except huton.WrongType:
+        raise TypeError(f"cannot add to the value of {key!r}: expected a number, got a value stored in parts") from None
     if data is None:
         raise _not_found(key)
     value = decode_value(data) + delta

@@ -13,9 +13,11 @@ from typing import Any, Final, NoReturn
 __all__ = ["batches", "decode_builtin_value", "decode_value", "encode_key", "encode_value", "is_counter", "to_ttl"]
 
 KEY_BYTES_MAX: Final = 400
+"""The length above which a key is hashed. Workers of all versions must agree on it."""
+
 BATCH_KEYS_MAX: Final = 10_000
 TTL_S_MAX: Final = 146 * 365 * 86_400
-"""Three of huton's documented limits."""
+"""The most keys in a request, and the longest TTL, that every version of huton accepts."""
 
 BATCH_BYTES_MAX: Final = 4 << 20
 """The size above which ``set_many`` starts another write. Larger writes would delay other clients."""
@@ -28,7 +30,7 @@ PICKLE_PROTOCOL: Final = 5
 
 
 def encode_key(key: str) -> bytes:
-    """Return *key* as UTF-8. A key that is too long for huton, or empty, becomes its beginning plus its SHA-256."""
+    """Return *key* as UTF-8. A key that is too long or empty becomes its beginning plus its SHA-256."""
     encoded = key.encode("utf-8", "surrogatepass")
     if 0 < len(encoded) <= KEY_BYTES_MAX:
         return encoded

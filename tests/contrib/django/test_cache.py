@@ -34,7 +34,8 @@ from tests.support.full_store import SMALL_QUOTA, fill
 pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")]
 
 BACKEND = "huton.contrib.django.HutonCache"
-EMBEDDED = {"shared": False}
+EMBEDDED = {"shared": False, "max_value_bytes": 1 << 20}
+LARGE = bytes(range(251)) * 4200
 SESSION_ENGINES = ("django.contrib.sessions.backends.cache", "huton.contrib.django.sessions")
 
 
@@ -85,7 +86,8 @@ def test_the_package_can_be_imported_without_django() -> None:
 
 def test_the_backend_knows_the_real_limits() -> None:
     """It cannot import them, because they are not in the public API."""
-    assert (encoding.KEY_BYTES_MAX, encoding.BATCH_KEYS_MAX) == (limits.KEY_BYTES_MAX, limits.KEYS_MAX)
+    assert encoding.KEY_BYTES_MAX <= limits.KEY_BYTES_MAX
+    assert encoding.BATCH_KEYS_MAX <= limits.KEYS_MAX
     assert 0.99 * limits.TTL_NS_MAX < encoding.TTL_S_MAX * 10**9 <= limits.TTL_NS_MAX
 
 
@@ -189,9 +191,36 @@ def test_batches_may_exceed_the_limits_of_one_request(cache: Any) -> None:
         assert get_node().bucket("django").count() == 0
 
 
-@pytest.mark.parametrize(("alias", "size"), [("default", 1 << 20), ("small", 20_000)])
-def test_a_value_that_is_too_large_is_skipped(site: None, api: Any, alias: str, size: int, caplog) -> None:
-    cache, large, before = api(caches[alias]), b"x" * size, caches[alias].skipped_writes()
+@pytest.mark.slow
+def test_every_method_handles_a_value_in_parts(cache: Any) -> None:
+    cache.set("set", LARGE, None)
+    assert [cache.add("add", LARGE, 5000), cache.add("add", LARGE * 2), cache.add("add", 1)] == [True, False, False]
+    assert not cache.add("add", 1, 0)
+    assert cache.set_many({"many": LARGE, "small": 1}) == []
+    assert cache.get_or_set("default", LARGE) == cache.get_or_set("default", 1) == cache.get("set") == LARGE
+    assert cache.get_many(["add", "many", "small", "missing"]) == {"add": LARGE, "many": LARGE, "small": 1}
+    assert (ttl_of("set"), ttl_of("add")) == (math.inf, pytest.approx(5000, abs=600))
+    assert (cache.touch("set", 5000), cache.touch("add", None), cache.has_key("set")) == (True, True, True)
+    assert (ttl_of("add"), ttl_of("set")) == (math.inf, pytest.approx(5000, abs=600))
+    with pytest.raises(TypeError, match="expected a number"):
+        cache.incr("set")
+    assert cache.get("set", version=cache.incr_version("set")) == LARGE
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "call", [("set", "k", 1), ("set", "k", 1, 0), ("touch", "k", 0), ("delete", "k"), ("delete_many", "k"), ("clear",)]
+)
+def test_no_part_outlives_its_value(cache: Any, call: tuple[Any, ...]) -> None:
+    cache.set("k", [LARGE])
+    cache.set("k", LARGE)
+    getattr(cache, call[0])(*call[1:])
+    assert get_node().bucket("django").usage().size < 200
+
+
+@pytest.mark.parametrize("size", [1 << 20, 20_000])
+def test_a_value_that_is_too_large_is_skipped(site: None, api: Any, size: int, caplog) -> None:
+    cache, large, before = api(caches["small"]), b"x" * size, caches["small"].skipped_writes()
     cache.set_many({"b": "old", "d": "old"})
 
     cache.set("d", large)
@@ -201,7 +230,7 @@ def test_a_value_that_is_too_large_is_skipped(site: None, api: Any, alias: str, 
         cache.add("f", large)
 
     assert cache.get_many("abcdef") == {"a": 1, "c": 3}
-    assert caches[alias].skipped_writes() - before == caplog.text.count("cannot store the value of") == 3
+    assert caches["small"].skipped_writes() - before == caplog.text.count("cannot store the value of") == 3
 
 
 def test_a_full_store_skips_only_cached_values(tmp_path: Path, api: Any) -> None:

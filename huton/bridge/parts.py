@@ -1,0 +1,35 @@
+"""Lets Django's cache read and write values in parts (``huton.backend.parts``) through a bucket of ``huton.sync``."""
+
+from __future__ import annotations
+
+from typing import Protocol, cast
+
+from huton.api.bucket import Bucket
+from huton.backend import parts
+from huton.backend.interface import NodeBackend
+from huton.backend.ttl import ttl_ns
+from huton.bridge import threads
+from huton.bridge.trio_thread import Loop
+from huton.kv.conditions import AtRevision
+
+__all__ = ["read_value", "write_parts"]
+
+
+class _SyncBucket(Protocol):
+    _inner: Bucket
+    _loop: Loop
+
+
+def read_value(bucket: _SyncBucket, key: bytes) -> bytes | None:
+    """Return the value of *key*, whether or not it is stored in parts."""
+    backend = cast("NodeBackend", bucket._inner._backend)
+    return threads.call(bucket._loop, None, parts.read_value, backend, bucket._inner.name, key)
+
+
+def write_parts(bucket: _SyncBucket, key: bytes, data: bytes, ttl: float | None, *, if_absent: bool) -> bool:
+    """Store *data* at *key* for *ttl* seconds. Return False if *if_absent* is true and the key exists."""
+    backend, name = cast("NodeBackend", bucket._inner._backend), bucket._inner.name
+    expiry_ns, conditions = None if ttl is None else ttl_ns(ttl), (AtRevision(name, key, (0,)),) if if_absent else ()
+    return threads.call(
+        bucket._loop, None, parts.write_parts, backend, name, key, data, expiry_ns, conditions=conditions
+    )
