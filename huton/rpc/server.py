@@ -33,6 +33,7 @@ from huton.wire.rpc import (
     ClientWelcome,
     EndSession,
     NodeRequest,
+    check_reply_size,
     compute_proof,
     decode_client_frame,
     encode_client_frame,
@@ -237,6 +238,7 @@ class _ServerConnection:
         self._stream = polled_stream
         self._get_welcome = get_welcome
         self._welcome = get_welcome()
+        self._version = RPC_VERSION
         self._is_remote = self._strings_only = self._hides_parts = False
         self._call_node = call_node
         self._permissions = permissions
@@ -272,7 +274,7 @@ class _ServerConnection:
     def _accept_hello(self, reader: FrameReader, hello: ClientHello) -> None:
         """Accept the client's first message, *hello*, and send a welcome message with the negotiated RPC version."""
         reader.payload_bytes_max = FRAME_BYTES_MAX
-        self._hello = hello
+        self._hello, self._version = hello, hello.version_max
         self._strings_only = hello.version_max < COLLECTIONS_RPC_VERSION
         self._hides_parts = hello.version_max < PARTS_RPC_VERSION
         self._send_welcome(hello)
@@ -373,6 +375,7 @@ class _ServerConnection:
                 self._send,
                 self._core.config.max_value_bytes,
                 self._permissions,
+                version=self._version,
                 strings_only=self._strings_only,
                 hides_parts=self._hides_parts,
             )
@@ -389,7 +392,8 @@ class _ServerConnection:
 
     async def _execute_and_reply(self, request: NodeRequest) -> None:
         try:
-            reply = ClientReply(request.id, await self._call_node(request.what, request.arguments, self._strings_only))
+            result = await self._call_node(request.what, request.arguments, self._strings_only)
+            reply = ClientReply(request.id, check_reply_size(result, self._version))
         except HutonError as error:
             reply = error_reply(request.id, error, 0)
         except Exception as error:
