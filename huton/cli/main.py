@@ -59,8 +59,8 @@ Exit codes:
 def main() -> None:
     """A replicated key-value store. Every node holds a full, consistent copy of the data.
 
-    'huton agent' runs a node. Most other commands talk to a running node: to an agent over HTTP
-    (--address), or to any node on this machine through its data directory (--data-dir).
+    'huton agent' runs a node. Most other commands talk to an agent over HTTP (--address), or use a
+    data directory on this machine (--data-dir), whether or not a program has it open.
     """
     for warning in unknown_variable_warnings(os.environ, set(env_var_names(main))):
         click.echo(f"Warning: {warning}", err=True)

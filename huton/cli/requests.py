@@ -1,10 +1,10 @@
-"""Options and error handling shared by the commands that talk to a running node."""
+"""Options and error handling shared by the commands that talk to a node."""
 
 from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -46,7 +46,7 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     @click.option(
         "--data-dir",
         type=PathType(directory=True),
-        help="Use the running node that has this data directory open, instead of --address. Needs no token.",
+        help="Use this data directory, open or closed, instead of --address. Needs no token.",
     )
     @env_option(
         "--tls-ca",
@@ -75,9 +75,10 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     ) -> None:
         with _exit_on_error():
             if data_dir is not None:
-                from huton.cli.client.local_node import LocalNodeClient  # slow to import
+                from huton.cli.client.closed_directory import DirectoryClient  # slow to import
 
-                command(LocalNodeClient(data_dir), **kwargs)
+                with closing(DirectoryClient(data_dir)) as client:
+                    command(client, **kwargs)
                 return
             tls = None if tls_ca is None else load_client_tls(tls_ca)
             token = read_secret("--token-file", token_file)

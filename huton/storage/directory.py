@@ -31,6 +31,7 @@ from typing import Final
 from huton.base.fork_safety import MULTIPROCESS_HINT, release_in_children
 from huton.errors import CorruptRecord, DirectoryLocked, FormatTooNew, StorageError
 from huton.raft.types import DATA_VERSION
+from huton.storage.borrowing import LOG_DIRECTORY, lock_directory
 from huton.storage.fsync import sync_file
 from huton.storage.markers import FORMAT_FILE, REPLACEMENT_DIRECTORY, TEMP_FORMAT_FILE, is_data_directory
 from huton.storage.permissions import inherit_access, inherit_access_recursively
@@ -46,7 +47,6 @@ __all__ = [
 ]
 
 JOURNAL_FILE: Final = "journal"
-LOG_DIRECTORY: Final = "log"
 SNAPSHOTS_DIRECTORY: Final = "snapshots"
 """The directory for snapshots that are being sent or received. It is emptied at startup."""
 
@@ -141,14 +141,12 @@ class DataDirectory:
             self._fd = -1
 
     def _lock(self) -> None:
-        try:
-            # flock is per open file description, so it also excludes a second open in this process.
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        # flock is per open file description, so it also excludes a second open in this process.
+        if not lock_directory(self.path, self._fd):
             raise DirectoryLocked(
                 f"{self.path}: this data directory is in use by another process, or by another node in this "
                 f"process. {MULTIPROCESS_HINT}"
-            ) from None
+            )
 
     def _inherit_access(self) -> None:
         """Copy the data directory's owner and permissions to its files, including those from older releases."""

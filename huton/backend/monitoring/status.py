@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import attrs
 
 from huton.base.public import public
+from huton.base.version import VERSION
 
 __all__ = ["BackupStatus", "MemberReport", "MemberStatus", "NodeStatus", "StatusDetails"]
 
@@ -133,8 +134,12 @@ class StatusDetails:
         not_ready_reason: what the node is waiting for before it can serve requests; None if it is ready.
         events: recent events, oldest first, as pairs of Unix time in seconds and a description.
         unreachable_s: by member name, for how many seconds that member has been unreachable.
+        closed: "writable" or "read-only" if the ``huton`` command runs this node on a closed data directory.
+        version: the version of huton that the node runs.
     """
 
     not_ready_reason: str | None
     events: tuple[tuple[float, str], ...]
     unreachable_s: Mapping[str, float]
+    closed: str | None = None
+    version: str = VERSION

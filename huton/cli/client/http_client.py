@@ -165,6 +165,15 @@ class NodeClient:
         """The node that this client talks to, for messages."""
         raise NotImplementedError
 
+    @property
+    def found_closed(self) -> bool:
+        """Whether a temporary node has served a request, because the data directory was closed."""
+        return False
+
+    def running_only(self) -> NodeClient:
+        """Return a client for the same target that never opens a closed data directory."""
+        return self
+
     def _connect(self) -> http.client.HTTPConnection:
         """Return a new connection to the node.
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -26,6 +26,7 @@ from huton.rpc.shared_directory import (
     inspection_socket_location,
     inspection_socket_name,
 )
+from huton.storage.borrowing import LOG_DIRECTORY
 from huton.storage.markers import is_claimed
 from huton.wire.frames import FrameReader
 from huton.wire.rpc import ClientHello, ClientKeepAlive, decode_client_frame
@@ -33,10 +34,11 @@ from huton.wire.rpc import ClientHello, ClientKeepAlive, decode_client_frame
 if TYPE_CHECKING:
     from huton.cli.client.legacy import OldNodeClient
 
-__all__ = ["LocalNodeClient"]
+__all__ = ["LocalNodeClient", "NotRunning", "connect_inspection", "connect_through_proc"]
 
-PRIVATE_SUBDIRECTORY: Final = "log"
-"""A part of the data directory that belongs to the user who runs the node."""
+
+class NotRunning(NotSent):
+    """The data directory exists, but no node listens for it."""
 
 
 @attrs.frozen
@@ -112,7 +114,7 @@ class LocalNodeClient(NodeClient):
             NotSent: no socket accepts the connection. The message gives the most likely cause.
         """
         problem = None
-        for connect in (_connect_shared, _connect_inspection, _connect_through_proc):
+        for connect in (_connect_shared, connect_inspection, connect_through_proc):
             try:
                 if connection := connect(self.path):
                     return connection
@@ -123,14 +125,14 @@ class LocalNodeClient(NodeClient):
             if not is_claimed(self.path):
                 raise NotSent(f"{self.path} is not a huton data directory")
             with suppress(FileNotFoundError):
-                os.close(os.open(self.path / PRIVATE_SUBDIRECTORY, os.O_RDONLY))
+                os.close(os.open(self.path / LOG_DIRECTORY, os.O_RDONLY))
         except PermissionError:
             raise NotSent(f"{self.path}: Permission denied: run this command as the node's user, or as root") from None
         except OSError as error:
             raise NotSent(f"{self.path}: {error.strerror or error}") from None
         if isinstance(problem, StorageError):
             raise NotSent(str(problem))
-        raise NotSent(f"no running node has {self.path} open: start the program or agent that uses it")
+        raise NotRunning(f"no running node has {self.path} open: start the program or agent that uses it")
 
 
 def _select_http(connection: socket.socket) -> bool:
@@ -158,19 +160,20 @@ def _connect_shared(path: Path) -> socket.socket | None:
     return SharedDirectory(path).connect()
 
 
-def _connect_inspection(path: Path) -> socket.socket | None:
+def connect_inspection(path: Path, suffix: str = "") -> socket.socket | None:
+    """Connect to the inspection socket of the data directory *path*, with *suffix* added to its name."""
     directory, name = inspection_socket_location(path)
-    return directory.connect(name)
+    return directory.connect(name + suffix)
 
 
-def _connect_through_proc(path: Path) -> socket.socket | None:
+def connect_through_proc(path: Path, suffix: str = "") -> socket.socket | None:
     """Connect to a node that has another temporary directory, as with ``TMPDIR`` or systemd's ``PrivateTmp``.
 
     Linux lists each socket under the path that it was bound to, which ``SharedDirectory.listen`` ends with the id of
     the process. Any user can bind such a path, so the process must hold the socket and run as a user of the directory.
     """
-    name = inspection_socket_name(path)
-    users = (0, path.stat().st_uid, (path / PRIVATE_SUBDIRECTORY).stat().st_uid)
+    name = inspection_socket_name(path) + suffix
+    users = (0, path.stat().st_uid, (path / LOG_DIRECTORY).stat().st_uid)
     table = os.fsdecode(Path("/proc/net/unix").read_bytes())
     for inode, directory, pid in re.findall(rf"^(?:\S+ +){{6}}(\d+) /(.+)/{name}\.(\d+)$", table, re.MULTILINE):
         process = Path("/proc", pid)

@@ -19,7 +19,7 @@ import click
 from huton.base.cli_output import exit_with_error, set_status_line
 from huton.base.text import escape_controls, open_chunks
 from huton.cli.client.http_client import NodeClient
-from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType
+from huton.cli.options import EXIT_USAGE, PathType
 from huton.cli.output import json_option, print_result
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options
@@ -65,8 +65,7 @@ def backup(client: NodeClient, *, file: Path, verify: bool, local: bool, as_json
     else:
         try:
             if _is_replaceable(file):
-                chunks = _download(client, local, f"{file} was not changed")
-                _print_summary(as_json, _write_file(Path(os.path.realpath(file)), chunks))
+                _print_summary(as_json, _download_to_file(client, local, file))
             else:
                 with file.open("wb") as output:
                     _write_stream(_download(client, local, "the output is incomplete"), output.write)
@@ -94,11 +93,26 @@ def _is_replaceable(file: Path) -> bool:
     return not file.exists() or Path(os.path.realpath(file)).is_file()
 
 
+class _Interrupted(HutonError):
+    """The transfer of a backup began, but did not finish."""
+
+
+def _download_to_file(client: NodeClient, local: bool, file: Path) -> dict[str, Any]:
+    target, consequence = Path(os.path.realpath(file)), f"{file} was not changed"
+    try:
+        return _write_file(target, _download(client, local, consequence))
+    except _Interrupted:
+        if not client.found_closed:
+            raise
+    # A program has probably opened the directory. Start again with its node.
+    return _write_file(target, _download(client, local, consequence))
+
+
 def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[bytes]:
     """Yield the bytes of a backup.
 
-    If the transfer is interrupted, print an error and exit. The error includes *consequence*, a phrase such as "the
-    output is incomplete".
+    Raises:
+        _Interrupted: the message includes *consequence*, a phrase such as "the output is incomplete".
     """
     started = False
     try:
@@ -114,7 +128,7 @@ def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[byt
     except HutonError as error:
         if not started and not isinstance(error.__cause__, IncompleteRead):
             raise
-        exit_with_error(EXIT_UNAVAILABLE, escape_controls(f"the backup was interrupted, and {consequence} ({error})"))
+        raise _Interrupted(escape_controls(f"the backup was interrupted, and {consequence} ({error})")) from error
 
 
 def _counted(chunks: Iterator[bytes], progress: Progress) -> Iterator[bytes]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import click
@@ -50,7 +50,7 @@ Examples:
   huton status --json                         the document of GET /v1/status
 
 \b
-Exit code 3: the agent is unreachable, or --wait timed out.""",
+Exit code 3: the agent is unreachable, the data directory is closed, or --wait timed out.""",
 )
 @click.option("--wait", is_flag=True, help="Wait until the cluster is bootstrapped and has a leader.")
 @click.option(
@@ -66,11 +66,17 @@ Exit code 3: the agent is unreachable, or --wait timed out.""",
 def status(client: NodeClient, wait: bool, timeout: float, as_json: bool) -> None:
     """Show the status of a node and its cluster, including which members it can reach."""
     if wait:
-        wait_until_ready(client, timeout)
+        wait_until_ready(client.running_only(), timeout)
     node_status = client.status()
     if as_json:
         print_json(node_status)
-        return
+    else:
+        _print_status(node_status, "not contacted" if client.found_closed else "does not answer")
+    if client.found_closed:  # Health checks rely on this exit code.
+        exit_with_error(EXIT_UNAVAILABLE, "no running node has this data directory open")
+
+
+def _print_status(node_status: dict[str, Any], unreachable: str) -> None:
     for label, field in STATUS_LINES:
         click.echo(escape_controls(f"{label:<10} {'-' if node_status[field] is None else node_status[field]}"))
     if node_status.get("state") == "joining":  # Agents of version 0.1 omit this field.
@@ -82,7 +88,7 @@ def status(client: NodeClient, wait: bool, timeout: float, as_json: bool) -> Non
     width = max((len(member["name"]) for member in node_status["members"]), default=0)
     for number, member in enumerate(node_status["members"]):
         # Agents of version 0.1 do not report reachability.
-        remark = "  leader" if member["leader"] else "" if member.get("reachable", True) else "  does not answer"
+        remark = "  leader" if member["leader"] else "" if member.get("reachable", True) else f"  {unreachable}"
         label = "members" if number == 0 else ""
         click.echo(escape_controls(f"{label:<10} {member['name']:<{width}}  {member['address']}{remark}"))
 

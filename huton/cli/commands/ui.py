@@ -25,16 +25,17 @@ Examples:
 The printed URL contains a random token. Anyone on this machine who has the URL can
 read all data until you stop the command. The page cannot change anything.""",
 )
-@click.option("--data-dir", required=True, type=PathType(directory=True), help="The data directory of a running node.")
+@click.option("--data-dir", required=True, type=PathType(directory=True), help="A data directory, open or closed.")
 @click.option(
     "--port", type=click.IntRange(0, 65535), default=0, metavar="PORT", help="The port to use. Default: any free port."
 )
 def ui(*, data_dir: Path, port: int) -> None:
-    """Serve the status page of a running node on 127.0.0.1, and print its URL. Runs until Ctrl-C."""
-    from huton.cli.client.local_node import LocalNodeClient  # slow to import
+    """Serve the status page of a data directory on 127.0.0.1, and print its URL. Runs until Ctrl-C."""
+    from huton.cli.client.closed_directory import DirectoryClient  # slow to import
     from huton.cli.ui_server import UiServer
 
-    client = LocalNodeClient(data_dir)
+    client = DirectoryClient(data_dir)
+    click.get_current_context().call_on_close(client.close)
     try:
         client.open_http_socket().close()
     except HutonError as error:

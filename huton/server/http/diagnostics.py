@@ -67,6 +67,9 @@ def diagnose(
         reports: the leader's report on each member; empty if unavailable.
         samples: the recent metrics history, oldest first. Must not be empty.
     """
+    if details.closed == "read-only":
+        problem = "The data lacks later writes, and its last writes may never have been committed."
+        return [Diagnosis(False, problem, "Start this member, or open the status page of a running member.")]
     has_leader = metrics.status.leader is not None
     member_diagnoses = (
         _diagnose_members(metrics, details, reports) if has_leader else _diagnose_no_leader(metrics, details)

@@ -54,6 +54,9 @@ async def get_overview(context: ServerContext, request: Request) -> Response:
     diagnoses = diagnose(metrics, details, reports, samples)
     content = {
         "name": status.name,
+        "version": details.version,
+        "data_version": status.data_version,
+        "closed": details.closed,
         "role": status.role,
         "leader": status.leader,
         "term": status.term,

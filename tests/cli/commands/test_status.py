@@ -126,7 +126,7 @@ def test_data_dir_option_reaches_embedded_node(tmp_path: Path) -> None:
         assert len(said("scan", "--keys", "--bucket", "long")[1].split()) == 24
         # The directory must contain no socket, which many copy tools cannot handle.
         shutil.copytree(path, tmp_path / "copy")
-    assert said("get", "k007") == (
-        3,
-        f"Error: no running node has {path} open: start the program or agent that uses it\n",
-    )
+    code, output = said("status")
+    assert (code, "name       one\n" in output, "no running node" in output) == (3, True, True)
+    code, output = said("status", "--wait", "--timeout", "0.1")
+    assert (code, f"no running node has {path} open" in output) == (3, True)

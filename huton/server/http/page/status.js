@@ -12,9 +12,9 @@ function drawAdvice(serious, problem, remedy) {
 
 function drawMember(member, overview) {
   const unreachable = !member.reachable || (member.silent ?? 0) >= SILENT_S;
-  const role = member.leader ? "Leader" : {voter: "Follower", learner: "Learner (non-voting)",
+  const role = member.leader ? "Leader" : {voter: overview.closed ? "Voter" : "Follower", learner: "Learner (non-voting)",
     joining: "Joining (non-voting)", leaving: "Being removed"}[member.part];
-  const lastSeen = member.silent === null ? (member.reachable ? "now" : "not since this node started") : formatAge(member.silent);
+  const lastSeen = overview.closed && !member.reachable ? "not contacted" : member.silent === null ? (member.reachable ? "now" : "not since this node started") : formatAge(member.silent);
   const name = createElement("th", "", member.name, member.name === overview.name ? " (this node)" : "",
     createElement("div", "faint", member.address));
   const data = createElement("td", "", member.behind === null ? "unknown" : member.behind ? `${formatNumber(member.behind)} entries behind` : "up to date");
@@ -89,9 +89,12 @@ function drawStatus(overview) {
   byId("title").dataset.name = escapeControls(overview.name);
   update("title", `huton: ${overview.name}`);
   const leadership = overview.role === "leader" ? "is the leader" : overview.leader ? `follows ${overview.leader}` : "has no leader";
-  update("about", `This node ${leadership}. Updated at ${formatTime(overview.trend.at(-1).at)}.`);
+  const state = overview.closed ? "No program has this directory open" : `This node ${leadership}`;
+  const version = overview.version ? ` Version ${overview.version}, data version ${overview.data_version}.` : "";
+  update("about", `${state}.${version} Updated at ${formatTime(overview.trend.at(-1).at)}.`);
   const problems = overview.advice.filter(item => item.serious).length, all = overview.advice.length;
-  if (!all) setHeadline("good", "The cluster is healthy.");
+  if (overview.closed === "read-only") setHeadline("warn", "This member is stopped, and its data may be stale.");
+  else if (!all) setHeadline("good", overview.closed ? "The data directory is closed." : "The cluster is healthy.");
   else if (problems) setHeadline("bad", "A problem is affecting clients.");
   else setHeadline("warn", "The cluster is available, but needs attention.");
   update("advice", ...overview.advice.map(item => drawAdvice(item.serious, item.what, item.todo)));
@@ -100,7 +103,8 @@ function drawStatus(overview) {
   byId("members-table").hidden = !overview.members.length;
   update("trend", ...CHARTS.map(chart => drawChart(chart, overview.trend)));
   const disk = overview.disk, clients = Object.entries(overview.clients);
-  update("disk", ...(disk.free ? [drawUsage("Data", disk.data, disk.data_room, ` of a quota of ${formatBytes(disk.quota)}`),
+  update("disk", ...(disk.free ? [drawUsage("Data", disk.data, disk.data_room,
+    overview.closed ? "; the program may set a lower quota" : ` of a quota of ${formatBytes(disk.quota)}`),
     drawUsage("Log", disk.log, disk.log_room, `; ${formatBytes(disk.free)} free on disk`)] : []),
     ...clients.map(([protocol, client]) => createElement("div", "card", createElement("h3", "", `Connections: ${protocol}`),
       createElement("p", "number", formatNumber(client.connections)), createElement("p", "faint", `of ${formatNumber(client.connections_max)}`))));

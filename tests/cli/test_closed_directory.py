@@ -1,0 +1,160 @@
+"""The command line on a data directory that no program has open."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import tomllib
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import trio
+from click.testing import CliRunner, Result
+
+import huton.sync
+from huton.cli.client.closed_directory import DirectoryClient
+from huton.cli.main import main
+from tests.node.cluster import local_cluster, wait_caught_up
+from tests.storage.harness import open_lmdb_storage
+from tests.support.releases import ROOT, released_python
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+DEADLINE_S = 120
+
+
+def run(path: Path, *words: object) -> Result:
+    return CliRunner().invoke(main, [*map(str, words), "--data-dir", str(path)], catch_exceptions=False)
+
+
+def borrowed(path: Path) -> closing[DirectoryClient]:
+    client = DirectoryClient(path, timeout=DEADLINE_S)
+    client.status()
+    return closing(client)
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    with huton.sync.open(tmp_path / "data", name="shop", shared=False, request_timeout=DEADLINE_S) as db:
+        db.bucket("0").set("key", b"value")
+        db.queue("mail").put(b"job")
+    return tmp_path / "data"
+
+
+def test_commands_read_and_write(path: Path, tmp_path: Path) -> None:
+    assert run(path, "set", "new", "1").exit_code == 0
+    with borrowed(path):  # The commands share this temporary node.
+        assert run(path, "get", "key").output == "value"
+        assert "mail" in run(path, "queues").output
+        assert "2 keys" in run(path, "backup", tmp_path / "backup").output
+        (tmp_path / "rows.csv").write_text(run(path, "export").stdout)
+        assert run(path, "import", tmp_path / "rows.csv", "--bucket", "copy").exit_code == 0
+        assert "only a running node" in run(path, "transfer").stderr
+
+    with huton.sync.open(path, shared=False) as db:
+        assert db.bucket("copy").get("new") == b"1"
+
+
+def test_read_counts_downtime_only_if_the_program_does(tmp_path: Path) -> None:
+    with huton.sync.open(tmp_path, shared=False, pause_time_while_down=True):
+        pass
+
+    assert run(tmp_path, "get", "key").exit_code == 1
+    with closing(open_lmdb_storage(tmp_path, "main", bytes(16), map_size_bytes=1 << 26)) as storage:
+        assert not storage.clock
+
+
+def test_status_page_has_the_version(path: Path) -> None:
+    with borrowed(path) as client:
+        overview = client._get_json("/v1/overview")
+
+    assert overview["version"] == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert (overview["closed"], overview["name"]) == ("writable", "shop")
+
+
+@pytest.mark.parametrize("name", ["missing/data", "other/log", "other"])
+def test_mistyped_path_creates_nothing(tmp_path: Path, name: str) -> None:
+    (tmp_path / "other/log").mkdir(parents=True)
+    (tmp_path / "other/format").write_text("#!/bin/sh\n")
+
+    assert run(tmp_path / name, "set", "key", "value").exit_code == 3
+    assert sorted(each.name for each in tmp_path.rglob("*")) == ["format", "log", "other"]
+
+
+def test_startup_error_is_reported(path: Path) -> None:
+    (path / "format").write_text("huton-data 999\n")
+
+    result = run(path, "get", "key")
+
+    assert (result.exit_code, "upgrade huton" in result.stderr) == (3, True)
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_program_starts_with_its_own_settings_during_a_command(path: Path, shared: bool) -> None:
+    with borrowed(path) as client:
+        watch = client.watch("0")
+        next(watch)
+
+        with huton.sync.open(path, shared=shared, map_size_bytes=1 << 26, request_timeout=DEADLINE_S) as db:
+            client.set("0", b"key", b"changed")
+            assert (db.bucket("0").get("key"), db.metrics().quota) == (b"changed", 1 << 26)
+
+        assert client.get("0", b"key") == b"changed"
+
+
+def test_backup_starts_again_when_a_program_interrupts_it(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with huton.sync.open(path, shared=False, request_timeout=DEADLINE_S) as db:
+        db.bucket("0").set_many({str(number): bytes(1 << 20) for number in range(4)})
+
+    def backup(client: DirectoryClient, *, local: bool) -> Iterator[bytes]:
+        monkeypatch.undo()
+        chunks = client.backup(local=local)
+        yield next(chunks)
+        with huton.sync.open(path, shared=False, request_timeout=DEADLINE_S) as db:
+            db.bucket("0").set("later", b"")
+        yield from chunks
+
+    monkeypatch.setattr(DirectoryClient, "backup", backup)
+
+    assert "6 keys" in run(path, "backup", path.parent / "backup").output
+
+
+def test_older_program_keeps_its_data_version(tmp_path: Path) -> None:
+    program = (
+        "import sys, huton.sync\n"
+        f"with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}) as db: print(db.bucket('0').get('key'))"
+    )
+    command = [*released_python("8d4e31dd", tmp_path), "-c", program, tmp_path / "data"]
+    subprocess.run(command, check=True, cwd=tmp_path)
+
+    with borrowed(tmp_path / "data") as client:
+        client.set("0", b"key", b"value")
+        watch = client.watch("0")
+        next(watch)
+
+        assert subprocess.check_output(command, cwd=tmp_path) == b"b'value'\n"
+
+
+def test_stopped_member_offers_stale_reads_and_backups(tmp_path: Path) -> None:
+    async def write() -> tuple[Path, int]:
+        async with local_cluster(tmp_path, 2, request_timeout=DEADLINE_S) as cluster:
+            await cluster.ready()
+            revision = await cluster.node("n1").bucket("0").set("key", b"value")
+            await wait_caught_up(cluster)
+            return cluster.configs["n2"].data_dir, revision
+
+    path, revision = trio.run(write)
+    before = {file: file.read_bytes() for file in path.rglob("data.mdb")}
+
+    with borrowed(path) as client:
+        read, refused = run(path, "get", "key"), run(path, "set", "key", "other")
+        backup = json.loads(run(path, "backup", tmp_path / "backup", "--json").stdout)
+        assert client._get_json("/v1/overview")["closed"] == "read-only"
+
+    assert (read.stdout, "may be stale" in read.stderr) == ("value", True)
+    assert (refused.exit_code, "nothing was written" in refused.stderr) == (3, True)
+    assert backup["keys"] == 1
+    assert backup["revision"] >= revision
+    assert {file: file.read_bytes() for file in before} == before
