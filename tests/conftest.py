@@ -56,9 +56,17 @@ def transactions(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 
 @pytest.fixture
 def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lower the limits on work and on replies in this process, so that a test reaches them quickly."""
+    """Lower the limits on keys, work and replies in this process, so that a test reaches them quickly."""
     for name in ("keys", "result_bytes", "reply_elements", "receipt_bytes", "work"):
         monkeypatch.setattr(LIMITS, name, getattr(V9_LIMITS, name))
+    for module in (
+        "api.collections.arguments",
+        "api.queues.arguments",
+        "backend.transactions.transaction_buffer",
+        "server.http.bulk",
+        "server.redis.commands.transactions",
+    ):
+        monkeypatch.setattr(f"huton.{module}.KEYS_MAX", V9_LIMITS.keys)
 
 
 @pytest.fixture

@@ -286,7 +286,7 @@ def test_equal_members_are_one_member(codec: str, value_type: Any, first: object
         (lambda bucket: bucket.as_set("k").add(("a", frozenset())), "frozenset can have different pickles"),
         (lambda bucket: bucket.as_set("k").update("abc"), "expected a list or another iterable"),
         (lambda bucket: bucket.as_deque("k").extend(itertools.count()), "at most 10000 elements"),
-        (lambda bucket: bucket.as_deque("k").append(bytes(2 << 20)), "bytes, got"),
+        (lambda bucket: bucket.as_deque("k").append(bytes(9 << 20)), "bytes, got"),
         (lambda bucket: bucket.as_deque("k").get("0"), "index must be an integer"),
         (lambda bucket: bucket.as_deque("k").pop(timeout=-1), "timeout is -1"),
         (lambda bucket: bucket.as_deque("k").pop(timeout=1, holding=object()), "either timeout= or holding="),
@@ -301,6 +301,7 @@ def test_equal_members_are_one_member(codec: str, value_type: Any, first: object
         (lambda bucket: bucket.as_ranking("k").set("a", 1, only_if="gt"), "only_if is 'gt'"),
     ],
 )
+@pytest.mark.usefixtures("low_limits")
 def test_invalid_arguments_write_nothing(call: Callable[[Any], Any], message: str) -> None:
     store = Store("pickle")
 

@@ -121,6 +121,7 @@ def test_a_change_to_an_earlier_read_is_a_conflict_at_the_next_read(how: str) ->
         inside.get("absent")
 
 
+@pytest.mark.usefixtures("low_limits")
 def test_a_write_does_not_count_the_keys_of_every_bucket() -> None:
     """Writes are counted once each, up to the limit."""
     transaction = begin(FakeBackend(5))

@@ -15,7 +15,6 @@ from huton.api.bucket import Bucket
 from huton.api.transactions import Transaction
 from huton.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotAnInteger
-from huton.kv.limits import KEYS_MAX
 from huton.kv.queries import Query
 from tests.backend.fake_backend import FakeBackend, run_now
 
@@ -132,9 +131,10 @@ def test_expire_does_not_change_the_revision() -> None:
     assert [(entry.mod_revision, entry.ttl) for entry in others.scan_local()] == [(1, inf)]
 
 
+@pytest.mark.usefixtures("low_limits")
 def test_clear_has_no_key_limit_but_count_does() -> None:
     others, transaction = new_store()
-    run_now(others.set_many({f"key {number}": b"" for number in range(KEYS_MAX)}))
+    run_now(others.set_many({f"key {number}": b"" for number in range(10_000)}))
     with pytest.raises(InvalidRequest, match="at most 10000 keys"):
         run_now(Transaction(others._backend).__aenter__()).bucket("b").count()
     transaction.bucket("b").clear()

@@ -43,7 +43,7 @@ def test_a_plain_set_starts_no_task(node: huton.sync.Node, monkeypatch: pytest.M
     with monkeypatch.context() as patch:
         patch.delattr(TrioLoop, "submit")
         revision = bucket.set("k", b"v")
-        for key, value in (("", b"v"), ("k", "text"), ("k", bytes(2 << 20))):
+        for key, value in (("", b"v"), ("k", "text"), ("k", bytes(9 << 20))):
             with pytest.raises(InvalidRequest):
                 bucket.set(key, value)
 

@@ -22,7 +22,7 @@ from huton.base.settings_table import SETTINGS, Kind, settings_of_kind
 from huton.cli import main
 from huton.config import Config, Settings
 from huton.errors import ConfigError
-from huton.kv.limits import COMMAND_BYTES_MAX
+from huton.kv.limits import VALUE_BYTES_CAP
 
 SOURCES: Final = ("options", "variables", "file")
 NUMBERS: Final = settings_of_kind(Kind.COUNT, Kind.BYTES, Kind.SECONDS)
@@ -165,7 +165,7 @@ def test_every_duration_accepts_a_timedelta(name: str) -> None:
 @pytest.mark.real_time
 @pytest.mark.parametrize(
     ("name", "cap"),
-    [("max_value_bytes", COMMAND_BYTES_MAX), ("checkpoint_bytes", 2 << 20), ("log_bytes_kept", 4 << 20)],
+    [("max_value_bytes", VALUE_BYTES_CAP), ("checkpoint_bytes", 2 << 20), ("log_bytes_kept", 4 << 20)],
 )
 def test_a_node_starts_with_one_warning_for_a_capped_size(
     name: str, cap: int, caplog: pytest.LogCaptureFixture

@@ -174,7 +174,7 @@ BROKEN_COMMANDS = {
     "unknown condition": packed(1, b"b", b"k", b"v", "sometimes"),
     "condition with invalid UTF-8": b"\x95\x01\xc4\x01b\xc4\x01k\xc4\x01v\xa1\xff",
     "no items": packed(2, b"b", ()),
-    "too many items": packed(2, b"b", [(b"%d" % number, b"") for number in range(KEYS_MAX + 1)]),
+    "too many items": packed(2, b"b", [(b"k", b"")] * (KEYS_MAX + 1)),
     "no keys": packed(3, b"b", ()),
     "empty key among many": packed(3, b"b", (b"k", b"")),
     "too many keys": packed(3, b"b", [b"k"] * (KEYS_MAX + 1)),

@@ -57,14 +57,14 @@ def test_limits_are_inclusive() -> None:
         (lambda: check_key(b""), "key of 1 to 400 bytes, got 0"),
         (lambda: check_key(b"k" * 401), "key of 1 to 400 bytes, got 401"),
         (lambda: check_key("k"), "key of type bytes, got str"),  # type: ignore[arg-type]  # on purpose
-        (lambda: check_value(bytes(VALUE_BYTES_MAX + 1)), "at most 1048576 bytes, got 1048577"),
+        (lambda: check_value(bytes(VALUE_BYTES_MAX + 1)), "at most 8388608 bytes, got 8388609"),
         (lambda: check_value(b"123", 2), "value of at most 2 bytes, got 3"),
         (lambda: check_value(None), "got NoneType"),  # type: ignore[arg-type]  # on purpose
-        (lambda: check_keys([]), "1 to 10,000 keys, got 0"),
-        (lambda: check_keys([b"k"] * (KEYS_MAX + 1)), "keys, got 10,001"),
+        (lambda: check_keys([]), "1 to 250,000 keys, got 0"),
+        (lambda: check_keys([b"k"] * (KEYS_MAX + 1)), "keys, got 250,001"),
         (lambda: check_keys([b"k", b""]), "400 bytes, got 0"),
         (lambda: check_items({}), "keys, got 0"),
-        (lambda: check_items({b"%d" % number: b"" for number in range(KEYS_MAX + 1)}), "keys, got 10,001"),
+        (lambda: check_items(dict.fromkeys(range(KEYS_MAX + 1))), "keys, got 250,001"),
         (lambda: check_items({b"": b""}), "400 bytes, got 0"),
         (lambda: check_items({b"k": b"123"}, 2), "value of at most 2 bytes, got 3"),
         (lambda: check_only_if("never"), "'present' or None, got 'never'"),  # type: ignore[arg-type]  # on purpose

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from huton.errors import CommandFailed
-from huton.kv.commands import KEYS_MAX, ChangeResult, encode_command, frees_space
+from huton.kv.commands import ChangeResult, encode_command, frees_space
 from huton.kv.receipts import RECEIPT_TTL_NS, PopWithReceipt, SettleReceipts, scan_receipts
 from huton.kv.redis.replies import decode_reply
 from huton.kv.values.pops import SEARCHED_ELEMENTS_MAX, PutBack, find_popped
@@ -95,12 +95,13 @@ def test_expired_receipts_restore_the_order_and_respect_later_writes() -> None:
     assert (harness.call("GET", "m"), harness.call("EXISTS", "new")) == (b"another type", 0)
 
 
+@pytest.mark.usefixtures("low_limits")
 def test_receipts_and_their_sweeps_are_bounded() -> None:
     """An oversized pop changes nothing, and one sweep returns only some of many receipts."""
     harness = CallHarness()
-    harness.call("RPUSH", "l", *range(KEYS_MAX + 1))
+    harness.call("RPUSH", "l", *range(10_001))
     with pytest.raises(CommandFailed, match="at most 10000 elements"):
-        pop(harness, f"LPOP l {KEYS_MAX + 1}")
+        pop(harness, "LPOP l 10001")
     harness.call("RPUSH", "large", *[bytes(1 << 20)] * 4)
     with pytest.raises(CommandFailed, match="4194304 bytes"):
         pop(harness, "LPOP large 4")
@@ -113,7 +114,7 @@ def test_receipts_and_their_sweeps_are_bounded() -> None:
     harness.sweep(1)
     assert 0 < len(list(scan_receipts(harness.state))) < 100
     harness.sweep()
-    assert harness.call("LLEN", "l") == KEYS_MAX + 1
+    assert harness.call("LLEN", "l") == 10_001
 
 
 def test_full_disk_refuses_pops_but_accepts_confirmations() -> None:

@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger
 from huton.kv.commands import (
     BAD_COMMAND,
-    KEYS_MAX,
     AddDecimal,
     Append,
     Clear,
@@ -34,6 +33,7 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import AtRevision, Condition, ExpiryIs, RangeUnchanged, ValueIs
 from huton.kv.keyspace import count_keys, get_entry, get_value, list_buckets, scan
+from huton.kv.limits import V9_KEYS_MAX
 from huton.kv.results import (
     NOT_A_NUMBER,
     RESULT_TOO_LONG,
@@ -198,6 +198,7 @@ def test_unmet_precondition_of_an_operation_does_not_roll_back(world: MachineHar
 # ------------------------------------------------------------------------- bounds
 
 
+@pytest.mark.usefixtures("low_limits")
 def test_oversized_result_fails_the_whole_transaction(world: MachineHarness) -> None:
     """This holds even with ``continue_on_error``, because every member would have to store the result."""
     world.apply(Set(b"b", b"k", bytes(6 << 20)))
@@ -214,12 +215,15 @@ def test_oversized_result_fails_the_whole_transaction(world: MachineHarness) -> 
 @pytest.mark.parametrize(
     "command",
     [
-        TransactionCommand((), tuple([Delete(b"b", (b"k",) * (KEYS_MAX // 2 + 1))] * 2)),
-        TransactionCommand((), (), (SetMany(b"b", ((b"k", b""),) * KEYS_MAX), Clear(b"b"))),
-        TransactionCommand((RangeUnchanged(b"b", b"", b"m", KEYS_MAX, 1), RangeUnchanged(b"b", b"m", None, 1, 1)), ()),
+        TransactionCommand((), tuple([Delete(b"b", (b"k",) * (V9_KEYS_MAX // 2 + 1))] * 2)),
+        TransactionCommand((), (), (SetMany(b"b", ((b"k", b""),) * V9_KEYS_MAX), Clear(b"b"))),
+        TransactionCommand(
+            (RangeUnchanged(b"b", b"", b"m", V9_KEYS_MAX, 1), RangeUnchanged(b"b", b"m", None, 1, 1)), ()
+        ),
     ],
     ids=["then", "otherwise", "ranges"],
 )
+@pytest.mark.usefixtures("low_limits")
 def test_transaction_with_too_many_keys_fails_with_bad_command(
     world: MachineHarness, command: TransactionCommand
 ) -> None:
@@ -349,7 +353,7 @@ def test_range_with_too_many_expired_keys_counts_as_changed(world: MachineHarnes
     """Skipping unswept keys blocks the node, so the check gives up until they are swept."""
     for number in range(2):
         world.apply(
-            SetWithOptions(b"b", tuple([(b"%d-%d" % (number, key), b"") for key in range(KEYS_MAX // 2 + 1)]), 5)
+            SetWithOptions(b"b", tuple([(b"%d-%d" % (number, key), b"") for key in range(V9_KEYS_MAX // 2 + 1)]), 5)
         )
     world.advance_time(5)
     assert not holds(world, RangeUnchanged(b"b", b"", None, 0, 2))

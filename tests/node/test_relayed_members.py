@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from huton.kv.limits import VALUE_BYTES_MAX
 from huton.node.system import system_env
 from huton.replica.requests import router
 from tests.node.cluster import local_cluster
@@ -38,7 +37,7 @@ async def test_relayed_member_receives_large_results(tmp_path: Path, monkeypatch
         else:
             leader, relayed = "n1", "n2"
             await cluster.node("n3").transfer_leadership(leader)
-        value = b"x" * VALUE_BYTES_MAX
+        value = b"x" * (1 << 20)
         await cluster.node(leader).bucket("b").as_deque("large").append(value)
 
         assert await cluster.node(relayed).bucket("b").as_deque("large").popleft() == value

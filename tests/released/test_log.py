@@ -145,7 +145,11 @@ def test_every_limit_and_cost_has_a_section() -> None:
 )
 def test_changing_a_limit_or_cost_fails_the_replay(constant: str) -> None:
     """The smallest change shows in both directions."""
-    arguments = [LOG, SECTION_OF[constant], constants()[constant], constant.partition(".")[2]]
+    module, _, name = constant.partition(".")
+    files = constants()
+    # The released value of a limit that has been raised has a constant of its own.
+    current = next(each for each in (f"{module}.V9_{name}", constant, f"limits.V9_{name}") if each in files)
+    arguments = [LOG, SECTION_OF[constant], files[current], current.partition(".")[2]]
     for change in SMALLEST_CHANGES.get(constant, (-1, 1)):
         command = [sys.executable, "-m", "tests.released.log.mutate", *arguments, str(change)]
         assert subprocess.check_output(command, cwd=Path(__file__).parents[2]), f"{change:+} went unnoticed"

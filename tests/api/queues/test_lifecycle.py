@@ -55,10 +55,10 @@ INVALID = {
     "priority must be from": lambda node, queue: queue.put(b"", priority=10**30),
     "key of 1 to 400": lambda node, queue: queue.put(b"", key=""),
     "a queue with a codec., got str": lambda node, queue: queue.put("text"),
-    "job of at most 1,048,576": lambda node, queue: queue.put(bytes(2**20 + 1)),
+    "job of at most 8,388,608": lambda node, queue: queue.put(bytes(2**23 + 1)),
     "list of values": lambda node, queue: queue.put_many(b"ab"),
     "at most 10,000 values": lambda node, queue: queue.put_many(iter(bytes, None)),
-    "bytes": lambda node, queue: queue.put_many([bytes(2**20)] * 17),
+    "bytes": lambda node, queue: queue.put_many([bytes(2**20)] * 33),
     "timeout is nan": lambda node, queue: queue.jobs(timeout=nan),
     "concurrency must be": lambda node, queue: queue.work(id, concurrency=0),
     "grace is -1": lambda node, queue: queue.work(id, grace=-1),
@@ -71,6 +71,7 @@ INVALID = {
 
 
 @pytest.mark.parametrize("message", INVALID)
+@pytest.mark.usefixtures("low_limits")
 def test_invalid_argument_is_named_and_adds_no_job(node, queue, message):
     with pytest.raises(InvalidRequest, match=message):
         INVALID[message](node, queue)

@@ -27,8 +27,8 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import ValueIs
 from huton.kv.keyspace import count_keys, get_entry, get_value
+from huton.kv.limits import LIMITS
 from huton.kv.queries import CallQuery, ReadContext, encode_query, evaluate_query
-from huton.kv.redis import call_context
 from huton.kv.redis.call_context import CallContext
 from huton.kv.redis.calls import evaluate_call
 from huton.kv.redis.command_table import CALLS_SINCE, TABLE, WRITE, TableRow, Words
@@ -190,11 +190,12 @@ def test_a_function_can_run_other_commands(monkeypatch: pytest.MonkeyPatch) -> N
     assert (count_keys(world.state, BUCKET), world.call("KEYS", "*", bucket=b"other")) == (2, [b"k"])
 
 
+@pytest.mark.usefixtures("low_limits")
 def test_long_replies_and_long_transactions_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """The calls of a transaction share one limit on work, and exceeding it fails the whole transaction."""
     world = CallHarness()
     world.fill("h", 11)
-    monkeypatch.setattr(call_context, "REPLY_ELEMENTS_MAX", 10)
+    monkeypatch.setattr(LIMITS, "reply_elements", 10)
     for words in (["HGETALL"], ["HKEYS"], ["HVALS"], ["HRANDFIELD", -(1 << 62)]):
         with pytest.raises(CommandFailed, match="limited to 10 elements"):
             world.call(words[0], "h", *words[1:])

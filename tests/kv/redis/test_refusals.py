@@ -9,14 +9,14 @@ import pytest
 from huton.errors import CommandFailed
 from huton.kv import results
 from huton.kv.commands import Command, SetSizeLimit, TransactionCommand
-from huton.kv.redis import call_context
+from huton.kv.limits import LIMITS
 from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.transactions import evaluate_reads
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 
 REFUSALS = {
-    "reply": ("SRANDMEMBER", "s", -100_001),
+    "reply": ("SRANDMEMBER", "s", -2_000_001),
     "long key": ("RENAME", "s", "k" * 401),
     "empty key": ("GET", ""),
     "value": ("HSET", "h", "f", "v" * (2**20 + 1)),
@@ -102,7 +102,7 @@ def test_error_of_redis_keeps_the_other_writes(name: str, form: str) -> None:
         "return {big_number = '1'}",
         "return {set = {[{}] = true}}",
         "local t = {} t[1] = t return t",
-        "return ('x'):rep(2^25)",
+        "return ('x'):rep(2^28)",
         "return " + "(" * 101 + "1" + ")" * 101,
         "return 1" + " + 1" * 201,
         "--" + "x" * 2**18,
@@ -125,13 +125,15 @@ def test_transaction_that_only_reads_is_aborted_too() -> None:
         evaluate_reads(TransactionCommand((), (make_call("GET", ""),), continue_on_error=True), CallHarness().state, 0)
 
 
-@pytest.mark.parametrize("module", [call_context, results], ids=["command", "final reply"])
+@pytest.mark.parametrize(
+    "limit", [(LIMITS, "result_bytes"), (results, "RESULT_BYTES_MAX")], ids=["command", "final reply"]
+)
 @pytest.mark.parametrize("pop", ["LPOP l 2", "LMPOP 1 l RIGHT COUNT 2", "SPOP s 2", "ZPOPMAX z 2"])
-def test_pop_keeps_what_its_reply_cannot_hold(monkeypatch: pytest.MonkeyPatch, module: object, pop: str) -> None:
+def test_pop_keeps_what_its_reply_cannot_hold(monkeypatch: pytest.MonkeyPatch, limit: tuple, pop: str) -> None:
     world, one, two = CallHarness(), "1" * 100, "2" * 100
     for words in (("RPUSH", "l", one, two), ("SADD", "s", one, two), ("ZADD", "z", 1, one, 2, two)):
         world.call(*words)
-    monkeypatch.setattr(module, "RESULT_BYTES_MAX", 150)
+    monkeypatch.setattr(*limit, 150)
     call = make_call(*pop.split())
     for command in (call, after_delete(call), script("return redis.pcall(unpack(ARGV))", *call.words)):
         with pytest.raises(CommandFailed, match="150 bytes"):

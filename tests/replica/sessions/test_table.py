@@ -15,9 +15,9 @@ from huton.replica.sessions.client import decode_session_id
 from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch, encode_command
 from huton.replica.sessions.table import (
     ALREADY_ACKED,
-    CACHED_RESULTS_BYTES_MAX,
     RESULT_CACHE_FULL,
     SEQUENCE_GAP_MAX,
+    V9_CACHED_RESULTS_BYTES_MAX,
     SessionTable,
 )
 from huton.statemachine import ApplyContext, StateReader, StateWriter
@@ -47,7 +47,7 @@ class Counter:
             case b"disk":
                 raise OSError("input/output error")
             case b"long":
-                return bytes(CACHED_RESULTS_BYTES_MAX // 2 + 1)
+                return bytes(V9_CACHED_RESULTS_BYTES_MAX // 2 + 1)
         return b"%d" % len(self.commands)
 
 

@@ -71,7 +71,7 @@ async def test_listed_entries_can_be_written_back(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("body", "code", "message"),
     [
-        (b"", "invalid-request", "expected 1 to 10,000 keys"),
+        (b"", "invalid-request", "expected 1 to 250,000 keys"),
         (b"\n" * 10_001, "invalid-request", "more than 10000 lines"),
         (b'{"key":"k","value":"v"}\n[]', "bad-request", "line 2: Expected"),
         (b'{"key":"k","value":5}', "bad-request", "line 1: Expected"),
@@ -83,6 +83,7 @@ async def test_listed_entries_can_be_written_back(tmp_path: Path) -> None:
         (b'{"x":' + b"[" * 100_000, "bad-request", "line 1: "),
     ],
 )
+@pytest.mark.usefixtures("low_limits")
 async def test_invalid_bulk_write_changes_nothing(body: bytes, code: str, message: str, tmp_path: Path) -> None:
     """The error names the invalid line."""
 

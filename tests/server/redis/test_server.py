@@ -21,6 +21,7 @@ from hypothesis import given, settings
 from huton.backend import submit as port
 from huton.backend.monitoring.status import MemberStatus, NodeStatus
 from huton.errors import NoLeader
+from huton.kv.limits import LIMITS
 from huton.server.common import listener
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.reply_budget import ReplyBudget
@@ -28,7 +29,6 @@ from huton.server.redis import client_io as resp_client
 from huton.server.redis import connection as resp_connection
 from huton.server.redis import server as resp
 from huton.server.redis.command_table import listed_commands
-from huton.server.redis.commands import keys as resp_data
 from huton.server.redis.server_state import LOADING_NS, ServerState
 from tests.backend.fake_backend import FakeBackend
 from tests.node.cluster import until
@@ -92,7 +92,7 @@ INVALID_COMMANDS = [
     (("SET", "a", "1", "SOON"), "syntax error"),
     (("SET", "", "1"), "400 bytes, got 0"),
     (("SET", "k" * 401, "1"), "400 bytes, got 401"),
-    (("SET", "k", b"v" * ((1 << 20) + 1)), "bytes, got 1048577"),
+    (("SET", "k", b"v" * ((8 << 20) + 1)), "bytes, got 8388609"),
     (("INCRBY", "n", "1.5"), "value is not an integer or out of range"),
     (("INCRBY", "n", "9223372036854775808"), "value is not an integer or out of range"),
     (("DECRBY", "n", "-9223372036854775808"), "decrement would overflow"),
@@ -358,12 +358,12 @@ async def test_oversized_command_gets_an_error(tmp_path: Path, caplog: pytest.Lo
 
         def ask() -> None:
             with servers.redis(retry=None) as client:
-                with pytest.raises(redis.ResponseError, match="at most 16777216 bytes"):
+                with pytest.raises(redis.ResponseError, match="at most 33554432 bytes"):
                     client.set("k", bytes(50_000_000))
                 assert client.get("k") is None
 
         await in_thread(ask)
-    assert "at most 16777216 bytes" in caplog.text
+    assert "at most 33554432 bytes" in caplog.text
 
 
 async def test_client_startup_queries_are_answered(tmp_path: Path) -> None:
@@ -438,9 +438,9 @@ async def test_scan_supports_match_and_type(tmp_path: Path) -> None:
     assert (one, hashes, no_matches) == ([b"user:7"], [], [])
 
 
-async def test_keys_scans_a_limited_number_of_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Beyond the limit, the error recommends SCAN. The pattern's prefix narrows the scan."""
-    monkeypatch.setattr(resp_data, "KEYS_MAX", 10)
+async def test_keys_returns_a_limited_number_of_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Beyond the limit, the error recommends SCAN."""
+    monkeypatch.setattr(LIMITS, "reply_elements", 10)
     async with open_servers(tmp_path) as servers:
 
         def ask() -> None:
@@ -448,7 +448,7 @@ async def test_keys_scans_a_limited_number_of_keys(tmp_path: Path, monkeypatch: 
                 client.mset({f"{kind}{number}": "v" for kind in "ab" for number in range(8)})
                 assert len(client.keys("a*")) == 8
                 with pytest.raises(redis.ResponseError, match="use SCAN"):
-                    client.keys("*1")
+                    client.keys("*")
 
         await in_thread(ask)
 

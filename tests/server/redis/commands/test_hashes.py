@@ -71,17 +71,12 @@ async def test_pipelined_replies_match_redis(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_one_command_can_set_ten_thousand_fields(tmp_path: Path) -> None:
-    """The key is one more argument than an MSET of that size has. MSET itself keeps its limit."""
+async def test_one_command_can_set_more_than_ten_thousand_fields(tmp_path: Path) -> None:
     async with open_servers(tmp_path) as servers:
 
         def use() -> None:
             with servers.redis() as client:
-                assert client.hset("h", mapping=dict.fromkeys(range(10_000), 1)) == 10_000
-                with pytest.raises(redis.ResponseError, match=r"10,?000 keys"):
-                    client.mset(dict.fromkeys(range(10_001), 1))
-                with pytest.raises(redis.ResponseError, match=r"10,?000"):
-                    client.pipeline().mset(dict.fromkeys(range(10_001), 1)).execute()
+                assert client.hset("h", mapping=dict.fromkeys(range(10_100), 1)) == 10_100
 
         await in_thread(use)
 

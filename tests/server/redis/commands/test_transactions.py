@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import redis
 
-from huton.kv.commands import COMMAND_SINCE, KEYS_MAX, TransactionCommand
+from huton.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers, read_until
 
@@ -103,8 +103,8 @@ async def test_a_refusal_aborts_the_transaction(tmp_path: Path) -> None:
     """That holds whether the server or the state machine refuses the command, but not for Redis' own errors."""
     refusals = [
         (("SET", "k" * 401, 1), "expected a key"),
-        (("MSET", "b", 1, "c", "v" * (2**20 + 1)), "expected a value"),
-        (("HSET", "h", "f", "v" * (2**20 + 1)), "expected a value"),
+        (("MSET", "b", 1, "c", "v" * (2**23 + 1)), "expected a value"),
+        (("HSET", "h", "f", "v" * (2**23 + 1)), "expected a value"),
         (("HSCAN", "h", 17), "invalid cursor"),
         (("CLIENT", "LIST"), "unknown subcommand"),
     ]
@@ -184,14 +184,15 @@ async def test_concurrent_transfers_preserve_the_total(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("low_limits")
 async def test_transaction_size_is_limited(tmp_path: Path) -> None:
     """The excess command is rejected when it is queued, and the connection remains usable."""
     async with open_servers(tmp_path) as servers, await servers.connect_resp() as stream:
-        await stream.send_all(b"MULTI\r\n" + b"SET a 1\r\n" * (KEYS_MAX + 1) + b"EXEC\r\nEXISTS a\r\nQUIT\r\n")
+        await stream.send_all(b"MULTI\r\n" + b"SET a 1\r\n" * 10_001 + b"EXEC\r\nEXISTS a\r\nQUIT\r\n")
         answers = (await read_until(stream)).splitlines()
 
-    assert answers[KEYS_MAX + 1].startswith(b"-ERR a transaction is limited to 10000 commands")
-    assert [answer.split()[0] for answer in answers[KEYS_MAX + 2 :]] == [b"-EXECABORT", b":0", b"+OK"]
+    assert answers[10_001].startswith(b"-ERR a transaction is limited to 10000 commands")
+    assert [answer.split()[0] for answer in answers[10_002:]] == [b"-EXECABORT", b":0", b"+OK"]
 
 
 async def test_a_pipeline_of_redis_py_is_one_transaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

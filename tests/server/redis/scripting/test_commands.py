@@ -18,6 +18,7 @@ PUSH = "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('LRANGE', KEYS[1
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("low_limits")
 async def test_script_loaded_on_one_node_runs_on_the_others_and_in_transactions(tmp_path: Path) -> None:
     def use(first: redis.Redis, second: redis.Redis) -> None:
         name = first.script_load(PUSH)
@@ -30,7 +31,7 @@ async def test_script_loaded_on_one_node_runs_on_the_others_and_in_transactions(
         assert second.eval_ro("return redis.call('LLEN', 'jobs')", 0) == 2
         with pytest.raises(redis.ResponseError, match="not allowed from read-only scripts"):
             second.evalsha_ro(name, 1, "jobs", "c")
-        with pytest.raises(redis.ResponseError, match="too much time or memory; nothing was written"):
+        with pytest.raises(redis.ResponseError, match=r"too much time or memory .*; nothing was written"):
             second.eval("redis.call('DEL', 'jobs') local s = 'x' while true do s = s:rep(1e6):sub(-1) end", 0)
         assert first.llen("jobs") == 2
         first.script_flush()
