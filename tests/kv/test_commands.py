@@ -170,7 +170,7 @@ BROKEN_COMMANDS = {
     "empty bucket name": packed(1, b"", b"k", b"v", None),
     "long bucket name": packed(1, b"b" * 65, b"k", b"v", None),
     "empty key": packed(1, b"b", b"", b"v", None),
-    "long key": packed(1, b"b", b"k" * 401, b"v", None),
+    "long key": packed(1, b"b", b"k" * 8193, b"v", None),
     "unknown condition": packed(1, b"b", b"k", b"v", "sometimes"),
     "condition with invalid UTF-8": b"\x95\x01\xc4\x01b\xc4\x01k\xc4\x01v\xa1\xff",
     "no items": packed(2, b"b", ()),

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import datetime
+import datetime as dt
 import sys
 import tempfile
 import time
@@ -66,7 +66,7 @@ def check_huey(url: str, count: int) -> None:
     job = app.task(name="job")(lambda text: None)
     for _ in range(count):
         app.add_schedule(job.s("x" * 1_000))
-    assert len(app.read_schedule(datetime.datetime(2100, 1, 1))) == count
+    assert len(app.read_schedule(dt.datetime(2100, 1, 1))) == count
     assert app.scheduled_count() == 0
 
 

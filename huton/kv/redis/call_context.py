@@ -9,9 +9,9 @@ from typing import Final, TypeVar, cast
 from huton.errors import CommandFailed
 from huton.kv.bucket_writer import BucketWriter
 from huton.kv.keyspace import record_expiry, record_kind, wrong_type
-from huton.kv.limits import BUCKET_NAME_BYTES_MAX, limits_at
-from huton.kv.redis.arguments import parse_key
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, RAISED_LIMITS_SINCE, V9_LIMITS, limits_at
 from huton.kv.redis.command_table import Words, find_row
+from huton.kv.redis.refusals import Unsupported
 from huton.kv.redis.replies import Reply, command_error
 from huton.kv.results import VALUE_TOO_LONG
 from huton.kv.scratch import ScratchState
@@ -74,7 +74,9 @@ def run_command(environment: CallEnvironment, state: StateWriter, bucket: bytes,
         if environment.is_read_only:
             raise command_error("Write commands are not allowed from read-only scripts.")
         longest = max(map(len, words))
-        if longest > max(environment.value_bytes_max, environment.limits.key_bytes):
+        if longest > environment.value_bytes_max and environment.context.version >= RAISED_LIMITS_SINCE:
+            longest = row.longest_value(words)
+        if longest > max(environment.value_bytes_max, V9_LIMITS.key_bytes):
             limit = environment.value_bytes_max
             raise CommandFailed(VALUE_TOO_LONG, f"expected a value of at most {limit} bytes, got {longest}")
     scratch, changes = ScratchState(state, environment.meter), environment.context.changes
@@ -112,9 +114,20 @@ class CallContext:
         """The data version that all members support."""
         return self.environment.context.version
 
+    @property
+    def key_bytes_max(self) -> int:
+        """The length of the longest key that all members support."""
+        return self.environment.limits.key_bytes
+
+    def parse_key(self, key: bytes) -> bytes:
+        """Return *key*, unless it is empty or too long."""
+        if not 1 <= len(key) <= self.environment.limits.key_bytes:
+            raise Unsupported(f"expected a key of 1 to {self.key_bytes_max} bytes, got {len(key)}")
+        return key
+
     def record(self, key: bytes) -> bytes | None:
         """Return the record of *key*, or None if the key is absent. Changes to open collections are not included."""
-        return self.bucket.get(parse_key(key))
+        return self.bucket.get(self.parse_key(key))
 
     def open(self, key: bytes, type: CollectionType[T]) -> T:
         """Return the first tree of the collection at *key*. See ``collection``."""

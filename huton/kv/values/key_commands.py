@@ -16,8 +16,7 @@ from huton.kv.keyspace import (
     scan_with_expired,
     value_size,
 )
-from huton.kv.limits import KEY_BYTES_MAX
-from huton.kv.redis.arguments import SYNTAX_ERROR, parse_key, parse_scan_options
+from huton.kv.redis.arguments import SYNTAX_ERROR, parse_scan_options
 from huton.kv.redis.call_context import CallContext
 from huton.kv.redis.command_table import ALL_KEYS, DELETE, NO_KEYS, READ, SLOW_READ, WRITE, Words, command
 from huton.kv.redis.patterns import MeteredPattern
@@ -51,7 +50,7 @@ def type_of(call: CallContext, words: Words) -> Reply:
 @command("generic", b"UNLINK", -2, "Delete keys", DELETE, ALL_KEYS)
 def delete(call: CallContext, words: Words) -> Reply:
     """``DEL key [key ...]``: reply with the number of keys that existed."""
-    return Delete(call.bucket.name, tuple([parse_key(key) for key in words[1:]])).apply(call.bucket).count
+    return Delete(call.bucket.name, tuple([call.parse_key(key) for key in words[1:]])).apply(call.bucket).count
 
 
 # ------------------------------------------------------------- the whole bucket
@@ -83,7 +82,7 @@ def check_flush_mode(words: Words) -> None:
 @command("generic", b"KEYS", 2, "List the keys that match a pattern", SLOW_READ, NO_KEYS)
 def list_keys(call: CallContext, words: Words) -> Reply:
     """``KEYS pattern``. The limit on work bounds the number of keys that it examines."""
-    pattern, now = MeteredPattern(words[1], call.environment.meter), call.bucket.cluster_time
+    pattern, now = MeteredPattern(words[1], call.environment.meter, call.key_bytes_max), call.bucket.cluster_time
     call.environment.meter.spend(KEY_SCAN_WORK)
     records = scan_with_expired(call.state, call.bucket.name, pattern.prefix)
     keys = [key for key, record in records if not is_expired(record, now) and pattern.matches(key)]
@@ -94,8 +93,8 @@ def list_keys(call: CallContext, words: Words) -> Reply:
 @command("generic", b"SCAN", -2, "Iterate over keys", SLOW_READ, NO_KEYS, cursor=1)
 def scan(call: CallContext, words: Words) -> Reply:
     """``SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]``: reply with the next cursor and some keys."""
-    position = parse_cursor(words[1])[: KEY_BYTES_MAX + 1]
-    options = parse_scan_options(words[2:], call.environment.meter, allows_type=True)
+    position = parse_cursor(words[1])[: call.key_bytes_max + 1]
+    options = parse_scan_options(words[2:], call.environment.meter, call.key_bytes_max, allows_type=True)
     call.environment.meter.spend(KEY_SCAN_WORK)
     keys: list[bytes] = []
     size = 0

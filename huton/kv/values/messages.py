@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, V9_KEY_BYTES_MAX
 from huton.kv.redis.call_context import CallContext
 from huton.kv.redis.command_table import NO_KEYS, Words, command
 from huton.kv.redis.refusals import Unsupported
@@ -15,7 +15,7 @@ __all__ = ["CHANNEL_BYTES_MAX", "MESSAGES_NAMESPACE", "PUBLISH"]
 
 PUBLISH: Final = b"PUBLISH"
 
-CHANNEL_BYTES_MAX: Final = KEY_BYTES_MAX
+CHANNEL_BYTES_MAX: Final = V9_KEY_BYTES_MAX
 """The maximum length of a channel's name, and of a pattern."""
 
 MESSAGES_NAMESPACE: Final = b"messages".ljust(BUCKET_NAME_BYTES_MAX + 1)

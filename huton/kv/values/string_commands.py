@@ -12,7 +12,7 @@ import attrs
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv.keyspace import record_kind, record_value
 from huton.kv.limits import INTEGER_MIN, VALUE_BYTES_CAP, OnlyIf
-from huton.kv.redis.arguments import SYNTAX_ERROR, pairs, parse_integer, parse_key
+from huton.kv.redis.arguments import SYNTAX_ERROR, pairs, parse_integer
 from huton.kv.redis.call_context import CallContext
 from huton.kv.redis.command_table import ALL_KEYS, DELETE, READ, WRITE, Words, command
 from huton.kv.redis.refusals import argument_error
@@ -189,7 +189,7 @@ def _store(
     """Set *items* if they all satisfy *only_if*, and return whether they did. A *ttl* of 0 deletes the only key."""
     limit = call.environment.value_bytes_max
     for key, value in items:
-        parse_key(key)
+        call.parse_key(key)
         if len(value) > limit:
             raise CommandFailed(VALUE_TOO_LONG, f"expected a value of at most {limit} bytes, got {len(value)}")
     if ttl == 0:
@@ -211,7 +211,7 @@ def _store(
 @command("string", b"APPEND", 3, "Append to a value", WRITE)
 def append(call: CallContext, words: Words) -> Reply:
     """``APPEND key value``: reply with the new length."""
-    return Append(call.bucket.name, parse_key(words[1]), words[2], _bytes_max(call)).apply(call.bucket).length
+    return Append(call.bucket.name, call.parse_key(words[1]), words[2], _bytes_max(call)).apply(call.bucket).length
 
 
 @command("string", b"SETRANGE", 4, "Overwrite part of a value", WRITE)
@@ -219,7 +219,9 @@ def set_range(call: CallContext, words: Words) -> Reply:
     """``SETRANGE key offset value``: reply with the new length."""
     offset = parse_offset(words, _bytes_max(call))
     return (
-        Overwrite(call.bucket.name, parse_key(words[1]), offset, words[3], _bytes_max(call)).apply(call.bucket).length
+        Overwrite(call.bucket.name, call.parse_key(words[1]), offset, words[3], _bytes_max(call))
+        .apply(call.bucket)
+        .length
     )
 
 
@@ -246,7 +248,7 @@ def _bytes_max(call: CallContext) -> int:
 def increment(call: CallContext, words: Words) -> Reply:
     """``INCR key``, ``INCRBY key amount`` and their opposites: reply with the new value."""
     amount = parse_amount(words)
-    return Increment(call.bucket.name, parse_key(words[1]), amount).apply(call.bucket).value
+    return Increment(call.bucket.name, call.parse_key(words[1]), amount).apply(call.bucket).value
 
 
 def parse_amount(words: Words) -> int:
@@ -262,4 +264,4 @@ def parse_amount(words: Words) -> int:
 @command("string", b"INCRBYFLOAT", 3, "Increment by a float", WRITE)
 def increment_by_float(call: CallContext, words: Words) -> Reply:
     """``INCRBYFLOAT key amount``: reply with the new value."""
-    return AddDecimal(call.bucket.name, parse_key(words[1]), words[2]).apply(call.bucket).value
+    return AddDecimal(call.bucket.name, call.parse_key(words[1]), words[2]).apply(call.bucket).value

@@ -43,10 +43,10 @@ PROTOCOL: Final = "http"
 CONNECTIONS_MAX: Final = 1_024
 """Maximum number of client connections. Further clients get 503 and are disconnected."""
 
-TARGET_BYTES_MAX: Final = 8_192
-"""Maximum length of a request's path and query. A longer request target is rejected with status 414."""
+TARGET_BYTES_MAX: Final = 104 << 10
+"""Maximum length of a request's path and query: enough for four percent-encoded keys. A longer one gets status 414."""
 
-HEADER_BYTES_MAX: Final = 32_768
+HEADER_BYTES_MAX: Final = 128 << 10
 """Maximum buffered size of an incomplete request line and headers. A larger request is rejected with status 431."""
 
 BODY_BYTES_MAX: Final = 32 << 20

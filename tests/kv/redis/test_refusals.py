@@ -17,13 +17,13 @@ from tests.kv.call_harness import BUCKET, CallHarness, make_call
 
 REFUSALS = {
     "reply": ("SRANDMEMBER", "s", -2_000_001),
-    "long key": ("RENAME", "s", "k" * 401),
+    "long key": ("RENAME", "s", "k" * 8193),
     "empty key": ("GET", ""),
     "value": ("HSET", "h", "f", "v" * (2**20 + 1)),
     "offset": ("SETRANGE", "t", 2**29 - 1, "v"),
     "size limit": ("SET", "t", "v" * 10_000),
     "channel": ("PUBLISH", "c" * 401, "m"),
-    "pattern": ("SSCAN", "s", 0, "MATCH", "p" * 401),
+    "pattern": ("SSCAN", "s", 0, "MATCH", "p" * 8193),
     "cursor": ("SSCAN", "s", 17),
     "ttl": ("EXPIRE", "s", 9 * 10**15),
     "exponent": ("INCRBYFLOAT", "t", "1e400"),

@@ -168,9 +168,10 @@ async def list_keys(session: RedisSession, command: Command) -> Reply:
 
 async def matching_keys(session: RedisSession, text: bytes, start: bytes) -> tuple[list[bytes], bytes | None]:
     """Read one page from *start*. Return its keys that match the pattern *text*, and the next page's start, if any."""
-    pattern = compile_pattern(text)
+    pattern = compile_pattern(text, KEY_BYTES_MAX)
     key_range = KeyRange(prefix=pattern.prefix, start=start)
-    page = await read_page(session.backend, session.bucket, key_range, SCAN_COUNT_MAX, session.server.reply_budget)
+    count = pattern.limit_page(SCAN_COUNT_MAX)
+    page = await read_page(session.backend, session.bucket, key_range, count, session.server.reply_budget)
     keys = [entry.key for entry in page.entries if pattern.matches(entry.key)]
     return keys, page.entries[-1].key + b"\0" if page.has_more else None
 

@@ -102,7 +102,7 @@ async def test_transactions_match_redis(tmp_path: Path) -> None:
 async def test_a_refusal_aborts_the_transaction(tmp_path: Path) -> None:
     """That holds whether the server or the state machine refuses the command, but not for Redis' own errors."""
     refusals = [
-        (("SET", "k" * 401, 1), "expected a key"),
+        (("SET", "k" * 8193, 1), "expected a key"),
         (("MSET", "b", 1, "c", "v" * (2**23 + 1)), "expected a value"),
         (("HSET", "h", "f", "v" * (2**23 + 1)), "expected a value"),
         (("HSCAN", "h", 17), "invalid cursor"),
