@@ -32,6 +32,7 @@ from huton.backend.waiting.waiters import Waiter
 from huton.base.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
 from huton.errors import NoLeader, Overloaded
+from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import Acquire, Command, encode_command
 from huton.kv.queries import Query, ReadContext
 from huton.node.admin import MembershipAdmin
@@ -137,6 +138,7 @@ class LocalBackend(InProcessBackend):
 
     def __init__(self, core: NodeCore) -> None:
         super().__init__(core, TaskBackend(core))
+        self._runner = TaskRunner()
         self.core: Final = core
         self._token = trio.lowlevel.current_trio_token()
         self.warning_log: Final = RateLimitedLog(log.warning)
@@ -157,6 +159,7 @@ class LocalBackend(InProcessBackend):
             MetricsHistory(self.clock, self.collect_metrics),
             ClientLockService(core, self.replica).acquire,
             core.credentials,
+            lambda: core.driver is not None and core.driver.is_ready_but_delayed,
         )
 
     def start_write_from_thread(self, command: Command, on_result: Callable[[Result | None], object]) -> None:

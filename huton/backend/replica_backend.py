@@ -10,6 +10,7 @@ from huton.backend.submit import VALUES_BYTES_MAX, WatchBackend, linearizable_st
 from huton.backend.waiting.message_cursor import MessageCursor
 from huton.backend.waiting.watch_cursor import WatchCursor
 from huton.base.declined import DECLINED, Declined
+from huton.eventloop.slices import DirectRunner
 from huton.kv.keyspace import get_value
 from huton.kv.limits import check_revision
 from huton.kv.queries import Query, ReadContext
@@ -53,6 +54,7 @@ class ReplicaBackend:
         self.submit: Final = replica.submit
         self.wait_for_cluster: Final = replica.wait_for_cluster
         self.checkpoint: Final = replica.checkpoint
+        self._runner = DirectRunner()
         self._single_key_reader = replica.single_key_reader
 
     @property
@@ -70,6 +72,12 @@ class ReplicaBackend:
             state = replica.state()
         else:
             state = await linearizable_state(replica)
+        if query.single_key:
+            return self._evaluate(query, state)
+        return await self._runner.read(replica.state, partial(self._evaluate, query))
+
+    def _evaluate(self, query: Query[R], state: StateReader) -> R:
+        replica = self.replica
         return query.evaluate(ReadContext(state, replica.cluster_time, replica.revision, None, VALUES_BYTES_MAX))
 
     def query_local(self, query: Query[R]) -> R:

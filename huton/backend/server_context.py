@@ -66,6 +66,7 @@ class ServerContext:
         metrics_history: recent metrics samples; updated only while a task runs it.
         acquire_lock: acquires a lock for a client; see ``ClientLockService.acquire``.
         credentials: the named credentials, if the node has a credentials file.
+        is_ready_but_delayed: returns whether only a long command keeps the node from serving a linearizable read.
     """
 
     admin: NodeAdmin
@@ -78,3 +79,4 @@ class ServerContext:
     metrics_history: MetricsHistory
     acquire_lock: Callable[[Acquire, float, Callable[[], Awaitable[object]]], Awaitable[int]]
     credentials: Credentials | None = None
+    is_ready_but_delayed: Callable[[], bool] = lambda: False

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from threading import local  # noqa: TID251  # starts no thread
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
-__all__ = ["CURRENT", "Interrupted", "pace", "paced"]
+__all__ = ["CURRENT", "Computation", "Interrupted", "Pacer", "pace", "paced"]
 
 T = TypeVar("T")
 
@@ -22,6 +22,32 @@ _ITEMS_PER_CHECK: Final = 256
 
 class Interrupted(BaseException):
     """Unwinds a computation that is abandoned, or that will be started again. It must leave nothing changed."""
+
+
+class Computation(Protocol[T]):
+    """Work that advances only during ``run_slice``."""
+
+    result: T
+
+    def run_slice(self) -> bool:
+        """Continue the work briefly, and return whether ``result`` is set. Raises what the work raises."""
+        ...
+
+    def close(self) -> None:
+        """Abandon the work, unless it has finished."""
+        ...
+
+
+class Pacer(Protocol):
+    """Decides which work is long, and runs such work in slices."""
+
+    def check(self) -> None:
+        """Raise ``Interrupted`` if the work that is running directly must start again as a ``Computation``."""
+        ...
+
+    def start(self, work: Callable[[], T]) -> Computation[T]:
+        """Return *work* as a computation that has not begun."""
+        ...
 
 
 class _Current(local):

@@ -48,7 +48,7 @@ class _Grant:
         "version",
     )
 
-    def __init__(self, replica: Replica, version: tuple[int, int, bool]) -> None:
+    def __init__(self, replica: Replica, version: tuple[int, int, bool, int]) -> None:
         self.version = version
         self.is_linearizable = version[2]
         self.revision = replica.revision
@@ -136,7 +136,13 @@ class DirectReads:
         self._replica = replica
         if self._is_paused or self._is_closed:
             return
-        version = replica.raft.applied, replica.overlay.base_count, replica.may_read_alone
+        # The last item changes within an entry that is applied in slices.
+        version = (
+            replica.raft.applied,
+            replica.overlay.base_count,
+            replica.may_read_alone,
+            replica.sessions.running_revision,
+        )
         grant = self._last_grant
         if grant is None or grant.version != version:
             grant = self._last_grant = _Grant(replica, version)

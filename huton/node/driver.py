@@ -20,10 +20,14 @@ from typing import Any, Final
 
 import trio
 
+from huton.base.pacing import pace
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
+from huton.eventloop.slices import ThreadPacer
+from huton.eventloop.wakeup import Wakeup
+from huton.kv.renewals import RenewalForecast
 from huton.node.checkpoint_pacing import is_background_thread, yield_gil
 from huton.node.direct_reads import DirectReads
 from huton.node.disk import DiskDriver
@@ -36,6 +40,7 @@ from huton.raft.events import PeerRestarted, PeerUnreachable, PersistFailed, Sna
 from huton.raft.types import LEADER, NodeId, RequestId, Term
 from huton.replica import (
     Answer,
+    ApplySlice,
     Checkpoint,
     CommandSource,
     Effect,
@@ -108,9 +113,11 @@ class ReplicaDriver:
         self.replica: Final = replica
         cluster_info = storage.cluster_info
         replica.watchers.cluster_id = None if cluster_info is None else cluster_info.cluster_id.hex()
-        if is_background_thread():
-            # Applying a large write would otherwise keep the GIL from the program's own event loop.
-            replica.overlay.between_chunks = yield_gil
+        # In the background, applying a large write would otherwise keep the GIL from the program's own event loop.
+        self._pacer = ThreadPacer(yield_gil) if is_background_thread() else ThreadPacer()
+        self._slice_wakeup = Wakeup()
+        replica.apply_in_slices(self._pacer, RenewalForecast)
+        replica.overlay.between_chunks = pace
         self.read_barrier: Final[CallbackFuture[Result]] = CallbackFuture(self.start_read)
         self.refusal: str | None = None
         self.commit_latency: Final = LatencyHistogram()
@@ -259,6 +266,7 @@ class ReplicaDriver:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._timers.run)
                 nursery.start_soon(self.disk.run)
+                nursery.start_soon(self._apply_slices)
         finally:
             self._stopped = True
             self._direct_reads.close()
@@ -276,6 +284,12 @@ class ReplicaDriver:
             self._batch_scheduled = True
             self._reactor.call_soon(self._step_batch)
 
+    async def _apply_slices(self) -> None:
+        """Continue a long entry once per iteration of trio's event loop."""
+        while not self._stopped:
+            await self._slice_wakeup.wait()
+            self._reactor.run_iteration(lambda: self._process_events(ApplySlice()))
+
     def _process_events(self, *events: Event) -> None:
         self._inbox.extend(events)
         self._step_batch()
@@ -287,6 +301,7 @@ class ReplicaDriver:
         replica, readers = self.replica, self._read_batcher
         raft = replica.raft
         applied = raft.applied
+        self._pacer.deadline = 0.0
         events, self._inbox = self._inbox, []
         if self._write_waiters.queued:
             events.append(self._write_waiters.submit_batch(now))
@@ -303,6 +318,8 @@ class ReplicaDriver:
             self._reactor.call_soon(self._deliver_results)
         if raft.applied != applied:
             self.apply_latency.add(self._env.clock.now() - now)
+        if replica.is_applying and not raft.is_restoring:
+            self._slice_wakeup.set()
         replica.watchers.dispatch(now, busy=bool(self._write_waiters.submitted))
         self._outbox.flush_due(now)
         self._timers.schedule_rearm()
@@ -419,6 +436,11 @@ class ReplicaDriver:
         """Whether the driver accepts requests."""
         return not self._stopped and self.refusal is None
 
+    @property
+    def is_ready_but_delayed(self) -> bool:
+        """Whether a long command is all that keeps this node from serving a linearizable read."""
+        return self.is_open and self.replica.long_entries.is_only_delay(self._env.clock.now())
+
     def check_open(self) -> None:
         """Check that the driver accepts requests.
 
@@ -432,11 +454,11 @@ class ReplicaDriver:
             raise NoLeader(self.refusal)
 
     def _fail_pending_requests(self) -> None:
-        """Fail all pending requests and close the watchers, because the node is stopping."""
+        """Fail all pending requests and close the replica, because the node is stopping."""
         writers, readers = self._write_waiters.pop_all(), self._read_batcher.pop_all()
         self._deliver_results()
         for writer in writers:
             writer(OutcomeUnknown("this node stopped; the write may have been applied"))
         for reader in readers:
             reader(NoLeader("this node stopped"))
-        self.replica.watchers.close()
+        self.replica.close()

@@ -10,6 +10,7 @@ from huton.base.lazy_exports import lazy_exports
 if TYPE_CHECKING:
     from huton.replica.driver_interface import (
         Answer,
+        ApplySlice,
         Checkpoint,
         CheckpointPersisted,
         ClientWrite,
@@ -32,6 +33,7 @@ else:
 
 __all__ = [
     "Answer",
+    "ApplySlice",
     "Checkpoint",
     "CheckpointPersisted",
     "ClientWrite",

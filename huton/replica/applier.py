@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import attr
 
+from huton.base.pacing import CURRENT, Computation, Interrupted, Pacer
 from huton.raft.log import RaftLog
 from huton.raft.types import COMMAND, Entry, Index, RecoveredState, Snapshot, Term
 from huton.replica.change_history import ChangeHistory
@@ -88,6 +90,8 @@ class AppliedState:
         index: the index of the last applied entry.
         checkpointing: metadata of the checkpoint in progress, or None.
         replay: the work applied since the last checkpoint started.
+        pacer: pauses long entries. Without one, every entry is applied in one call.
+        paused: the rest of the entry after ``index``, if that entry is partly applied.
     """
 
     def __init__(
@@ -109,6 +113,9 @@ class AppliedState:
         self.index = recovered.applied
         self.checkpointing: Snapshot | None = None
         self.replay = ReplayCost()
+        self.pacer: Pacer | None = None
+        self.paused: Computation[list[WriteOutcome]] | None = None
+        self._earlier_changes = 0
         # The work covered by the checkpoint in progress.
         self._sealed_replay = ReplayCost()
         self._size_max = CHECKPOINT_DIVISOR * config.overlay_bytes_max
@@ -152,8 +159,11 @@ class AppliedState:
             (replay.steps + sealed.steps) / self._steps_max,
         )
 
-    def apply(self, index: Index, entry: Entry) -> list[WriteOutcome]:
+    def apply(self, index: Index, entry: Entry) -> list[WriteOutcome] | None:
         """Apply the next *entry*, and return the outcomes of its commands.
+
+        Return None if ``pacer`` has paused the entry. Each further call with the same entry then applies a slice of it.
+        Between slices, the state includes only whole commands.
 
         Raises:
             MemoryError, OSError: from the state machine or its reads; the node must stop.
@@ -162,15 +172,51 @@ class AppliedState:
         overlay.cluster_time = entry.stamp
         outcomes: list[WriteOutcome] = []
         if entry.kind is COMMAND:
-            changed = overlay.change_count
-            outcomes = self.sessions.apply(index, entry.stamp, entry.data, overlay)
-            replay.steps += len(outcomes) + overlay.change_count - changed + self.sessions.entry_work // WORK_PER_STEP
+            finished = self._start(index, entry) if self.paused is None else self._continue(self.paused)
+            if finished is None:
+                return None
+            outcomes = finished
+            replay.steps += len(outcomes) + self.entry_changes + self.sessions.entry_work // WORK_PER_STEP
         replay.size += len(entry.data) + ENTRY_BYTES
         self.index, self._term, self._cluster_time = index, entry.term, entry.stamp
         return outcomes
 
+    @property
+    def entry_changes(self) -> int:
+        """The number of record changes in the latest entry with commands."""
+        return self.overlay.change_count - self._earlier_changes
+
+    def _start(self, index: Index, entry: Entry) -> list[WriteOutcome] | None:
+        self._earlier_changes, pacer = self.overlay.change_count, self.pacer
+        if pacer is None:
+            return self.sessions.apply(index, entry.stamp, entry.data, self.overlay)
+        try:
+            CURRENT.check = pacer.check
+            return self.sessions.apply(index, entry.stamp, entry.data, self.overlay)
+        except Interrupted:
+            self.paused = pacer.start(partial(self.sessions.resume, index, entry.stamp, self.overlay))
+            return None
+        finally:
+            CURRENT.check = None
+
+    def _continue(self, paused: Computation[list[WriteOutcome]]) -> list[WriteOutcome] | None:
+        self.history.hide(None)
+        if paused.run_slice():
+            self.paused = None
+            return paused.result
+        self.history.hide(self.sessions.running_revision)
+        return None
+
+    def abandon_entry(self) -> None:
+        """Stop applying a paused entry. No entry may be applied afterwards, except after ``restore``."""
+        if self.paused is not None:
+            self.paused.close()
+            self.paused = None
+            self.history.hide(None)
+
     def restore(self, base: LiveState, snapshot: Snapshot) -> None:
         """Replace the state with *base*, as if all entries up to *snapshot* had been applied."""
+        self.abandon_entry()
         self.overlay.restore(base)
         self.sessions.restore(base)
         self.revisions.restore(base, snapshot.index, snapshot.configuration.version)
@@ -199,6 +245,8 @@ class AppliedState:
         """
         if self.checkpointing is not None:
             return False
+        if self.paused is not None:
+            return False  # A checkpoint must hold whole entries.
         overlay, replay = self.overlay, self.replay
         return (
             CHECKPOINT_DIVISOR * overlay.bytes_active >= self._bytes_max

@@ -53,6 +53,7 @@ class ChangeHistory:
         self._segment_starts = [0]
         # The size of all segments except the newest.
         self._size = 0
+        self._hidden_from: int | None = None
 
     @property
     def first(self) -> int:
@@ -61,8 +62,12 @@ class ChangeHistory:
 
     @property
     def end(self) -> int:
-        """The number that the next change will get."""
-        return self._segment_starts[-1] + len(self.newest)
+        """The number that the first change of the next command will get."""
+        return self._segment_starts[-1] + len(self.newest) if self._hidden_from is None else self._hidden_from
+
+    def hide(self, revision: int | None) -> None:
+        """Hide the changes from *revision* on, because their command is paused. None shows all changes again."""
+        self._hidden_from = None if revision is None else self._segment_starts[-1] + self.newest.count_before(revision)
 
     def roll_back(self, revision: int) -> None:
         """Remove the changes from *revision* on, because their commands failed."""

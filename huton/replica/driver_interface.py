@@ -6,6 +6,8 @@ them in list order and does not wait for any of them.
 
 from __future__ import annotations
 
+from typing import Protocol
+
 import attrs
 import msgspec
 
@@ -24,11 +26,13 @@ from huton.wire import PeerMessage
 
 __all__ = [
     "Answer",
+    "ApplySlice",
     "Checkpoint",
     "CheckpointPersisted",
     "ClientWrite",
     "Effect",
     "Event",
+    "Forecast",
     "LocalReadReady",
     "PeerReachable",
     "Receive",
@@ -82,6 +86,14 @@ class ReplicaConfig:
     history_bytes_max: int = 32 << 20
     progress_notify_interval_ns: int = 5_000_000_000
     follower_commit: bool = False
+
+
+class Forecast(Protocol):
+    """Predicts results of a state machine. It receives every command that waits to be applied, in log order."""
+
+    def predict(self, command: bytes, cluster_time: int, *, will_run: bool) -> bytes | None:
+        """Return the result of *command* if it is certain. Unless *will_run*, the command may or may not be applied."""
+        ...
 
 
 # ---------------------------------------------------------------------- events
@@ -162,8 +174,14 @@ class PeerReachable:
     peer: NodeId
 
 
+@attrs.frozen
+class ApplySlice:
+    """Continue applying a long entry. The driver sends this between other events while ``Replica.is_applying``."""
+
+
 Event = (
     Submit
+    | ApplySlice
     | SubmitReads
     | Receive[PeerMessage]
     | CheckpointPersisted

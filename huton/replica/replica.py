@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, cast
 
+from huton.base.pacing import Pacer
 from huton.raft import Raft
 from huton.raft import effects as core
 from huton.raft import events as core_events
@@ -31,9 +32,11 @@ from huton.replica.applier import AppliedState
 from huton.replica.census import Census
 from huton.replica.contact import ContactTracker
 from huton.replica.driver_interface import (
+    ApplySlice,
     CheckpointPersisted,
     Effect,
     Event,
+    Forecast,
     PeerReachable,
     Receive,
     ReplicaConfig,
@@ -42,11 +45,12 @@ from huton.replica.driver_interface import (
     Submit,
     SubmitReads,
 )
+from huton.replica.long_entries import LongEntries
 from huton.replica.maintenance import LeaderMaintenance
 from huton.replica.requests.router import FORWARDING_MESSAGES, RequestRouter
 from huton.replica.sessions.encoding import all_commands_match, is_client_session_command
 from huton.replica.watchers import Watchers
-from huton.statemachine import StateMachine
+from huton.statemachine import StateMachine, StateReader
 from huton.storage.interface import LiveState
 from huton.wire import OutcomeStatus, WriteOutcome
 from huton.wire.census import CensusQuery, CensusReply
@@ -81,13 +85,14 @@ class Replica:
         config: the replica's settings.
         contact: tracks whether this member has recently heard from its cluster.
         watchers: the subscriptions to state changes. The driver calls ``watchers.dispatch`` after it has passed a batch
-            of events to ``step``, and ``watchers.close`` at shutdown.
+            of events to ``step``.
         history: the recent state changes, which watchers read.
         raft: the Raft core. It and the following attributes are public for the simulator's invariant checks.
         overlay: the same object as ``state``, for the driver's direct reads.
         sessions: the session table, which deduplicates retried writes.
         revisions: the revision counter.
         writes, reads: the pending requests of this node's callers.
+        long_entries: knows whether a long entry delays those requests.
     """
 
     def __init__(
@@ -120,7 +125,7 @@ class Replica:
             applied.history, lambda: self.revision, config.progress_notify_interval_ns, self.contact
         )
         self._base = base
-        # Entries to apply once the overlay has space.
+        # Entries to apply once the overlay has space, or of which the first is partly applied.
         self._deferred_apply: Apply | None = None
         self._halted = False
         self._requests = RequestRouter(
@@ -133,6 +138,7 @@ class Replica:
         )
         self.writes: Final = self._requests.writes
         self.reads: Final = self._requests.reads
+        self.long_entries: Final = LongEntries(config, self.raft, applied, self._requests, self.contact)
         self._census = Census(self.raft, self.contact, self.watchers.channels, self._requests.reachable, epoch)
         self.watchers.census = self._census
         # This node's proposals that are committed but not yet applied: local attempts and forwarded requests.
@@ -147,7 +153,23 @@ class Replica:
     @property
     def revision(self) -> int:
         """The revision of the locally applied state. No change in that state has a higher revision."""
+        if self._applied.paused is not None and self.revisions.is_counted:
+            return self.sessions.running_revision - 1
         return self.revisions.last if self.revisions.is_counted else self._applied.index
+
+    @property
+    def is_applying(self) -> bool:
+        """Whether an entry is partly applied, so that the driver must send ``ApplySlice``."""
+        return self._applied.paused is not None
+
+    def apply_in_slices(self, pacer: Pacer, new_forecast: Callable[[StateReader], Forecast] | None = None) -> None:
+        """Let *pacer* pause long entries from now on; see ``huton.replica.long_entries``."""
+        self._applied.pacer, self.long_entries.new_forecast = pacer, new_forecast
+
+    def close(self) -> None:
+        """Abandon a partly applied entry and close the watchers, because the member is stopping."""
+        self._applied.abandon_entry()
+        self.watchers.close()
 
     @property
     def may_read_alone(self) -> bool:
@@ -212,6 +234,9 @@ class Replica:
         census = self._census.deadline()
         if census is not None and census < deadline:
             deadline = census
+        long_entry = self.long_entries.due_at
+        if long_entry is not None and long_entry < deadline:
+            deadline = long_entry
         if self._requests.is_leader:
             maintenance = self._maintenance.deadline()
             if maintenance is not None and maintenance < deadline:
@@ -261,6 +286,8 @@ class Replica:
         match event:
             case SubmitReads():
                 self.reads.add(now, event.requests)
+            case ApplySlice():
+                self._apply_slice(now)
             case CheckpointPersisted():
                 self._on_checkpointed(now, event)
             case SnapshotPersisted():
@@ -270,6 +297,7 @@ class Replica:
                 self.contact.record()
                 self._step_raft(now, event)
                 self._broadcast_pre_vote()
+                self.long_entries.on_timeout(now)
                 self._requests.expire(now)
                 self._run_maintenance(now)
             case PeerReachable():
@@ -314,7 +342,7 @@ class Replica:
                 assert self._deferred_apply is None, "the core must emit only one Apply at a time"
                 self._deferred_apply = effect
             else:
-                self._apply(effect)
+                self._apply(now, effect)
                 effects.extend(self.raft.step(now, Applied(self._applied.index)))
 
     def _handle_rare_effect(self, now: int, effect: core.Effect) -> None:
@@ -371,25 +399,43 @@ class Replica:
 
     # ------------------------------------------------------------------- the state
 
-    def _apply(self, effect: Apply) -> None:
-        """Apply committed entries in order, each atomically.
+    def _apply_slice(self, now: int) -> None:
+        """Continue the partly applied entry, unless a snapshot is about to replace the state."""
+        effect = self._deferred_apply
+        if effect is not None and self.is_applying and not self.raft.is_restoring:
+            self._deferred_apply = None
+            self._apply(now, effect)
+            self._step_raft(now, Applied(self._applied.index))
 
-        If the changes that are not yet in a checkpoint reach their limit, keep the remaining entries for later.
+    def _apply(self, now: int, effect: Apply) -> None:
+        """Apply committed entries in order.
+
+        Keep the remaining entries for later if one is paused, or if the changes that are not yet in a checkpoint reach
+        their limit.
         """
-        index, overlay = effect.first_index, self._applied.overlay
+        index = effect.first_index
         for position, entry in enumerate(effect.entries):
             if position and self._applied.is_full:
                 self._deferred_apply = Apply(index, effect.entries[position:])
                 break
-            changed = overlay.change_count
+            was_paused = self._applied.paused is not None
             outcomes = self._applied.apply(index, entry)
+            if outcomes is None:
+                if not was_paused:
+                    self.long_entries.on_started(now, index, entry)
+                rest = effect.entries[position:]
+                self._deferred_apply = Apply(index, rest)
+                break
+            if was_paused:
+                self.long_entries.on_finished(now)
+                self._checkpoint_if_due()  # The next entry may be paused too.
             id = self._committed.pop(index, None)
             if entry.kind is CONFIGURATION:
                 self.revisions.change_version(index, self._version_at(index))
             elif id is None:
                 pass  # Proposed by another leader, or by an earlier process of this node.
             elif id == INTERNAL_REQUEST_ID:
-                self._maintenance.on_applied(len(outcomes), overlay.change_count - changed)
+                self._maintenance.on_applied(len(outcomes), self._applied.entry_changes)
             else:
                 self._requests.finish_applied(id, index, entry, outcomes)
             index = Index(index + 1)
@@ -436,6 +482,8 @@ class Replica:
         self._checkpoint_if_due()
         if self.raft.is_restoring:
             return  # The snapshot covers the deferred entries, and the log no longer knows their data versions.
+        if self.is_applying:
+            return
         deferred, self._deferred_apply = self._deferred_apply, None
         if deferred is not None:
             self._handle_effects(now, [deferred])

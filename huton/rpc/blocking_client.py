@@ -18,6 +18,7 @@ from huton.rpc.errors import decode_error
 from huton.rpc.handshake import ClientHandshake
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import (
+    ClientKeepAlive,
     ClientMessage,
     ClientReply,
     ClientWelcome,
@@ -222,6 +223,8 @@ class BlockingClient:
         connection.socket.settimeout(max(deadline - time.monotonic(), CONNECT_RETRY_S))
         connection.socket.sendall(encode_client_frame(make_request(self._last_id)))
         reply = _receive_message(connection.socket, connection.reader, deadline)
+        while isinstance(reply, ClientKeepAlive):  # The node is working on a long command.
+            reply = _receive_message(connection.socket, connection.reader, time.monotonic() + self._timeout_s)
         if not isinstance(reply, ClientReply) or reply.id != self._last_id:
             raise FrameError("received a reply to a different request")
         return reply

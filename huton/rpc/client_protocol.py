@@ -204,6 +204,13 @@ class PendingCalls:
         if write is not None and write.session is not None:
             write.session.finish_write(write.sequence)
 
+    def on_keep_alive(self, now: int) -> None:
+        """Restart the timeout of every call, because the node is working on a long command."""
+        for write in self._writes.values():
+            write.deadline = now + self._timeout_ns
+        for request in self._requests.values():
+            request.deadline = now + self._timeout_ns
+
     def expire(self, now: int) -> bool:
         """Fail the calls that have timed out, and return whether there were any."""
         before = len(self)

@@ -30,6 +30,7 @@ from huton.rpc.handshake import STATUS_ID, STATUS_REQUEST, ClientHandshake, merg
 from huton.rpc.known_members import KnownMembers
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import (
+    ClientKeepAlive,
     ClientMessage,
     ClientReply,
     ClientWelcome,
@@ -334,6 +335,8 @@ class Failover:
                 self._on_handshake_done(now, link, link.handshake.welcome)
         elif isinstance(message, ClientWelcome):
             self._on_welcome_update(now, link, message)
+        elif isinstance(message, ClientKeepAlive) and link is self.current:
+            self._calls.on_keep_alive(now)
         elif not isinstance(message, ClientReply):
             return
         elif message.id == PROBE_ID:

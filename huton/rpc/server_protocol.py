@@ -9,6 +9,7 @@ from functools import partial
 from typing import Protocol
 
 from huton.access.policy import FULL_ACCESS, Permissions, rpc_rule
+from huton.base.pacing import Interrupted
 from huton.errors import (
     CommandFailed,
     FrameError,
@@ -18,6 +19,7 @@ from huton.errors import (
     RequestError,
     WrongType,
 )
+from huton.eventloop.slices import try_directly
 from huton.kv.commands import (
     VALUE_BYTES_MAX,
     Append,
@@ -49,6 +51,7 @@ from huton.replica.sessions.table import (
     session_owner,
 )
 from huton.rpc.errors import error_reply
+from huton.statemachine import StateReader
 from huton.wire.rpc import (
     RPC_VERSION,
     BeginSession,
@@ -104,6 +107,7 @@ class RpcRequestHandler:
 
     Attributes:
         pending: the number of unanswered requests.
+        start_long_read: runs a read in the background, and passes its result to a callback. If None, no read is long.
     """
 
     def __init__(
@@ -121,6 +125,7 @@ class RpcRequestHandler:
         self._strings_only = strings_only
         self._hides_parts = hides_parts
         self.pending = 0
+        self.start_long_read: Callable[[Callable[[StateReader], Result], ResultCallback], object] | None = None
         self._node = node
         self._permissions = permissions
         self._owner = permissions.session_owner
@@ -218,22 +223,35 @@ class RpcRequestHandler:
         self.pending += 1
         since = request.since
         if since is not None and self._node.replica.revision >= since:
-            self._send_reply(request.id, self._evaluate_query(request.query))
+            self._answer_query(request)
         else:
             # A linearizable read includes every revision that the client can have seen.
             self._node.start_read(partial(self._on_read_confirmed, request))
 
     def _on_read_confirmed(self, request: QueryRequest, result: Result) -> None:
-        self._send_reply(request.id, self._evaluate_query(request.query) if isinstance(result, bytes) else result)
+        if isinstance(result, bytes):
+            self._answer_query(request)
+        else:
+            self._send_reply(request.id, result)
 
-    def _evaluate_query(self, query: bytes) -> Result:
+    def _answer_query(self, request: QueryRequest) -> None:
+        evaluate = partial(self._evaluate_query, request.query, self._node.replica.state)
+        if self.start_long_read is None:
+            self._send_reply(request.id, evaluate())
+            return
+        try:
+            self._send_reply(request.id, try_directly(evaluate))
+        except Interrupted:
+            self.start_long_read(partial(self._evaluate_query, request.query), partial(self._send_reply, request.id))
+
+    def _evaluate_query(self, query: bytes, state: StateReader) -> Result:
         replica = self._node.replica
         if not query:
             return b"%d" % replica.revisions.version
         try:
-            changed = partial(changed_keys, replica.history, replica.state)
+            changed = partial(changed_keys, replica.history, state)
             context = ReadContext(
-                replica.state,
+                state,
                 replica.cluster_time,
                 replica.revision,
                 changed,

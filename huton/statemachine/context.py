@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -20,6 +21,9 @@ CHANGE_OVERHEAD_BYTES: Final = 300
 
 The change's old and new records are counted separately.
 """
+
+ORDINARY_KEY_BYTES: Final = 500
+"""A longer key is also counted separately. Before data version 10, no change has such a key."""
 
 COMMAND_CHANGES_BYTES_MAX: int = 16 << 20
 """Once a ``ChangeBuffer`` exceeds this size, further change events omit the key's record from before the change.
@@ -91,21 +95,27 @@ class ChangeBuffer:
             if new is not None and size > 2 * COMMAND_CHANGES_BYTES_MAX:
                 new = OMITTED
         self._writable.extend((revision, kind, namespace, key, new, old))
+        if len(key) > ORDINARY_KEY_BYTES:
+            size += len(key)
         self.size = size + CHANGE_OVERHEAD_BYTES + (0 if new is None else len(new)) + (0 if old is None else len(old))
 
     def roll_back(self, revision: int) -> None:
         """Remove the changes of *revision* and later ones."""
         fields = self._writable
         while fields and fields[-_FIELDS] >= revision:
-            self.size -= CHANGE_OVERHEAD_BYTES + len(fields[-2] or b"") + len(fields[-1] or b"")
-            del fields[-_FIELDS:]
+            self._remove_last()
 
     def truncate(self, count: int) -> None:
         """Keep only the first *count* changes."""
         fields = self._writable
         while len(fields) > _FIELDS * count:
-            self.size -= CHANGE_OVERHEAD_BYTES + len(fields[-2] or b"") + len(fields[-1] or b"")
-            del fields[-_FIELDS:]
+            self._remove_last()
+
+    def _remove_last(self) -> None:
+        key, new, old = self._writable[-3:]
+        key_bytes = len(key) if len(key) > ORDINARY_KEY_BYTES else 0
+        self.size -= CHANGE_OVERHEAD_BYTES + key_bytes + len(new or b"") + len(old or b"")
+        del self._writable[-_FIELDS:]
 
     def freeze(self) -> None:
         """Hide the changes from the garbage collector. The buffer must not be changed afterwards.
@@ -129,6 +139,10 @@ class ChangeBuffer:
             changes.append(self.get(index))
             index += 1
         return changes
+
+    def count_before(self, revision: int) -> int:
+        """Return the number of changes with a lower revision than *revision*."""
+        return bisect_left(range(0, len(self._fields), _FIELDS), revision, key=self._fields.__getitem__)
 
     def revisions(self) -> Sequence[int]:
         """Return the revision of each change."""

@@ -101,7 +101,7 @@ class Overlay:
         change_count: the total number of record changes so far, counting repeated changes to a key.
         base_count: a counter that increases at each ``drop_sealed`` and ``restore``, that is, when *base* has changed.
         recorded: if this is a dict, each commit also adds its changes to it.
-        between_chunks: called regularly while transactions read keys, so that other threads can run.
+        between_chunks: called regularly while transactions read or add keys, so that other work can run.
     """
 
     def __init__(self, base: LiveState) -> None:
@@ -323,6 +323,8 @@ class OverlayTransaction:
         if len(key) > STATE_KEY_BYTES_MAX or key < FIRST_KEY:
             _check_key(key)
         self._changes[key] = value
+        if not len(self._changes) % CHUNK_READS and self._overlay.between_chunks is not None:
+            self._overlay.between_chunks()
 
     def delete(self, key: bytes) -> None:
         _check_key(key)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from math import inf
 from typing import Final
@@ -20,7 +20,7 @@ from huton.backend.interface import NodeBackend
 from huton.backend.leases.job_ledger import Batch, Isolation, Lease, Ledger
 from huton.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.backend.leases.lock_tasks import NODE_CLOSED_REASON
-from huton.backend.submit import require_version
+from huton.backend.submit import require_version, submit
 from huton.base.text import quote_bytes
 from huton.errors import HutonError, NoLeader, RemoteError
 from huton.eventloop.thread_guard import Closed
@@ -173,7 +173,7 @@ class Consumer:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._send_commands)
                     nursery.start_soon(self._wait_for_jobs)
-                    await self._run_timer()
+                    await self._run_timer(nursery)
         except Exception as error:
             _error_log.report(f"consuming the queue {quote_bytes(self.ledger.name)}", error)
         finally:
@@ -188,15 +188,21 @@ class Consumer:
         if self._held.consumers.get(self.ledger.name) is self:
             del self._held.consumers[self.ledger.name]
 
-    async def _run_timer(self) -> None:
+    async def _run_timer(self, nursery: trio.Nursery) -> None:
         ledger = self.ledger
         while True:
             self._timer_at = min(ledger.deadline, ledger.now() + IDLE_CHECK_NS)
             with trio.CancelScope() as self._timer_scope:
                 await self._backend.clock.sleep_until(self._timer_at)
             ledger.on_timer()
+            for batch in ledger.overdue_renewals():
+                nursery.start_soon(self._renew, batch)
             if ledger.is_idle and not (self._is_sending or self.users or self._timer_scope.cancel_called):
                 self._stop()
+
+    async def _renew(self, batch: Batch) -> None:
+        with suppress(HutonError, trio.ClosedResourceError):
+            self.ledger.on_renewed(batch, await submit(self._backend, batch.command, SettleResult))
 
     async def _send_commands(self) -> None:
         while True:

@@ -6,7 +6,8 @@ This module does no I/O. Its driver (``huton.api.queues.consumer``) has at most 
         ledger.on_reply(batch, submit(batch.command))    # or on_error
 
 A command carries all acknowledgements and renewals that have accumulated, and takes a job for each waiting caller. So
-the number of commands does not grow with the number of workers in the process.
+the number of commands does not grow with the number of workers in the process. If that command is delayed, the
+driver also sends ``overdue_renewals``, which a node answers even while it applies a long command.
 
 A lease is measured on the local clock from the moment at which its take or renewal was *sent*. It therefore ends here
 before it ends in the cluster, unless the process is paused or the clocks drift by more than 1 %.
@@ -54,6 +55,9 @@ PROBE_MIN_NS: Final = 10_000_000
 BLOCKED_DIVISOR: Final = 6
 """A process is to blame for an expiry if it was blocked for this fraction of the lease during the renewal."""
 
+OVERDUE_DIVISOR: Final = 6
+"""A renewal is sent separately once it is late by this fraction of the lease, and again at that interval."""
+
 _PARTICIPLES: Final = {"ack": "acknowledged", "retry": "retried", "fail": "failed", "release": "released"}
 
 
@@ -80,6 +84,7 @@ class Lease:
         on_done: the functions to call once when *is_done* becomes true.
         owner: a weak reference to the caller's ``Job``. Once that object is gone, the lease is no longer renewed.
         renewed_at: the local time at which the take or the last successful renewal was sent.
+        resent_at: when ``Ledger.overdue_renewals`` last included the lease.
         is_renewing: whether a renewal is waiting to be sent, or for its reply.
         blocked_before: the ledger's ``blocked_ns`` at the take or the last successful renewal.
         is_running: whether a slot of ``Queue.work`` is running the job.
@@ -95,7 +100,7 @@ class Lease:
         self.error: Exception | None = None
         self.on_done: list[Callable[[Lease], object]] = []
         self.owner: Callable[[], object] | None = None
-        self.renewed_at = sent_at
+        self.renewed_at = self.resent_at = sent_at
         self._on_loss: Callable[[], object] | None = None
         self._commits = 0
         self._deferred_loss = ""
@@ -395,7 +400,7 @@ class Ledger:
                 lease.lose(REFUSED_REASON)
             elif lease.is_held:  # Once ``check`` may have failed, the lease must stay lost.
                 lease.renewed_at, lease.is_renewing, lease.blocked_before = (
-                    batch.sent_at,
+                    max(batch.sent_at, lease.renewed_at),
                     False,
                     self.measure_blocking(),
                 )
@@ -413,6 +418,34 @@ class Ledger:
                 self.deadline = min(self.deadline, self._poll_at)
         self.offered = None
         self._notify_all()
+
+    def overdue_renewals(self) -> list[Batch]:
+        """Return commands that only renew the leases which wait for a delayed command. Call this after ``on_timer``.
+
+        The driver passes their results to ``on_renewed``, and ignores their errors.
+        """
+        now = self.now()
+        overdue: list[Lease] = []
+        for lease in self._leases:
+            is_waiting = lease.is_renewing if lease.ending is None else lease in self._outbox
+            if is_waiting and not (lease.loss_reason or lease.is_unclear):
+                interval = lease.delivery.lease // OVERDUE_DIVISOR + 1
+                if now >= max(lease.renew_at, lease.resent_at) + interval:
+                    lease.resent_at = now
+                    overdue.append(lease)
+                self.deadline = min(self.deadline, max(lease.renew_at, lease.resent_at) + interval)
+        batches = []
+        for start in range(0, len(overdue), BATCH_JOBS_MAX):
+            leases = overdue[start : start + BATCH_JOBS_MAX]
+            renewals = tuple([Settlement(lease.delivery.id, lease.delivery.fence, "renew") for lease in leases])
+            batches.append(Batch(SettleJobs(self.name, renewals), leases, now))
+        return batches
+
+    def on_renewed(self, batch: Batch, result: SettleResult) -> None:
+        """Process the *result* of a *batch* from ``overdue_renewals``. The delayed command reports any refusal."""
+        for lease, is_renewed in zip(batch.leases, result.settled, strict=True):
+            if is_renewed and self.now() < lease.expires_at:
+                lease.renewed_at, lease.blocked_before = max(batch.sent_at, lease.renewed_at), self.measure_blocking()
 
     def _deliver(self, leases: list[Lease], levels: tuple[int, ...]) -> None:
         """Give each of the new *leases*, which have the isolation *levels*, to a receiver, or release it."""

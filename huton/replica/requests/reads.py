@@ -144,6 +144,11 @@ class PendingReads:
                 read.sent_to = None
         self.unsent = [id for id, read in self._reads.items() if read.index is None and read.sent_to is None]
 
+    def postpone(self, now: int, duration_ns: int) -> None:
+        """Do not count the last *duration_ns* towards the timeout of any read."""
+        for read in self._reads.values():
+            read.deadline = min(read.deadline + duration_ns, now + self._config.request_timeout_ns)
+
     def expire(self, now: int) -> None:
         """Fail the reads that have timed out, and requeue those whose request may have been lost."""
         for id, read in list(self._reads.items()):

@@ -59,6 +59,8 @@ class RequestRouter:
         forwarded: the requests forwarded by other members.
         is_leader: whether this node is the leader.
         reachable: the connected peers, whether members or not.
+        is_delayed: whether requests are waiting for a long entry, or for the checkpoint of its changes.
+        long_index: the latest long entry, while the leader may still be applying it; otherwise 0.
     """
 
     def __init__(
@@ -87,6 +89,8 @@ class RequestRouter:
         self._forwarded_first = False
         # The applied index at the last check for writes that this follower has committed itself.
         self._checked_index = 0
+        self.is_delayed = False
+        self.long_index = 0
 
     @property
     def lags_acknowledged_writes(self) -> bool:
@@ -206,6 +210,8 @@ class RequestRouter:
         """Leader: return how many bytes of commands may be proposed now."""
         if self._raft.disk_full:
             return UNLIMITED_BYTES  # The core rejects them immediately, so they need not wait.
+        if self.is_delayed:
+            return self._raft.proposal_capacity_bytes  # Renewals must reach the log before their leases expire.
         return 0 if self._applied.is_blocked_on_checkpoint else self._raft.proposal_capacity_bytes
 
     # ------------------------------------------------------------------ returning results
@@ -234,6 +240,8 @@ class RequestRouter:
         """Finish forwarded writes from the leader's reply. Hold each result until this node has applied the write."""
         if message.applied is not None or any(outcome.status in EXECUTED_STATUSES for _, outcome in message.answers):
             self._read_your_writes.observe_leader_applied(None if message.applied is None else message.applied[0])
+        if message.applied is not None and message.applied[0] > self.long_index:
+            self.long_index = 0
         for id, outcome in message.answers:
             if outcome.status is not OutcomeStatus.APPLIED:
                 self.writes.finish_attempt(id, outcome)
@@ -291,6 +299,8 @@ class RequestRouter:
         if self._checked_index < applied.index <= self._raft.leader_durable_index and not read_your_writes.held:
             self._checked_index = applied.index
             writes.finish_locally_applied(applied.sessions.find)
+        elif self.long_index and not self.is_leader and not read_your_writes.held:
+            writes.finish_locally_applied(applied.sessions.find)  # The leader may be much slower than this node.
         if read_your_writes.omitted:
             for id in read_your_writes.pop_omitted(applied.index):
                 writes.finish_omitted(id, applied.sessions.find_outcome)

@@ -17,13 +17,8 @@ import attr
 
 from huton.errors import (
     InvalidRequest,
-    NoLeader,
-    OutcomeUnknown,
-    Overloaded,
     RequestError,
-    SessionExpired,
     StorageFull,
-    command_failed,
 )
 from huton.raft.types import NodeId, RequestId, Term
 from huton.replica.driver_interface import (
@@ -31,6 +26,13 @@ from huton.replica.driver_interface import (
     ClientWrite,
     ReplicaConfig,
     WriteSource,
+)
+from huton.replica.requests.write_results import (
+    disk_full_error,
+    overtaken_error,
+    result_from_outcome,
+    session_expired_error,
+    timeout_error,
 )
 from huton.replica.sessions.client import ClientSession, decode_session_id
 from huton.replica.sessions.encoding import (
@@ -40,9 +42,8 @@ from huton.replica.sessions.encoding import (
     encode_command,
     unpack_outcomes,
 )
-from huton.replica.sessions.table import ALREADY_ACKED, RESULT_CACHE_FULL, Session
-from huton.replica.write_types import CommandSource, Overtaken, RetriedCommand, SessionOver
-from huton.statemachine import ENTRY_FULL
+from huton.replica.sessions.table import Session
+from huton.replica.write_types import CommandSource, RetriedCommand
 from huton.wire import OutcomeStatus, WriteOutcome
 
 __all__ = [
@@ -54,65 +55,11 @@ __all__ = [
     "PendingWrites",
     "SessionRegistration",
     "WriteQueue",
-    "disk_full_error",
-    "overtaken_error",
-    "result_from_outcome",
-    "session_expired_error",
-    "timeout_error",
 ]
 
-# Results and errors for callers. Each error states whether the write may have taken effect.
 
 _DONE: Final = OutcomeStatus.DONE
 """An alias for ``OutcomeStatus.DONE``, which saves an enum lookup on every write."""
-
-OUTCOME_UNKNOWN_HINT: Final = "the write may have happened"
-
-
-def result_from_outcome(outcome: WriteOutcome) -> bytes | RequestError:
-    """Return the caller's result or error for a command that was applied, successfully or not."""
-    if outcome.status is _DONE:
-        return outcome.data
-    if outcome.code == ALREADY_ACKED:
-        return OutcomeUnknown(f"the result is no longer cached; {OUTCOME_UNKNOWN_HINT}")
-    if outcome.code == RESULT_CACHE_FULL:
-        return Overtaken("too many large results are waiting for this node's clients; nothing was written")
-    if outcome.code == ENTRY_FULL:
-        return Overtaken(outcome.message)
-    return command_failed(outcome.code, outcome.message)
-
-
-def overtaken_error() -> RequestError:
-    return Overtaken("later writes from this node were applied first; this one was not written and can be retried")
-
-
-def session_expired_error(*, attempt_lost: bool) -> RequestError:
-    """Return the error for an expired session. *attempt_lost* is true if an earlier attempt has an unknown outcome."""
-    if attempt_lost:
-        return SessionExpired(f"the session expired and an earlier attempt got no reply; {OUTCOME_UNKNOWN_HINT}")
-    return SessionOver("the session expired; this node has written nothing")
-
-
-def disk_full_error(*, attempt_lost: bool) -> RequestError:
-    """Return the error for a full disk. *attempt_lost* is true if an earlier attempt has an unknown outcome."""
-    if attempt_lost:
-        return OutcomeUnknown(f"the disk is full and an earlier attempt got no reply; {OUTCOME_UNKNOWN_HINT}")
-    return StorageFull("the disk is full or the storage quota is reached; nothing was written")
-
-
-def timeout_error(*, tried: bool, had_leader: bool) -> RequestError:
-    """Return the error for a write that timed out.
-
-    Args:
-        tried: whether the write may be in some member's log.
-        had_leader: whether a leader was available to accept it.
-    """
-    if tried:
-        return OutcomeUnknown(f"timed out waiting for the result; {OUTCOME_UNKNOWN_HINT}")
-    if had_leader:
-        return Overloaded("timed out in the write queue because the disks are not keeping up; nothing was written")
-    return NoLeader("no leader is reachable, or the leader cannot reach a quorum; nothing was written")
-
 
 # The queue of writes that wait for a leader, and the accounting of writes in flight.
 #
@@ -210,6 +157,7 @@ class WriteQueue:
     Attributes:
         queued: the ids of the queued writes, and of some that have finished since.
         inflight, inflight_bytes: the number of writes sent to a leader, and the bytes of their commands.
+        committed_bytes: the bytes that wait in the log for a long entry. They do not count as in flight.
         admit: called with each command before its first attempt, and with the bytes of the commands ahead of it. It
             raises ``StorageFull`` to reject the write.
     """
@@ -221,7 +169,7 @@ class WriteQueue:
         self.queued: deque[RequestId] = deque()
         self._is_sorted = True
         self.inflight = 0
-        self.inflight_bytes = 0
+        self.inflight_bytes = self.committed_bytes = 0
         self.admit: Callable[[bytes, int], None] | None = None
 
     def sort_and_prune(self) -> None:
@@ -252,7 +200,7 @@ class WriteQueue:
         bytes_max, left = config.raft.append_bytes_max, config.requests_max - self.inflight
         batch: list[tuple[RequestId, PendingWrite]] = []
         size = 0
-        capacity = min(capacity, self._bytes_max - self.inflight_bytes)
+        capacity = min(capacity, self._bytes_max - max(self.inflight_bytes - self.committed_bytes, 0))
         queued, writes = self.queued, self._writes
         while queued and size < capacity and len(batch) < left:
             id = queued[0]
@@ -570,6 +518,12 @@ class PendingWrites:
                 return
             self._finish_write(id, write, write.attempt_id, outcome)
 
+    def finish_early(self, results: Mapping[tuple[int, int], bytes]) -> None:
+        """Finish the committed writes whose *results*, by session id and sequence number, are already certain."""
+        for id, write in list(self._writes.items()):
+            if write.session is not None and (write.session.id, write.sequence) in results:
+                self._complete(id, results[write.session.id, write.sequence])
+
     def finish_writes(self, attempt_id: RequestId, outcomes: list[WriteOutcome]) -> None:
         """Process the *outcomes* of an attempt, one for each of its writes."""
         registration = self.session.pop_registration(attempt_id)
@@ -756,6 +710,11 @@ class PendingWrites:
         if self._paused and now - self._sent_at >= self._config.raft.heartbeat_interval_ns:
             self._paused = False
         self.session.expire(now)
+
+    def postpone(self, now: int, duration_ns: int) -> None:
+        """Do not count the last *duration_ns* towards the timeout of any write."""
+        for write in self._writes.values():
+            write.deadline = min(write.deadline + duration_ns, now + self._config.request_timeout_ns)
 
     def _extend_deadline(self, now: int, id: RequestId) -> None:
         """Give the oldest write another deadline, and send it again under the same session and sequence number."""

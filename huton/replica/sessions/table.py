@@ -22,6 +22,7 @@ from typing import Final, cast
 import attr
 import msgspec
 
+from huton.base.pacing import Interrupted
 from huton.errors import CommandFailed, CorruptRecord, StorageError
 from huton.kv.limits import RAISED_LIMITS_SINCE
 from huton.kv.results import RESULT_TOO_LONG
@@ -33,6 +34,7 @@ from huton.replica.sessions.encoding import (
     NO_SESSION,
     OPEN_CLIENT_SESSION,
     REGISTER_SESSION,
+    SessionCommands,
     decode_commands,
     is_client_session_command,
     last_sequences,
@@ -209,6 +211,7 @@ class SessionTable:
 
     Attributes:
         entry_work: the total ``ApplyContext.work`` of the commands in the latest entry.
+        running_revision: the first revision of the latest call to the state machine.
     """
 
     def __init__(
@@ -233,6 +236,9 @@ class SessionTable:
         self._clients_idle_ns = clients_idle_ns
         self._clients_max = clients_max
         self.entry_work = 0
+        self.running_revision = 0
+        # The remaining commands of an interrupted entry, and the outcomes so far.
+        self._interrupted: tuple[list[SessionCommands], list[WriteOutcome]] = [], []
         self.restore(base)
 
     @property
@@ -283,6 +289,7 @@ class SessionTable:
 
         Raises:
             MemoryError, OSError, StorageError: a local failure, not a command's outcome; the node must stop.
+            Interrupted: the running command was undone. The caller must finish the entry with ``resume``.
         """
         self.entry_work = 0
         if self._client_sessions:
@@ -292,19 +299,44 @@ class SessionTable:
         groups = decode_commands(data)
         if groups is None:
             return [WriteOutcome(OutcomeStatus.FAILED, code="bad-command", message="malformed command envelope")]
-        outcomes: list[WriteOutcome] = []
-        for id, acked_below, commands in groups:
-            if id == NO_SESSION:
-                outcomes.extend([self._apply_one(index, cluster_time, command, overlay) for _, command in commands])
-                continue
-            session = self._touch(id, cluster_time, acked_below)
-            if session is None:
-                outcomes.extend([_EXPIRED] * len(commands))
-            elif len(commands) == 1:
-                outcomes += self._apply_each(session, index, cluster_time, commands, overlay)
-            else:
-                batched = self._apply_batch(session, index, cluster_time, commands, overlay) if commands else []
-                outcomes += batched + self._apply_each(session, index, cluster_time, commands[len(batched) :], overlay)
+        return self._apply_groups(index, cluster_time, groups, overlay, [])
+
+    def resume(self, index: int, cluster_time: int, overlay: Overlay) -> list[WriteOutcome]:
+        """Apply the rest of the entry that was interrupted, and return the outcomes of all its commands."""
+        groups, outcomes = self._interrupted
+        self._interrupted = [], []
+        return self._apply_groups(index, cluster_time, groups, overlay, outcomes)
+
+    def _apply_groups(
+        self,
+        index: int,
+        cluster_time: int,
+        groups: list[SessionCommands],
+        overlay: Overlay,
+        outcomes: list[WriteOutcome],
+    ) -> list[WriteOutcome]:
+        for number, (id, acked_below, commands) in enumerate(groups):
+            start = len(outcomes)
+            try:
+                if id == NO_SESSION:
+                    for _, command in commands:
+                        outcomes.append(self._apply_one(index, cluster_time, command, overlay))
+                    continue
+                session = self._touch(id, cluster_time, acked_below)
+                if session is None:
+                    outcomes.extend([_EXPIRED] * len(commands))
+                    continue
+                if len(commands) > 1:
+                    outcomes += self._apply_batch(session, index, cluster_time, commands, overlay)
+                self._apply_each(
+                    session, index, cluster_time, commands[len(outcomes) - start :], overlay, outcomes=outcomes
+                )
+            except Interrupted:
+                self._history.roll_back(self.running_revision)
+                self._revisions.last = self.running_revision - 1
+                # The group's acknowledgement has had its effect.
+                self._interrupted = [(id, 0, commands[len(outcomes) - start :]), *groups[number + 1 :]], outcomes
+                raise
         return outcomes
 
     def find_outcome(self, id: int, sequence: int) -> WriteOutcome:
@@ -357,6 +389,7 @@ class SessionTable:
             ApplyContext(index, cluster_time, revisions.last + 1, revisions.version, changes),
             overlay.begin(),
         )
+        self.running_revision = context.revision
         try:
             results = self._batch_machine.apply_batch(context, new, transaction, self._history.segment_bytes)
         except Exception:
@@ -373,10 +406,16 @@ class SessionTable:
         return outcomes
 
     def _apply_each(
-        self, session: Session, index: int, cluster_time: int, commands: Sequence[tuple[int, bytes]], overlay: Overlay
-    ) -> list[WriteOutcome]:
-        """Apply those *commands* that are not duplicates, and return the outcome of each command."""
-        outcomes: list[WriteOutcome] = []
+        self,
+        session: Session,
+        index: int,
+        cluster_time: int,
+        commands: Sequence[tuple[int, bytes]],
+        overlay: Overlay,
+        *,
+        outcomes: list[WriteOutcome],
+    ) -> None:
+        """Apply those *commands* that are not duplicates, and append the outcome of each command to *outcomes*."""
         for sequence, command in commands:
             if sequence <= session.last_sequence:
                 missing = _OVERTAKEN if sequence >= session.acked_below else _ALREADY_ACKED
@@ -386,7 +425,6 @@ class SessionTable:
             session.last_sequence = sequence
             session.results[sequence] = outcome
             outcomes.append(outcome)
-        return outcomes
 
     def _apply_one(
         self, index: int, cluster_time: int, command: bytes, overlay: Overlay, session: Session | None = None
@@ -396,6 +434,7 @@ class SessionTable:
         if is_client_session_command(command) and context.version >= CLIENT_SESSIONS_SINCE:
             return self._apply_client_session_command(command, context)
         context.earlier_work = self.entry_work
+        self.running_revision = context.revision
         outcome = _apply_atomically(self._machine, context, command, overlay, session)
         self.entry_work += context.work
         if outcome.status is not _DONE:

@@ -188,9 +188,11 @@ async def get_health(_context: ServerContext, _request: Request) -> Response:
 
 
 async def get_ready(context: ServerContext, _request: Request) -> Response:
-    """Answer the readiness probe: succeed if the node can complete a linearizable read."""
-    with trio.move_on_after(READY_TIMEOUT_S):
+    """Answer the readiness probe: succeed if the node can complete a linearizable read, or applies a long command."""
+    with trio.move_on_after(READY_TIMEOUT_S) as timeout:
         await context.admin.wait_ready()
+    # All members apply a long command at once, so a failure would take the whole cluster out of service.
+    if not timeout.cancelled_caught or context.is_ready_but_delayed():
         return json_response(200, {"status": "ok"})
     raise HttpProblem(
         503, "not-ready", "this node is not ready to serve requests", headers=[(b"Retry-After", RETRY_AFTER)]

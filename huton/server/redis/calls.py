@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 from huton.backend.submit import linearizable_state, require_version, submit
@@ -17,6 +18,7 @@ from huton.server.common.reply_budget import REPLY_BYTES_MAX, SMALL_MESSAGE_BYTE
 from huton.server.redis.command_spec import COMMANDS, CommandSpec, ReadCall, WriteCommand
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
+from huton.statemachine import StateReader
 
 __all__ = [
     "execute_read_calls",
@@ -91,25 +93,32 @@ async def execute_read_calls(session: RedisSession, commands: Sequence[Command])
     replies: list[Reply] = []
     work = 0
     for command in commands:
-        meter = WorkMeter()
+        meters: list[WorkMeter] = []
         try:
             since = TABLE[command[0].upper()].since
             if backend.data_version < since:
                 await require_version(backend, since)
             call = make_call(session, command)
-            reply = evaluate_call(call, backend.state(), backend.cluster_time, meter)
-            if meter.spent * BYTES_PER_UNIT > SMALL_MESSAGE_BYTES and server.reply_budget.size >= REPLY_BYTES_MAX:
+            read = partial(_evaluate, call, backend.cluster_time, meters)
+            reply = await server.runner.read(backend.state, read)
+            if meters[-1].spent * BYTES_PER_UNIT > SMALL_MESSAGE_BYTES and server.reply_budget.size >= REPLY_BYTES_MAX:
                 del reply
                 await server.reply_budget.wait_for_space()
-                reply = evaluate_call(call, backend.state(), backend.cluster_time)
+                reply = await server.runner.read(backend.state, read)
             replies.append(_client_reply(session, call, command, reply))
         except RequestError as error:
             replies.append(server.error_reply(error))
-        work += meter.spent
+        work += meters[-1].spent if meters else 0
         if work > READ_RUN_WORK:
             await server.reply_budget.wait_turn()  # Let other clients run.
             break
     return replies
+
+
+def _evaluate(call: Call, now: int, meters: list[WorkMeter], state: StateReader) -> Any:
+    """Return the reply to *call*. Each attempt counts its work on a new meter, which is added to *meters*."""
+    meters.append(WorkMeter())
+    return evaluate_call(call, state, now, meters[-1])
 
 
 def find_cursor(session: RedisSession, text: bytes) -> bytes:

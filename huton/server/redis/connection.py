@@ -180,22 +180,31 @@ class RedisConnection:
         self.session.server.commands_processed += len(self._commands)
         return bool(self._commands)
 
-    def queue_replies(self, replies: Sequence[Reply]) -> None:
+    def queue_replies(self, replies: Sequence[Reply], encoded: list[list[bytes]] | None = None) -> None:
         """Queue *replies* for sending. They answer, in order, the commands that ``next_run`` last returned.
 
         If there are fewer replies than commands, the next call of ``next_run`` returns the unanswered commands again.
+        *encoded* is the result of ``encode_replies``, if the caller has it.
         """
         stats = self.session.server.stats
-        for reply in replies:
+        for number, reply in enumerate(replies):
             if isinstance(reply, ErrorReply):
                 stats.record_error(reply.message.partition(" ")[0])
                 if reply is DISCONNECT:
                     self.session.closing = True
                     self.session.put_back_unsent()  # The replies to later pops of this run are dropped too.
                     break
-            self._append_reply(reply)
+            if encoded is None:
+                self._append_reply(reply)
+            else:
+                self._out += encoded[number]
+                self._out_bytes += sum(map(len, encoded[number]))
         stats.requests[self._kind] += len(replies)
         self._replied += len(replies)
+
+    def encode_replies(self, replies: Sequence[Reply]) -> list[list[bytes]]:
+        """Return the pieces of each reply, without changing the connection."""
+        return [encode(reply, self.session.protocol) for reply in replies]
 
     def pop_output(self) -> Sequence[bytes]:
         """Remove and return the buffered replies as a sequence of byte strings."""

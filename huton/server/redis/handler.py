@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from huton.eventloop.env import Clock
 from huton.server.redis.command_spec import BlockingCommand
 from huton.server.redis.connection import RedisConnection
 from huton.server.redis.fast_path import FastPath
 from huton.server.redis.pipeline import OrderedRunner, execute_run
+from huton.server.redis.resp import Reply
 from huton.server.redis.session import RedisSession
 from huton.server.redis.transport import RedisTransport
 
@@ -49,7 +51,7 @@ async def _command_loop(
                 del earlier
                 if session.closing:
                     return False
-            connection.queue_replies(await execute_run(session, run, in_order))
+            await _queue_replies(connection, await execute_run(session, run, in_order))
         if connection.protocol_error is not None:
             session.warn("Redis protocol error", connection.protocol_error)
         replies = connection.pop_output()
@@ -62,6 +64,16 @@ async def _command_loop(
         # Free the replies, which may be large, before waiting for the next command.
         del replies
     return True
+
+
+async def _queue_replies(connection: RedisConnection, replies: Sequence[Reply]) -> None:
+    """Queue *replies*. Encoding an array can take long, so other clients get turns meanwhile."""
+    encoded = None
+    for reply in replies:
+        if reply is not None and not isinstance(reply, (bytes, int, str)):
+            encoded = await connection.session.server.runner.run(partial(connection.encode_replies, replies))
+            break
+    connection.queue_replies(replies, encoded)
 
 
 async def _send_with_pops(session: RedisSession, transport: RedisTransport, replies: Sequence[bytes]) -> None:

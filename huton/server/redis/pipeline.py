@@ -19,7 +19,7 @@ from huton.server.redis.command_spec import CommandHandler, ReadCall, ReadComman
 from huton.server.redis.connection import CommandRun
 from huton.server.redis.resp import Command, Reply
 from huton.server.redis.session import RedisSession
-from huton.server.redis.write_batching import BATCH_KEYS_MAX, WriteBatch, batch_writes, submit_one
+from huton.server.redis.write_batching import BATCH_KEYS_MAX, WriteBatch, batch_writes, submit_one, writes_in_turn
 
 __all__ = ["OrderedRunner", "execute_run"]
 
@@ -37,7 +37,7 @@ async def execute_run(session: RedisSession, run: CommandRun, in_order: OrderedR
     """Execute one or more commands from the start of *run* (a group of pipelined commands), and return their replies.
 
     *in_order* is a function that runs jobs concurrently, starting them in order. ``execute_run`` awaits nothing except
-    *in_order*, the session's backend, and the memory budget for replies.
+    *in_order*, the session's backend, the server's runner, and the memory budget for replies.
     """
     action, command = run[0]
     # Single commands get shortcuts, because clients that do not pipeline send one at a time.
@@ -93,18 +93,18 @@ async def _execute_reads(session: RedisSession, run: Sequence[tuple[ReadCommand,
             break
         keys += wanted
         counts.append(len(wanted))
-    backend, reply_budget = session.backend, session.server.reply_budget
+    backend, reply_budget, runner = session.backend, session.server.reply_budget, session.server.runner
     try:
-        checked = check_keys(keys)
-        state = await linearizable_state(backend)
+        checked = await runner.run(partial(check_keys, keys))
+        await linearizable_state(backend)
         if len(checked) > YIELD_THRESHOLD_KEYS:
             await reply_budget.wait_turn()
-            state = backend.state()  # The state may have been replaced meanwhile.
-        entries = read_entries(state, session.bucket, checked)
+        read = partial(read_entries, bucket=session.bucket, keys=checked)
+        entries = await runner.read(backend.state, read)
         while reply_budget.must_wait(entries):
             del entries
             await reply_budget.wait_for_space()
-            entries = read_entries(backend.state(), session.bucket, checked)
+            entries = await runner.read(backend.state, read)
     except RequestError as error:
         if isinstance(error, InvalidRequest) and len(counts) > 1:
             return await _execute_reads(session, run[:1])  # Fail only the command with the invalid key.
@@ -130,6 +130,7 @@ async def _execute_writes(
             await linearizable_state(session.backend)
         except RequestError as error:
             return [session.server.error_reply(error)] * len(run)
+    run = run[: writes_in_turn(session, run)]
     batches = batch_writes(run)
     if len(batches) == 1 or not session.backend.data_version:
         # Before bootstrap, a node holds writes back without preserving their order, so submit only one.

@@ -22,6 +22,7 @@ from huton.config import Address
 from huton.eventloop.coroutines import InTask, gather_in_order
 from huton.eventloop.env import Clock, Env
 from huton.eventloop.reactor import Reactor
+from huton.eventloop.slices import ReactorRunner
 from huton.server.common.lingering_close import close_gracefully
 from huton.server.common.listener import AUTH_TIMEOUT_S, ClientSlot, ConnectionStats, listen
 from huton.server.common.reply_budget import ReplyBudget, get_reply_budget
@@ -72,6 +73,7 @@ async def serve_resp(
         credentials=context.credentials,
         call_later=timers.call_later,
         is_broker=broker,
+        runner=ReactorRunner(),
     )
     client_ids = count(first_client_id(server.random_bits))
     pipeline_budget = PipelineBudget()

@@ -20,6 +20,8 @@ from huton.errors import (
     StorageFull,
 )
 from huton.eventloop.env import Env
+from huton.eventloop.slices import DirectRunner
+from huton.kv.limits import KEY_BYTES_MAX
 from huton.kv.redis.replies import error_text
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.tracebacks import clear_tracebacks
@@ -35,7 +37,7 @@ __all__ = ["ScanCursors", "ScanPosition", "ServerState"]
 CURSORS_MAX: Final = 4_096
 """Maximum number of SCAN cursors per server. The least recently used one is evicted."""
 
-LONG_CURSOR_BYTES: Final = 1_024
+LONG_CURSOR_BYTES: Final = KEY_BYTES_MAX + 2
 LONG_CURSORS_MAX: Final = 64
 """Of the cursors whose position is a member longer than ``LONG_CURSOR_BYTES``, only this many newest ones are kept."""
 
@@ -143,6 +145,7 @@ class ServerState:
         blocked: the clients that are in a blocking command, by client id.
         deliveries: puts back popped elements that do not reach their client.
         is_broker: whether pops are at-least-once, and an outage looks like a connection error to clients.
+        runner: runs the reads and other computations that may be long.
     """
 
     def __init__(
@@ -158,6 +161,7 @@ class ServerState:
         credentials: Credentials | None = None,
         call_later: CallLater = _no_timers,
         is_broker: bool = False,
+        runner: DirectRunner | None = None,
     ) -> None:
         self.backend = backend
         self.status = status
@@ -173,6 +177,7 @@ class ServerState:
         self.blocked: dict[int, Blocked] = {}
         self.deliveries = Deliveries(backend, call_later, self.random_bits)
         self.is_broker = is_broker
+        self.runner = runner or DirectRunner()
         self.started_ns = env.clock.now()
         self.stats = stats
         self.reply_budget = reply_budget

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 import attrs
 
 from huton.backend.submit import ReadWriteBackend, put, submit
 from huton.errors import InvalidRequest, NoLeader, RequestError
 from huton.kv.commands import RevisionResult, Set, check_key, check_value
+from huton.kv.keyspace import get_record, record_kind, record_length
 from huton.kv.size_limit import all_fit
 from huton.server.redis.command_spec import CommandKind, LocalCommand, SetCommand, WriteCommand
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
 
-__all__ = ["BATCH_KEYS_MAX", "WriteBatch", "batch_writes", "submit_one"]
+__all__ = ["BATCH_KEYS_MAX", "WriteBatch", "batch_writes", "submit_one", "writes_in_turn"]
 
 
 async def submit_one(session: RedisSession, action: SetCommand | WriteCommand, command: Command) -> Reply:
@@ -101,7 +103,7 @@ def _check_size_limit(backend: ReadWriteBackend, bucket: bytes, changes: dict[by
         raise InvalidRequest("a value exceeds the bucket's size limit")
 
 
-def batch_writes(run: Sequence[tuple[CommandKind | LocalCommand, Command]]) -> Sequence[WriteBatch]:
+def batch_writes(run: Iterable[tuple[CommandKind | LocalCommand, Command]]) -> Sequence[WriteBatch]:
     """Merge adjacent ``SetCommand`` items into batches, within the size limits. Any other command is its own batch."""
     batches: list[WriteBatch] = []
     current: list[tuple[CommandKind | LocalCommand, Command]] = []
@@ -121,3 +123,51 @@ def batch_writes(run: Sequence[tuple[CommandKind | LocalCommand, Command]]) -> S
         keys += more_keys
         size += more_size
     return batches
+
+
+TURN_ELEMENTS_MAX: Final = 8_192
+"""Pipelined writes that visit stored elements are submitted together only while they may visit at most this many."""
+
+_STORES: Final = frozenset(b"SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE ZINTERSTORE ZRANGESTORE ZUNIONSTORE".split())
+_REMOVALS: Final = frozenset(
+    b"LMPOP LPOP LTRIM RPOP SPOP XTRIM ZMPOP ZPOPMAX ZPOPMIN ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE".split()
+)
+_BULK_WRITES: Final = _STORES | _REMOVALS | {b"LINSERT", b"LREM"}
+"""The writes whose work depends on the size of a collection. A pop does so only if it has a count."""
+
+
+def writes_in_turn(session: RedisSession, run: Sequence[tuple[CommandKind, Command]]) -> int:
+    """Return how many of the pipelined writes in *run* to submit before other clients get a turn: at least one.
+
+    The work is estimated from this node's copy of the data. A wrong estimate affects only latency.
+    """
+    total = largest_stored = 0
+    # Removals from one key cannot remove more than all of its elements, so the key counts once.
+    shrunk: set[bytes] = set()
+    for position, (_, command) in enumerate(run):
+        name = command[0].upper()
+        if name not in _BULK_WRITES or len(command) <= 2:
+            continue
+        keys = command[2:] if name in _STORES or name.endswith(b"MPOP") else command[1:2]
+        if name in _REMOVALS:
+            keys = [key for key in keys if key not in shrunk]
+            shrunk.update(keys)
+        elements = _count_elements(session, keys)
+        if name in _STORES:
+            # A source may be the result of an earlier command of the run.
+            elements = largest_stored = max(elements, largest_stored)
+        if total and elements and total + elements > TURN_ELEMENTS_MAX:
+            return position
+        total += elements
+    return len(run)
+
+
+def _count_elements(session: RedisSession, words: Sequence[bytes]) -> int:
+    """Return the total length of the collections that *words* name, or ``TURN_ELEMENTS_MAX`` if it is unknown."""
+    if len(words) > BATCH_KEYS_MAX:
+        return TURN_ELEMENTS_MAX
+    try:
+        records = [get_record(session.backend.state(), session.bucket, check_key(word)) for word in words]
+    except RequestError:
+        return TURN_ELEMENTS_MAX
+    return sum([record_length(record) for record in records if record is not None and record_kind(record)])

@@ -19,8 +19,10 @@ from functools import partial
 from typing import Final, NoReturn
 
 from huton.backend.submit import ReadWriteBackend, linearizable_state, submit, submit_transaction, supports_transactions
+from huton.base.pacing import paced
 from huton.errors import CommandFailed, InvalidRequest, RequestError, command_failed
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.eventloop.slices import DirectRunner
 from huton.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
@@ -66,6 +68,9 @@ from huton.server.redis.write_batching import WriteBatch, batch_writes, submit_o
 __all__ = ["queue_command"]
 
 GET: Final = read_key(get_reply)
+
+TURN_COMMANDS: Final = 512
+"""While EXEC prepares its commands or builds their replies, other clients get a turn after this many."""
 
 NULL_ARRAY: Final = EncodedReply(b"*-1\r\n")
 """The RESP2 reply to EXEC after a watched key has changed: a null array.
@@ -155,7 +160,9 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
     try:
         if is_broken:
             return ErrorReply("EXECABORT Transaction discarded because of previous errors.")
-        missing = _missing_feature(session, queued) if await supports_transactions(session.backend) else "transactions"
+        missing: str | None = "transactions"
+        if await supports_transactions(session.backend):
+            missing = await session.server.runner.run(partial(_missing_feature, session, queued))
         if missing is not None:
             return ErrorReply(
                 f"EXECABORT a cluster member runs an older version of huton without {missing}: upgrade it first"
@@ -177,10 +184,10 @@ async def _commit(
     if conditions is None:
         return aborted
     replies: list[Reply] = [None] * len(queued)
-    bucket, backend = session.bucket, session.backend
+    bucket, backend, runner = session.bucket, session.backend, session.server.runner
     recorder = session.backend = _CommandRecorder(backend)
     position = 0
-    for batch in batch_writes(queued):
+    for batch in await runner.run(lambda: batch_writes(paced(queued))):
         parts = slice(position, position + len(batch.commands))
         if len(batch.commands) > 1:
             start_coroutine(batch.submit(session, backend), partial(_set_batch_replies, replies, parts, batch))
@@ -188,6 +195,8 @@ async def _commit(
             for number, (action, command) in enumerate(batch.commands, position):
                 replies[number] = None
                 start_coroutine(_execute_queued(session, action, command), partial(replies.__setitem__, number))
+        if parts.stop // TURN_COMMANDS > position // TURN_COMMANDS:
+            await runner.pause()
         position = parts.stop
     # A queued SELECT takes effect only if the transaction commits.
     session.backend, session.bucket, selected_bucket = backend, bucket, session.bucket
@@ -198,14 +207,17 @@ async def _commit(
         transaction = TransactionCommand(tuple(conditions), tuple(recorder.operations), continue_on_error=True)
         try:
             if is_read_only(transaction):
-                result = evaluate_reads(transaction, await linearizable_state(backend), backend.cluster_time)
+                await linearizable_state(backend)
+                result = await runner.read(
+                    backend.state, partial(evaluate_reads, transaction, now=backend.cluster_time)
+                )
             else:
                 result = await submit_transaction(backend, transaction)
         except (CommandFailed, InvalidRequest) as error:
             return _abort_reply(session.server.error_reply(error))
         if result.unmet is not None:
             return aborted
-        recorder.deliver_results(result)
+        await recorder.deliver_results(result, runner)
     session.bucket = selected_bucket
     return replies
 
@@ -230,7 +242,7 @@ def _abort_reply(cause: ErrorReply) -> ErrorReply:
 
 def _missing_feature(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> str | None:
     """Describe the first of the *queued* commands that the cluster is too old to run in a transaction, if any."""
-    for _, command in queued:
+    for _, command in paced(queued):
         if command[0].upper() in SCRIPT_COMMANDS and session.backend.data_version < SCRIPTS_SINCE:
             return "scripts in transactions"
         if needs_call(command) and not is_callable(session, command):
@@ -314,9 +326,11 @@ class _CommandRecorder:
         self.operations += command.then if isinstance(command, TransactionCommand) else [command]
         self._waiting.append((slice(first, len(self.operations)), is_transaction, resume))
 
-    def deliver_results(self, result: TransactionResult) -> None:
+    async def deliver_results(self, result: TransactionResult, runner: DirectRunner) -> None:
         """Resume each queued command that is waiting for the transaction, with that command's part of *result*."""
-        for span, is_transaction, resume in self._waiting:
+        for count, (span, is_transaction, resume) in enumerate(self._waiting, 1):
+            if not count % TURN_COMMANDS:
+                await runner.pause()
             results = result.results[span]
             failed = next(
                 (operation_result for operation_result in results if isinstance(operation_result, FailureResult)), None

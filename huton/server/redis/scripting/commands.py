@@ -42,8 +42,9 @@ async def evaluate(session: RedisSession, command: Command) -> Reply:
 async def evaluate_read_only(session: RedisSession, command: Command) -> Reply:
     """Handle ``EVAL_RO`` and ``EVALSHA_RO``, which run on this node's own copy after a read barrier."""
     await require_version(session.backend, SCRIPTS_SINCE)
-    state = await linearizable_state(session.backend)
-    reply = make_script_call(session, command).evaluate(state, session.backend.cluster_time)
+    await linearizable_state(session.backend)
+    call, now = make_script_call(session, command), session.backend.cluster_time
+    reply = await session.server.runner.read(session.backend.state, lambda state: call.evaluate(state, now))
     await session.server.reply_budget.wait_turn()  # Let other clients run between the scripts of a pipeline.
     return script_reply(reply)
 
