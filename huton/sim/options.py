@@ -141,6 +141,7 @@ class WorkloadOptions:
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
         failing: whether some writes to expiring keys fail halfway, and must therefore change nothing.
+        long_keys: whether app clients and collection clients also use keys of up to 8 KiB.
     """
 
     clients: int = count_field(4)
@@ -166,6 +167,7 @@ class WorkloadOptions:
     silent: bool = False
     plain: bool = False
     failing: bool = False
+    long_keys: bool = False
 
     @property
     def writes_max(self) -> int:

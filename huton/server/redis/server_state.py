@@ -103,14 +103,24 @@ class ScanCursors:
         if previous in self._positions:
             self._positions.pop(self._positions[previous].previous, None)
         cursor = self._random_bits(CURSOR_BITS) | 1  # Never 0, which marks the start and end of a scan.
-        self._positions[cursor] = ScanPosition(bucket, after, previous)
+        self.add(cursor, bucket, after, previous)
+        return cursor
+
+    def add(self, cursor: int, bucket: bytes, after: bytes, previous: int = 0) -> None:
+        """Store the position of *cursor* as the most recently used one."""
+        self._positions.pop(cursor, None)
         if len(after) > LONG_CURSOR_BYTES:
             self._long_cursors = [*[other for other in self._long_cursors if other in self._positions], cursor]
             if len(self._long_cursors) > LONG_CURSORS_MAX:
                 del self._positions[self._long_cursors.pop(0)]
+        self._positions[cursor] = ScanPosition(bucket, after, previous)
         if len(self._positions) > CURSORS_MAX:
             del self._positions[next(iter(self._positions))]
-        return cursor
+
+    def resolve(self, cursor: int, bucket: bytes) -> bytes | None:
+        """Return where the scan of *bucket* with this *cursor* continues, or None if there is no such scan."""
+        position = self.find(cursor)
+        return position.after if position is not None and position.bucket == bucket else None
 
     def find(self, cursor: int) -> ScanPosition | None:
         """Return the position of *cursor* and mark it as recently used, or return None if it is unknown."""
