@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from huton.base.boot_clock import boot_clock_ns
 from huton.base.declined import DECLINED, Declined
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.keyspace import NO_TTL_PREFIX, bucket_key, bucket_prefix, is_expired, numbered_prefix, record_value
@@ -39,6 +40,7 @@ class _Grant:
     __slots__ = (
         "active",
         "base",
+        "clock_offset",
         "cluster_time",
         "is_linearizable",
         "overlay",
@@ -53,6 +55,7 @@ class _Grant:
         self.is_linearizable = version[2]
         self.revision = replica.revision
         self.cluster_time = replica.overlay.cluster_time
+        self.clock_offset = replica.raft.trusted_clock_offset or 0
         self.overlay = replica.overlay
         self.sealed, self.active = self.overlay.layers()
         self.base = self.overlay.base
@@ -81,7 +84,7 @@ class DirectReads:
         self._directory: Path | None = None
         self._publisher: ChangePublisher | None = None
 
-    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:  # noqa: PLR0911  # inlined for speed
         """Return the value of *key*, None if there is no such key, or ``DECLINED`` if it cannot be read directly now.
 
         The caller must have validated *key*. The read is linearizable if *min_revision* is None. Otherwise it may use
@@ -115,7 +118,11 @@ class DirectReads:
             return DECLINED  # The read may have seen half of a write.
         if record is not None and record[0] == _NO_TTL_HEADER_BYTES and not record[1]:
             return record[_NO_TTL_HEADER_BYTES:]
-        return None if record is None or is_expired(record, grant.cluster_time) else record_value(record)
+        if record is None or is_expired(record, grant.cluster_time):
+            return None
+        if grant.clock_offset and is_expired(record, boot_clock_ns() + grant.clock_offset):
+            return DECLINED  # The node has yet to record the time, for example after a suspend.
+        return record_value(record)
 
     def _find_prefix(self, grant: _Grant, bucket: bytes) -> bytes | None:
         """Return the prefix under which the keys of *bucket* are stored.
@@ -152,7 +159,10 @@ class DirectReads:
 
                     self._publisher = ChangePublisher(self._directory, replica.overlay)
                 self._publisher.publish(
-                    grant.revision, replica.revisions.version, is_linearizable=grant.is_linearizable
+                    grant.revision,
+                    replica.revisions.version,
+                    is_linearizable=grant.is_linearizable,
+                    clock_offset=grant.clock_offset,
                 )
         self.grant = grant
 

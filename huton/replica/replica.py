@@ -256,6 +256,8 @@ class Replica:
         """
         if self._halted:
             raise RuntimeError("the node has halted after a disk failure; restart it")
+        if now > self.raft.clock.suspended_after and self.raft.role is LEADER:
+            self._step_raft(now, core_events.Timeout())  # The leader may step down, so route no request before this.
         if now >= self._census.due_at:
             self._census.advance(now, self._effects)
         # Every write causes these three events, and ``match`` is several times slower.

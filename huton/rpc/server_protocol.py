@@ -34,7 +34,7 @@ from huton.kv.commands import (
     check_value,
     decode_command,
 )
-from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.limits import V9_KEY_BYTES_MAX
 from huton.kv.parts import asks_for_parts
 from huton.kv.queries import ReadContext, decode_query
 from huton.kv.queues.commands import PutJobs
@@ -305,7 +305,7 @@ def _check_values(command: Command, bytes_max: int) -> None:
     elif isinstance(command, Call) and command.bytes_max > bytes_max:
         # The client may have taken its limit from another node, so accept a call that stays within this node's limit.
         builds_values = isinstance(command, ScriptCall) or command.words[0].upper() in (b"APPEND", b"SETRANGE")
-        if builds_values or max(map(len, command.words)) > max(bytes_max, KEY_BYTES_MAX):
+        if builds_values or max(map(len, command.words)) > max(bytes_max, V9_KEY_BYTES_MAX):
             raise InvalidRequest(f"expected a value limit of at most {bytes_max} bytes, got {command.bytes_max}")
     elif isinstance(command, TransactionCommand):
         for operation in (*command.then, *command.otherwise):

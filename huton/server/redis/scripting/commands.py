@@ -44,7 +44,9 @@ async def evaluate_read_only(session: RedisSession, command: Command) -> Reply:
     await require_version(session.backend, SCRIPTS_SINCE)
     await linearizable_state(session.backend)
     call, now = make_script_call(session, command), session.backend.cluster_time
-    reply = await session.server.runner.read(session.backend.state, lambda state: call.evaluate(state, now))
+    reply = await session.server.runner.read(
+        session.backend.state, lambda state: call.evaluate(state, now, session.server.cursors)
+    )
     await session.server.reply_budget.wait_turn()  # Let other clients run between the scripts of a pipeline.
     return script_reply(reply)
 
@@ -54,7 +56,7 @@ async def script(session: RedisSession, command: Command) -> Reply:
     """Handle ``SCRIPT LOAD script``, ``SCRIPT EXISTS sha1 [sha1 ...]``, ``SCRIPT FLUSH`` and ``SCRIPT KILL``."""
     subcommand = command[1].upper()
     if subcommand == b"KILL":
-        return ErrorReply("NOTBUSY No scripts in execution right now.")  # The node serves nothing during a script.
+        return ErrorReply("NOTBUSY No scripts in execution right now.")  # Only its limits can stop a script.
     if not await _supports_scripts(session):
         return legacy.script_without_store(subcommand, command[2:])
     if subcommand not in (b"LOAD", b"FLUSH"):
