@@ -335,6 +335,8 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
     "faults": Check("python -m tests.queues faults", gate="--jobs 200 --quick", release=""),
     "exactly-once": Check("python -m tests.queues.exactly_once", gate="--jobs 200 --kills 4", release=""),
     "speed": Check("python -m tests.queues speed", release=""),
+    "bulk": Check("python -m tests.queues.bulk", release="", needs="saq django-redis"),
+    "sizes": Check("python -m tests.cluster.sizes", release=""),
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
     "tasks": Check(pytest, gate=f"{TASKS} -n {JOBS}"),
