@@ -23,9 +23,11 @@ VARIABLES
   committed,  \* the committed entries
   term,       \* the latest term
   leader,     \* the leader of that term
-  seen        \* whether a read has reported the key as expired
+  seen,       \* whether a read has reported the key as expired
+  clock,      \* DowntimeSpec, per server: its ClusterClock
+  lags        \* DowntimeSpec, per term: real time minus cluster time
 
-vars == <<now, time, log, committed, term, leader, seen>>
+vars == <<now, time, log, committed, term, leader, seen, clock, lags>>
 
 Max(a, b) == IF a > b THEN a ELSE b
 Stamp(entries) == IF entries = <<>> THEN 0 ELSE entries[Len(entries)][2]
@@ -52,15 +54,19 @@ BeginsWith(n) == Max(time[n], Stamp(log[n]))
 -----------------------------------------------------------------------------
 (* The relevant parts of Raft. *)
 
-init_leader(n) ==
+Voters(n) == {m \in Servers : UpToDate(log[n], log[m])}
+
+Lead(n, start) ==
   /\ term < MaxTerm
-  /\ Majority({m \in Servers : UpToDate(log[n], log[m])})
+  /\ Majority(Voters(n))
   /\ Len(log[n]) < MaxIndex
   /\ term' = term + 1
   /\ leader' = n
-  /\ time' = [time EXCEPT ![n] = BeginsWith(n)]
-  /\ log' = [log EXCEPT ![n] = Append(@, <<term + 1, BeginsWith(n)>>)]
+  /\ time' = [time EXCEPT ![n] = start]
+  /\ log' = [log EXCEPT ![n] = Append(@, <<term + 1, start>>)]
   /\ UNCHANGED <<now, committed, seen>>
+
+init_leader(n) == Lead(n, BeginsWith(n))
 
 handle_propose(n) ==
   /\ leader = n
@@ -109,8 +115,10 @@ Init ==
   /\ term = 0
   /\ leader = None
   /\ seen = FALSE
+  /\ clock = [n \in Servers |-> [lag |-> MaxTime, term |-> 0, steady_since |-> 0]]
+  /\ lags = <<>>
 
-Next ==
+Step ==
   \/ Pass
   \/ \E n \in Servers :
        \/ heartbeat(n)
@@ -120,7 +128,71 @@ Next ==
        \/ read(n)
   \/ \E i \in 1..MaxIndex : maybe_commit(i)
 
+Next == Step /\ UNCHANGED <<clock, lags>>
+
+\* Time stops without a leader: the setting pause_time_while_down.
 Spec == Init /\ [][Next]_vars
+
+-----------------------------------------------------------------------------
+(* Downtime: huton/raft/cluster_clock.py. Here a leader keeps exact time   *)
+(* until it stops, so a term stands for a Moment. A restart keeps a clock. *)
+
+\* This server's wall clock may show any time at each election.
+Wrong == CHOOSE n \in Servers : TRUE
+
+Elapse ==
+  /\ now < MaxTime
+  /\ now' = now + 1
+  /\ \/ leader' = None /\ time' = time
+     \/ leader # None /\ leader' = leader /\ time' = [time EXCEPT ![leader] = @ + 1]
+  /\ UNCHANGED <<log, committed, term, seen, clock, lags>>
+
+observe(m, t, lag) ==
+  clock' = [clock EXCEPT ![m] =
+    [lag |-> lag, term |-> t,
+     steady_since |-> IF @.term = 0 \/ lag > @.lag THEN t ELSE @.steady_since]]
+
+Estimate(m, shown) == IF m = Wrong THEN shown ELSE Max(0, now - clock[m].lag)
+
+\* A voter's estimate counts unless it may have missed a time at which cluster time stood still.
+IsInformed(m, n) ==
+  \/ clock[m].term >= clock[n].steady_since
+  \/ log[n] = <<>>
+  \/ log[n] # <<>> /\ clock[m].term >= log[n][Len(log[n])][1]
+
+Confirms(n, voters) == n \in voters /\ Majority(voters)
+
+\* The leader may resume from any confirmed time, because it need not hear from all voters.
+agreed_time(n) ==
+  \E shown \in 0..MaxTime + 1, start \in BeginsWith(n)..MaxTime + 1 :
+    /\ \/ start = BeginsWith(n)
+       \/ Confirms(n, {m \in Voters(n) : IsInformed(m, n) /\ Estimate(m, shown) >= start})
+    /\ Lead(n, start)
+    /\ observe(n, term + 1, now - start)
+    /\ lags' = Append(lags, now - start)
+
+\* A follower adopts the time of the latest leader, with or without an entry.
+Follow(m) ==
+  /\ leader \notin {None, m}
+  /\ time' = [time EXCEPT ![m] = time[leader]]
+  /\ observe(m, term, lags[term])
+  /\ log' \in {log, [log EXCEPT ![m] = log[leader]]}
+  /\ UNCHANGED <<now, committed, term, leader, seen, lags>>
+
+DowntimeNext ==
+  \/ Elapse
+  \/ \E n \in Servers : agreed_time(n) \/ Follow(n)
+  \/ /\ (\E n \in Servers : read(n)) \/ (\E i \in 1..MaxIndex : maybe_commit(i))
+     /\ UNCHANGED <<clock, lags>>
+
+DowntimeSpec == Init /\ [][DowntimeNext]_vars
+
+\* Cluster time never gains on real time, so no key expires early, whichever entry wrote it.
+NeverGains ==
+  \A n \in Servers : \A i \in 2..Len(log[n]) : lags[log[n][i][1]] >= lags[log[n][i - 1][1]]
+
+\* Witness: no election moves cluster time beyond what every server knew.
+NoDowntimeCounts == [][\A n \in Servers : term' > term => \E m \in Servers : time'[n] <= BeginsWith(m)]_vars
 
 -----------------------------------------------------------------------------
 

@@ -9,4 +9,10 @@ GoneByOwnTime(n) == time[n] >= End
 
 \* A leader uses only its own time, which may be behind a previous leader's entries.
 OwnTimeAlone(n) == time[n]
+
+\* DW1: a new leader trusts its own clock.
+OwnClockAlone(n, voters) == n \in voters
+
+\* The estimate of a voter that missed a pause of cluster time counts.
+AlwaysInformed(m, n) == TRUE
 =============================================================================

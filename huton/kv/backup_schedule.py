@@ -6,7 +6,7 @@
 ``huton.backend.backup_scheduler`` submits these commands. The record has a bounded size, so the cluster accepts them on
 a full disk, and backups continue when other writes have stopped.
 
-A claim expires on the cluster's replicated clock. That clock stops while the cluster is down, so the time of a backup
+A claim expires on the cluster's replicated clock. That clock is unrelated to the calendar, so the time of a backup
 is a wall-clock time, in nanoseconds since 1970. The commands only store that time.
 """
 

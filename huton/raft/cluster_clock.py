@@ -6,7 +6,7 @@ cannot move cluster time forward. An estimate is a time, not a duration, so no g
 
 The core only sees a monotonic clock. ``huton.replica.clock_record`` carries the estimate across a restart.
 
-Source: docs/raft.md, "Cluster time"; specs/Expiry.tla.
+Source: docs/raft.md, "Votes carry an estimate of cluster time"; specs/Expiry.tla.
 """
 
 from __future__ import annotations
@@ -18,10 +18,13 @@ import attr
 from huton.raft.quorum import acknowledged_by_majority
 from huton.raft.types import Index, NodeId
 
-__all__ = ["DOWNTIME_SINCE", "GAP_NS_MAX", "NEVER", "TOLERANCE_NS", "ClusterClock", "Estimate", "Moment"]
+__all__ = ["DOWNTIME_SINCE", "GAP_NS_MAX", "GAP_NS_MIN", "NEVER", "TOLERANCE_NS", "ClusterClock", "Estimate", "Moment"]
 
 DOWNTIME_SINCE: Final = 10
 """The first data version in which time passes without a leader."""
+
+GAP_NS_MIN: Final = 1_000_000_000
+"""A sole voter writes no extra entry for a shorter pause. Its next entry includes that time."""
 
 GAP_NS_MAX: Final = 3 * 365 * 86_400 * 1_000_000_000
 """The most that one election adds to cluster time. Members reject a time that is 6.8 years ahead of their own."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from huton.raft.apply import apply_committed, handle_applied
-from huton.raft.cluster_clock import ClusterClock
+from huton.raft.cluster_clock import GAP_NS_MIN, ClusterClock
 from huton.raft.disk_full import defer, handle_disk_space_changed
 from huton.raft.effects import ConfigurationChanged, DropSnapshot, Effect, MessageRefused, RoleChanged
 from huton.raft.election import (
@@ -273,9 +273,12 @@ class Raft:
         Return 0 if the applied state needs no such correction. Any thread may call this method.
         """
         state, clock = self.state, self.clock
-        if state.role is LEADER and now - (state.stepped_at or 0) <= state.config.election_timeout_ns:
+        pause_ns = now - (state.stepped_at or 0)
+        if state.role is LEADER and (pause_ns <= GAP_NS_MIN or pause_ns <= state.config.election_timeout_ns):
             return clock.gap_time if clock.gap_index > state.applied else 0
-        return clock.estimate(now) if state.keeps_time_alone else 0
+        if state.log.configurations.only_voter != state.config.id or not state.counts_downtime:
+            return 0
+        return clock.estimate(now)
 
     @property
     def stepped_at(self) -> int | None:
@@ -478,8 +481,9 @@ def _handle_pause(state: RaftState, now: int, pause_ns: int) -> None:
         state.cluster_time = min(state.cluster_time + pause_ns, CLUSTER_TIME_CEILING)
         for progress in state.progress.values():
             progress.last_contact_at += pause_ns
-        state.append([Entry(state.current_term, EntryKind.NOOP, state.cluster_time, b"")])
-        state.mark_gap()
+        if pause_ns > GAP_NS_MIN:
+            state.append([Entry(state.current_term, EntryKind.NOOP, state.cluster_time, b"")])
+            state.mark_gap()
         state.stepped_at = now
     elif now > clock.suspended_after and state.counts_downtime:
         clock.stale_below = state.cluster_time + timeout_ns

@@ -94,6 +94,21 @@ def test_catch_up_limits_the_missed_slots(skew, catch_up, expected):
         assert run(cluster, drain) == [first_hour + (hour - 1) * 3600 for hour in expected]
 
 
+def test_burst_worker_from_cron_runs_the_slots_between_its_runs(skew):
+    async def from_cron(node):
+        queue, slots = node.queue("ticks"), []
+        async with queue.periodic("tick", b"", every=3600, catch_up=5):
+            await queue.work(slots.append, burst=True)
+        return len(slots)
+
+    with open_cluster() as cluster:
+        skew[0] = -START_UNIX_TIME_S % 3600 + 100
+        assert run(cluster, from_cron) == 0
+        skew[0] += 3 * 3600
+        assert run(cluster, from_cron) == 3
+        assert run(cluster, from_cron) == 0
+
+
 def test_key_skips_slots_while_a_job_is_unfinished():
     async def count(node):
         return (await node.queue("ticks").counts()).added

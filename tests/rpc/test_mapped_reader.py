@@ -266,3 +266,12 @@ def test_reader_imports_neither_raft_nor_lmdb() -> None:
     modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
 
     assert not {"huton.raft", "lmdb"} & set(modules)
+
+
+def test_key_that_expired_during_a_suspend_is_left_to_the_node(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    store.write({b"short": b"1"}, expiry=10)
+    store.write({b"long": b"2"}, expiry=11)
+    store.publisher.publish(store.revision, DATA_VERSION, is_linearizable=True, clock_offset=-90)
+    monkeypatch.setattr(mapped_reader, "boot_clock_ns", lambda: 100)
+
+    assert (store.get(b"short"), store.get(b"long")) == (DECLINED, b"2")

@@ -1,8 +1,9 @@
 """Periodic jobs: a background task that enqueues one job for each slot of a schedule.
 
 Any number of processes may run the same schedule, and they need no leader. The cluster stores a *mark* for each
-schedule: the last slot that was enqueued. The command that adds a job also moves the mark, and has no effect unless its
-slot is later than the mark. So a slot is enqueued once, however often it is submitted.
+schedule: the last slot that was enqueued, or at first the time at which the schedule started. The command that adds a
+job also moves the mark, and has no effect unless its slot is later than the mark. So a slot is enqueued once, however
+often it is submitted.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from huton.backend.interface import NodeBackend
 from huton.backend.leases.lock_lease import TRANSIENT_ERRORS
 from huton.backend.submit import require_version, submit
 from huton.base.public import public
-from huton.errors import InvalidRequest
+from huton.errors import HutonError, InvalidRequest
 from huton.eventloop.thread_guard import Closed
 from huton.kv.limits import check_integer
 from huton.kv.queries import MarkQuery
-from huton.kv.queues.commands import DeleteMark, PutJobs
+from huton.kv.queues.commands import CreateMark, DeleteMark, PutJobs
 from huton.kv.queues.fields import QUEUE_NAME_BYTES_MAX, QUEUES_SINCE
 from huton.kv.results import ChangeResult, PutResult
 
@@ -92,7 +93,10 @@ class PeriodicJob:
         self._started_at, self._done_until = self._backend.clock.utc(), None
         try:
             with suppress(*TRANSIENT_ERRORS):
-                await self._resume()
+                after = await self._resume()
+                # A worker with ``burst=True`` must find the due slots. The task retries after an error, and logs it.
+                with suppress(HutonError):
+                    self._done_until = await self._enqueue_slots(after)
             self._backend.start_soon(self._run, scope)
         except BaseException:
             self._scope = None
@@ -128,6 +132,10 @@ class PeriodicJob:
         if self._done_until is None:
             await require_version(self._backend, QUEUES_SINCE)
             mark = await self._read_mark()
+            if mark is None and self._backend.data_version >= CreateMark.since:
+                # Without a mark, a program that never runs at the time of a slot would never enqueue one.
+                create = CreateMark(self._put.name, self._put.schedule, self._started_at)
+                await submit(self._backend, create, ChangeResult)
             self._done_until = self._started_at if mark is None else mark
         return self._done_until
 

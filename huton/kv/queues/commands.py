@@ -55,6 +55,7 @@ from huton.kv.results import (
 from huton.statemachine import ApplyContext, StateWriter
 
 __all__ = [
+    "CreateMark",
     "DeleteDeadJobs",
     "DeleteJobs",
     "DeleteMark",
@@ -79,6 +80,9 @@ TAKE_DUE_JOBS_MAX: int = 64
 
 TAKE_SKIPPED_MAX: Final = 1_000
 """A take reads at most this many jobs more than it asks for, to pass over suspects."""
+
+START_MARKS_SINCE: Final = 10
+"""The first data version in which a schedule records its start."""
 
 _AtMostBatch: Final = msgspec.Meta(max_length=BATCH_JOBS_MAX)
 
@@ -417,6 +421,23 @@ class PurgeQueue(QueueCommand, frozen=True, tag=61):
     def execute(self, context: ApplyContext, state: StateWriter) -> DeleteResult:
         queue = get_queue(state, self.name)
         return DeleteResult(0 if queue is None else queue.purge())
+
+
+class CreateMark(QueueCommand, frozen=True, tag=64):
+    """Set the mark of *schedule* to *slot*, unless it has a mark. The result says whether the mark was created."""
+
+    schedule: ScheduleName
+    slot: Revision
+
+    since = START_MARKS_SINCE
+    frees_space = False
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> ChangeResult:
+        key = mark_key(self.name, self.schedule)
+        is_new = bool(self.schedule) and state.get(key) is None
+        if is_new:
+            state.put(key, self.slot.to_bytes(8, "big"))
+        return ChangeResult(is_new)
 
 
 class DeleteMark(QueueCommand, frozen=True, tag=62):

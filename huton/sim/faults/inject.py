@@ -108,6 +108,12 @@ def _clock_jump(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     return True
 
 
+def _set_clock(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
+    member.clock.wall_offset += -fault.for_ns if fault.amount == 1 else fault.for_ns
+    member.clock.was_set = True
+    return True
+
+
 def _clock_drift(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     def set_rate(factor: float | None) -> None:
         member.clock.set_rate(world.now, factor)
@@ -312,6 +318,7 @@ NODE_FAULT_HANDLERS: Final[Mapping[str, Callable[[BaseWorld, Fault, SimMember], 
     "misdirect": _misdirect_write,
     "pause": _pause,
     "clock_jump": _clock_jump,
+    "set_clock": _set_clock,
     "clock_drift": _clock_drift,
     "slow_disk": _slow_disk,
     "stall_disk": _stall_disk,

@@ -18,6 +18,8 @@ class SimClock:
 
     Attributes:
         jumps: the number of jumps so far.
+        wall_offset: the wall clock minus this clock.
+        was_set: whether a fault has changed the wall clock.
     """
 
     def __init__(self, reading_ns: int, drift: float = 0.0) -> None:
@@ -27,6 +29,8 @@ class SimClock:
         self._base_reading = reading_ns
         self._jumped_ns = 0
         self.jumps = 0
+        self.wall_offset = 0
+        self.was_set = False
 
     def read(self, now: int) -> int:
         """Return the clock's reading at virtual time *now*."""

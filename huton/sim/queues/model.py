@@ -264,8 +264,8 @@ class QueuesModel:
             return queue.take(command, context, limits)
         if isinstance(command, commands.PurgeQueue):
             return DeleteResult(len(self.queues.pop(command.name, queue).jobs))
-        if isinstance(command, commands.DeleteMark):
-            return ChangeResult(self.marks.pop((command.name, command.schedule), None) is not None)
+        if isinstance(command, commands.CreateMark | commands.DeleteMark):
+            return ChangeResult(self._change_mark(command))
         if isinstance(command, commands.ReviveJobs | commands.DeleteJobs):
             ids, next_after = list(command.ids), 0
         else:
@@ -275,6 +275,14 @@ class QueuesModel:
             next_after = 0 if ids == dead else ids[-1]
         revives = isinstance(command, commands.ReviveJobs | commands.ReviveDeadJobs)
         return JobsResult(queue.revive(ids, now) if revives else queue.delete(ids), next_after)
+
+    def _change_mark(self, command: commands.CreateMark | commands.DeleteMark) -> bool:
+        key, count = (command.name, command.schedule), len(self.marks)
+        if isinstance(command, commands.DeleteMark):
+            self.marks.pop(key, None)
+        elif command.schedule:
+            self.marks.setdefault(key, command.slot)
+        return len(self.marks) != count
 
     def _put(self, put: commands.PutJobs, now: int) -> PutResult:
         if put.key and len(put.values) > 1:

@@ -1,0 +1,75 @@
+"""Check cluster time against real time, in runs in which time passes without a leader."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from huton.raft.cluster_clock import TOLERANCE_NS
+from huton.raft.effects import Persist
+from huton.raft.quorum import vote_result
+from huton.raft.state import RaftState
+from huton.raft.types import Index, Term
+from huton.sim.checks.base import Check
+from huton.sim.options import MS
+from huton.sim.run_state import RunState
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["DowntimeCheck"]
+
+LOSS_NS_MAX: Final = 2 * TOLERANCE_NS + 200 * MS
+"""The time that an election may lose to the tolerance of the clock records and to the delay of messages."""
+
+
+class DowntimeCheck(Check):
+    """Cluster time never goes back, never gains on real time, and does not lose the time that the cluster was down.
+
+    The *lag* of an entry is the real time of its append minus its cluster time. If the lag falls along the log, a key
+    expires early. If it rises, a key expires late.
+    """
+
+    name = "downtime"
+    source = "huton/raft/cluster_clock.py"
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        faults, clocks = world.schedule.faults, world.options.clocks
+        self._is_enabled = clocks.downtime
+        self._has_exact_clocks = not clocks.drift and not any(f.do in ("clock_jump", "clock_drift") for f in faults)
+        self._only_crashes = all(fault.do == "crash" for fault in faults)
+        # By index and term: an entry's cluster time and lag, and whether its leader counted downtime.
+        self._entries: dict[tuple[int, Term | None], tuple[int, int, bool]] = {}
+
+    def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
+        if not self._is_enabled:
+            return
+        for index, entry in enumerate(persist.entries, persist.first_index):
+            lag = self.world.now - entry.stamp
+            self._entries[index, entry.term] = entry.stamp, lag, state.counts_downtime
+            previous_term = state.log.term_at(Index(index - 1))
+            stamp, previous_lag, counted = self._entries.get((index - 1, previous_term), (0, lag, False))
+            if entry.stamp < stamp:
+                raise self.violation(f"{member.name} sets cluster time back at entry {index}")
+            if lag == previous_lag or not self._has_exact_clocks:
+                continue
+            if lag < previous_lag and not self._may_gain(member, state, previous_lag - lag):
+                raise self.violation(f"{member.name} counts {previous_lag - lag} ns too much at entry {index}")
+            if counted and lag > previous_lag + LOSS_NS_MAX and not self._may_lose(index - 1):
+                raise self.violation(f"{member.name} loses {lag - previous_lag} ns of downtime at entry {index}")
+
+    def _may_gain(self, leader: SimMember, state: RaftState, gain_ns: int) -> bool:
+        """Return whether wrong wall clocks excuse that cluster time has gained *gain_ns* on real time."""
+        world = self.world
+        if not leader.clock.was_set or not world.options.clocks.reboots:
+            return False
+        is_wrong = {world.ids[name]: member.clock.was_set for name, member in world.members.items()}
+        return gain_ns <= TOLERANCE_NS or vote_result(state.quorums, is_wrong) is True
+
+    def _may_lose(self, last_index: int) -> bool:
+        """Return whether a voter may have been unable to tell how much time has passed since the entry *last_index*."""
+        members = list(self.world.members.values())
+        if len(members) == 1:
+            return members[0].clock.was_set
+        return not self._only_crashes or any(member.storage.durable_last_index != last_index for member in members)
