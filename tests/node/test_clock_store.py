@@ -1,0 +1,157 @@
+"""Time passes while real nodes are closed, killed or suspended. The tests move the clocks by hours."""
+
+from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
+
+import attrs
+import pytest
+import trio
+import trio.lowlevel
+
+from huton import open_node
+from huton.backend.submit import submit
+from huton.base.boot_clock import boot_clock_ns
+from huton.kv.commands import Acquire
+from huton.kv.coordination.semaphores import AcquirePermit
+from huton.kv.queues.commands import TakeJobs
+from huton.kv.results import LockResult, TakeResult
+from huton.node import direct_reads
+from huton.node.clock_store import ClockStore
+from huton.node.system import system_env
+from tests.node.cluster import local_cluster, single_node_config
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
+
+HOUR = 3600
+
+
+class Machine:
+    """A clock that is ``hours`` ahead of the real one, and whose wall clock is another ``wrong_hours`` ahead."""
+
+    def __init__(self):
+        self.hours = self.wrong_hours = 0
+        self.boot_id = b"first"
+
+    def now(self):
+        return boot_clock_ns() + self.hours * HOUR * 10**9
+
+    def utc(self):
+        return self.now() + (500_000 + self.wrong_hours) * HOUR * 10**9
+
+    async def sleep_until(self, deadline_ns):
+        await trio.sleep(max(0, deadline_ns - self.now() + 1000) / 1e9)
+
+    def env(self, config):
+        return attrs.evolve(system_env(config), clock=self, boot_id=self.boot_id)
+
+    @asynccontextmanager
+    async def run(self, path, **settings):
+        config = single_node_config(path, request_timeout=60, **settings)
+        async with open_node(config, env=self.env(config)) as node:
+            await node.wait_ready()
+            yield node
+
+
+async def hours_left(node):
+    return round((await node.bucket("b").get_entry("long")).ttl / HOUR)
+
+
+async def fill(node):
+    await node.bucket("b").set("short", b"", ttl=HOUR)
+    await node.bucket("b").set("long", b"", ttl=10 * HOUR)
+
+
+async def test_closed_time_counts_once_and_a_clock_set_back_revives_nothing(tmp_path):
+    machine, done = Machine(), []
+    async with machine.run(tmp_path) as node:
+        await fill(node)
+        await node.queue("q").put(b"", delay=HOUR)
+        assert await node.rate_limit("api", 1, per=HOUR)
+    for machine.wrong_hours in (2, 2, -5):
+        async with machine.run(tmp_path) as node:
+            assert node.bucket("b").get_local("short") is None
+            assert await hours_left(node) == 8
+            assert bool(await node.rate_limit("api", 1, per=HOUR)) == (not done)
+            await node.queue("q").work(done.append, burst=True)
+            assert len(done) == 1
+
+
+async def test_crash_counts_idle_time_and_downtime_but_not_a_clock_that_was_set_earlier(tmp_path, monkeypatch):
+    monkeypatch.setattr(ClockStore, "close", AsyncMock())
+    machine = Machine()
+    async with machine.run(tmp_path) as node:
+        machine.wrong_hours = 100
+        await fill(node)
+        machine.hours = 2
+    machine.hours, machine.boot_id = 5, b"second"
+    async with machine.run(tmp_path) as node:
+        assert await hours_left(node) == 5
+
+
+async def test_time_that_the_setting_paused_never_counts(tmp_path):
+    machine = Machine()
+    async with machine.run(tmp_path) as node:
+        await fill(node)
+    for is_paused in (True, False):
+        machine.hours += 2
+        async with machine.run(tmp_path, pause_time_while_down=is_paused) as node:
+            assert await hours_left(node) == 10
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Acquire(b"a", b"t", HOUR * 10**9, "", ""),
+        AcquirePermit(b"a", b"t", HOUR * 10**9, "", "", permits=1),
+        TakeJobs(b"q"),
+    ],
+    ids=["lock", "permit", "job"],
+)
+async def test_wall_clock_does_not_end_a_lease_during_a_restart(tmp_path, command):
+    machine = Machine()
+    async with machine.run(tmp_path) as node:
+        await fill(node)
+        await node.queue("q", lease=HOUR).put(b"")
+        await submit(node._backend, command, TakeResult if isinstance(command, TakeJobs) else LockResult)
+    machine.wrong_hours = 5
+    async with machine.run(tmp_path) as node:
+        assert await hours_left(node) == 10
+
+
+async def test_first_read_after_a_suspend_sees_the_expiry(tmp_path, monkeypatch):
+    machine = Machine()
+    monkeypatch.setattr(direct_reads, "boot_clock_ns", machine.now)
+    async with machine.run(tmp_path) as node:
+        await fill(node)
+        bucket = node.bucket("b")
+        machine.hours = 2
+        assert bucket.get_local("short") is None
+        with node.view() as view:
+            assert view.bucket("b").get("short") is None
+        assert await bucket.get("short") is None
+        assert await hours_left(node) == 8
+        assert await bucket.increment("in a new session") == 1
+
+
+@pytest.mark.long
+async def test_cluster_counts_its_downtime_but_not_one_fast_clock(tmp_path):
+    async with local_cluster(tmp_path, start=False, request_timeout=60) as cluster:
+        machines = {name: Machine() for name in cluster.names}
+
+        async def start():
+            for name, machine in machines.items():
+                await cluster.start(name, env=machine.env(cluster.configs[name]))
+            await cluster.ready()
+
+        await start()
+        await fill(cluster.node("n1"))
+        await cluster.ready()
+        await cluster.stop()
+        for machine, hours in zip(machines.values(), (100, 2, 2), strict=True):
+            machine.wrong_hours = hours
+        await start()
+        assert await hours_left(cluster.node("n1")) == 8
+        for machine in machines.values():
+            machine.hours = 3
+        await cluster.ready()
+        assert await hours_left(cluster.node("n2")) == 5
