@@ -74,6 +74,7 @@ def on_disk(version: int) -> Mapping[str, Values]:
         "identity": [IDENTITY.incarnation, IDENTITY.name.encode()],
         "base": [1, 3, 4, *members],
         "peers": [b"peer addresses"],
+        "clock": [b"a clock"],
         "promise": [b"a promise"],
         "checkpoint": [2, 3, 5, *members],
         "value": [b"stored value"],
@@ -122,6 +123,7 @@ def test_stored_records_match_the_page(tmp_path: Path, version: int) -> None:
     storage = open_lmdb_storage(tmp_path, IDENTITY.name, bytes(16), map_size_bytes=MAP_SIZE_BYTES)
     storage.save_cluster_info(attrs.evolve(CLUSTER_INFO, configuration=configuration))
     storage.save_peers(b"peer addresses")
+    storage.save_clock(b"a clock")
     hard_state = HardState(Term(3), NodeId("n2#02"))
     storage.persist(
         [persist(entry(3, cluster_time=4), entry(3, b"data", cluster_time=5), first=1, hard_state=hard_state)]
