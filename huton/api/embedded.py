@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from importlib import import_module
@@ -22,6 +22,7 @@ from huton.config import (
 )
 from huton.errors import ConfigError, StorageError
 from huton.eventloop.env import Env
+from huton.eventloop.thread_guard import ThreadGuard
 from huton.node.adoption import check_stored_cluster, open_storage
 from huton.node.core import NodeCore
 from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_join
@@ -29,6 +30,7 @@ from huton.node.restore import check_restore
 from huton.node.system import system_env
 from huton.node.transport.listener import listen, wrap_tls
 from huton.storage.interface import Storage
+from huton.storage.markers import DirectoryIdentity
 from huton.wire.bootstrap import MEMBERS_MAX
 
 __all__ = ["open_embedded"]
@@ -36,10 +38,18 @@ __all__ = ["open_embedded"]
 PORTS_MODULE: Final = "huton.server.embedded_ports"
 """The module that serves HTTP and Redis clients. It is on a higher layer, and is loaded only if a port is set."""
 
+DIRECTORY_CHECK_INTERVAL_NS: Final = 250_000_000
+"""How often a node checks that its data directory is still there. It also checks before each write to its log."""
+
 
 @asynccontextmanager
-async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
-    """Run the node that *config* describes for the duration of the block. See ``open_node``."""
+async def open_embedded(
+    config: Config, env: Env | None, prepare: Callable[[NodeCore], object] = lambda _: None
+) -> AsyncIterator[Node]:
+    """Run the node that *config* describes for the duration of the block. See ``open_node``.
+
+    *prepare* is called before the node starts.
+    """
     if env is None:
         env = system_env(config)
     await env.offload.run_sync(partial(check_restore, config))
@@ -67,7 +77,13 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
             allow_pickling(backend, config)
             node = Node(backend)
             install_rpc_handler(core, node, backend.warning_log)
+            identity = DirectoryIdentity(config.data_dir)
+            is_on_disk = identity.remember(keep_open=False)
+            core.check_directory = partial(_check_directory, core.guard, identity)
+            prepare(core)
             async with backend.run(wrap_tls(config, listeners)):
+                if is_on_disk:
+                    core.start_soon(_watch_directory, core)
                 core.start_soon(serve_inspection_socket, backend, node)
                 if credentials_file is not None:
                     core.start_soon(credentials_file.reload_on_change, env)
@@ -86,6 +102,20 @@ async def open_embedded(config: Config, env: Env | None) -> AsyncIterator[Node]:
         # All worker threads have ended, so the storage is no longer in use.
         with trio.CancelScope(shield=True):
             await env.offload.run_sync(storage.close)
+
+
+def _check_directory(guard: ThreadGuard, identity: DirectoryIdentity) -> None:
+    if loss := identity.describe_loss():
+        guard.close(loss)
+        raise StorageError(loss)
+
+
+async def _watch_directory(core: NodeCore) -> None:
+    """Stop the node once its data directory is gone."""
+    clock = core.env.clock
+    while True:
+        await clock.sleep_until(clock.now() + DIRECTORY_CHECK_INTERVAL_NS)
+        core.check_directory()
 
 
 def _check_bootstrap_config(config: Config, storage: Storage) -> None:

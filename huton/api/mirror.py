@@ -22,7 +22,7 @@ from huton.backend.interface import NodeBackend
 from huton.backend.simulation_hook import simulated_process
 from huton.base.public import public
 from huton.errors import HutonError, InvalidRequest, WrongProcess
-from huton.eventloop.thread_guard import Closed
+from huton.eventloop.thread_guard import Closed, DirectoryGone
 from huton.kv.limits import check_revision, describe_value, to_builtin
 
 __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
@@ -264,6 +264,8 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         except Exception as error:
             if not isinstance(error, Closed):
                 log.warning("the mirror of prefix %r has stopped: %s", self._prefix, error)
+                reason = error
+            elif isinstance(error, DirectoryGone):
                 reason = error
         finally:
             with suppress(HutonError, Closed):

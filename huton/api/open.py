@@ -167,7 +167,8 @@ async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> Non
         # A duration of 3 equals one of 3.0, which comes from a timedelta or from an agent's option.
         if is_given and node_settings.get(name, value).removesuffix(".0") != value.removesuffix(".0"):
             log.warning(
-                "%s: ignoring %s, because the shared node in %s was already started with %s",
+                "%s: ignoring %s, because the shared node in %s was already started with %s; "
+                "the new value applies once no other program needs the old one",
                 *(name, value, config.data_dir, node_settings[name]),
             )
 

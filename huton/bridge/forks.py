@@ -105,6 +105,7 @@ class NodeAttachment:
         from huton.backend.remote.backend import RpcBackend
 
         assert isinstance(self._backend, RpcBackend), "a shared node runs in another process"
+        self._backend.connection.client.check_directory()
         runner, child_backend = open_runner(open_or_connect, self._config)
         self._backend.connection = child_backend.connection
         self.runner = runner

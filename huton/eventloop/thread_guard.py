@@ -14,9 +14,9 @@ import trio
 
 from huton.base.fork_safety import MULTIPROCESS_HINT, ProcessLocalInt, check_fork, process_local_int, release_inherited
 from huton.base.public import public
-from huton.errors import HutonError, WrongProcess, WrongThread
+from huton.errors import HutonError, StorageError, WrongProcess, WrongThread
 
-__all__ = ["Closed", "ThreadGuard", "check_trio"]
+__all__ = ["Closed", "DirectoryGone", "ThreadGuard", "check_trio"]
 
 NO_THREAD: Final = 0
 """A thread id that matches no thread. In a forked child, ``ThreadGuard`` holds this value as the loop's thread id."""
@@ -25,6 +25,10 @@ NO_THREAD: Final = 0
 @public("huton")
 class Closed(HutonError, trio.ClosedResourceError):
     """Your program has already closed this node or view. The call had no effect."""
+
+
+class DirectoryGone(StorageError, Closed):
+    """The node's data directory was deleted, moved or replaced. Background tasks end as they do after ``close``."""
 
 
 class ThreadGuard:
@@ -43,9 +47,14 @@ class ThreadGuard:
         self.thread_id: Final[ProcessLocalInt] = process_local_int(get_ident())
         self.read_lock: Final[AbstractContextManager[object]] = RLock()
         self._closed = False
+        self._loss: str | None = None
 
-    def close(self) -> None:
-        """Mark the node as closed, and wait for reads in other threads to finish."""
+    def close(self, loss: str | None = None) -> None:
+        """Mark the node as closed, and wait for reads in other threads to finish.
+
+        If the data directory is gone, *loss* is the message for all later calls.
+        """
+        self._loss = self._loss or loss
         self._closed = True
         self.thread_id[0] = NO_THREAD
         with self.read_lock:
@@ -92,7 +101,7 @@ class ThreadGuard:
         """
         if not self.is_open:
             self.check_process()
-            raise Closed("this node is closed")
+            raise DirectoryGone(self._loss) if self._loss else Closed("this node is closed")
 
     def raise_wrong_context(self) -> NoReturn:
         """Raise the error that explains why the caller cannot use the node: closed, wrong process or wrong thread."""

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-__all__ = ["reap_launched", "reap_peer"]
+__all__ = ["peer_pid", "reap_launched", "reap_peer"]
 
 CREDENTIALS: Final = struct.Struct("iII")  # pid, uid, gid
 
@@ -40,14 +40,20 @@ def reap_peer(connection: socket.socket) -> None:
     This is needed even if another process, such as a forked worker, launched the node, because the node is a daemon and
     so becomes a child of PID 1.
     """
-    if os.getpid() != 1 or not hasattr(socket, "SO_PEERCRED"):
+    if os.getpid() != 1:
         return
     with suppress(OSError):
-        peer = CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))[0]
-        # A process in another PID namespace appears as 0.
+        peer = peer_pid(connection)
         group = os.getpgid(peer) if peer else 0
         if group and group != os.getpgrp() and group not in _groups:
             _start_reaper(group, lambda: None)
+
+
+def peer_pid(connection: socket.socket) -> int | None:
+    """Return the process id at the other end: 0 in another PID namespace, and None if the system does not tell."""
+    if not hasattr(socket, "SO_PEERCRED"):
+        return None
+    return int(CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))[0])
 
 
 def _start_reaper(group: int, wait_for_launcher: Callable[[], object]) -> None:

@@ -13,7 +13,7 @@ import trio
 
 from huton.errors import FrameError, HutonError, NoLeader
 from huton.eventloop.env import Clock
-from huton.eventloop.thread_guard import ThreadGuard
+from huton.eventloop.thread_guard import DirectoryGone, ThreadGuard
 from huton.eventloop.wakeup import TaskWaiter, Wakeup
 from huton.rpc.client_protocol import PendingCalls
 from huton.rpc.handshake import ClientHandshake
@@ -71,11 +71,13 @@ class RpcClient(ABC):
         calls: the pending calls.
         welcome: the node's latest welcome message.
         guard: rejects calls from outside the event loop that created the client.
+        check_directory: raises ``DirectoryGone`` if the node's shared data directory is gone. Thread-safe.
     """
 
     def __init__(self, clock: Clock, timeout_s: float) -> None:
         self.calls: Final = PendingCalls(round((timeout_s + GRACE_S) * 1e9))
         self.guard: Final = ThreadGuard()
+        self.check_directory: Callable[[], None] = lambda: None
         self.welcome: ClientWelcome
         self.timeout_s: Final = timeout_s
         self._clock = clock
@@ -177,6 +179,8 @@ class RpcClient(ABC):
     async def _call(self, start: Callable[[TaskWaiter, int], int], min_version: int) -> bytes:
         await trio.lowlevel.checkpoint_if_cancelled()
         self.guard.check_task()
+        if not self.calls:  # One check covers a burst of calls. The node checks each write too.
+            self.check_directory()
         self.calls.check_version(min_version)
         waiter = TaskWaiter()
         id = start(waiter, min_version)
@@ -228,6 +232,10 @@ class SharedNodeClient(RpcClient):
         while True:
             try:
                 return await self._connect()
+            except DirectoryGone as error:
+                self._refusal = str(error)
+                self.calls.close()
+                await trio.sleep_forever()
             except HutonError as error:
                 self._refusal = str(error)
                 await trio.sleep(REFUSAL_RETRY_S)

@@ -4,17 +4,41 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
+import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import attrs
 
 from huton.base.settings_table import SETTINGS, Kind
-from huton.base.tls import load_tls
+from huton.base.tls import Tls, load_tls
 from huton.config import Address, Config, DirectoryConfig
 from huton.errors import ConfigError
+from huton.raft.types import DATA_VERSION
+from huton.rpc.deployments import Deployment
 
-__all__ = ["decode_settings", "describe_settings", "encode_settings"]
+__all__ = [
+    "INSTALLATION",
+    "NO_PORT",
+    "decode_settings",
+    "decode_tls",
+    "describe_deployment",
+    "describe_settings",
+    "encode_settings",
+]
+
+NO_PORT: Final = "no port"
+
+
+def _identify_installation() -> str:
+    module = Path(__file__).resolve()
+    installed_at = module.stat().st_mtime_ns if module.exists() else 0  # It may be in a zip file.
+    return json.dumps([os.path.realpath(sys.prefix), str(module.parents[1]), installed_at])
+
+
+INSTALLATION: Final = _identify_installation()
+"""Identifies the code that this process has imported. It differs in another environment, and after a reinstallation."""
 
 
 def encode_settings(config: Config, lock_fd: int) -> bytes:
@@ -59,8 +83,22 @@ def describe_settings(config: Config) -> dict[str, str]:
         elif not SETTINGS[name].per_process:
             described[name] = json.dumps(value)
     if isinstance(config, DirectoryConfig) and not config.listens:
-        described["bind"] = "no port"
+        described["bind"] = NO_PORT
     return described
+
+
+def describe_deployment(config: Config, installation: str) -> Deployment:
+    """Return the deployment of a program or node process that has the settings *config*."""
+    # A duration of 3 equals one of 3.0.
+    settings = {name: value.removesuffix(".0") for name, value in describe_settings(config).items()}
+    given = config.given if isinstance(config, DirectoryConfig) else settings
+    return Deployment(installation, DATA_VERSION, settings, frozenset(settings).intersection(given))
+
+
+def decode_tls(paths: list[str]) -> Tls:
+    """Load the TLS settings from their serialized form."""
+    cert, key, ca, revoked = paths
+    return load_tls(Path(cert), Path(key), Path(ca), Path(revoked) if revoked else None)
 
 
 def decode_settings(data: bytes) -> tuple[Config, int]:
@@ -71,6 +109,5 @@ def decode_settings(data: bytes) -> tuple[Config, int]:
     """
     lock_fd, settings = json.loads(data)
     if settings["tls"] is not None:
-        cert, key, ca, revoked = settings["tls"]
-        settings["tls"] = load_tls(Path(cert), Path(key), Path(ca), None if revoked is None else Path(revoked))
+        settings["tls"] = decode_tls(settings["tls"])
     return (DirectoryConfig if "given" in settings else Config)(**settings), lock_fd

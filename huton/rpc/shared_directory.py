@@ -2,7 +2,9 @@
 
     DIR/shared.socket   the socket of the owner: the process that runs the node
     DIR/shared.release  the socket on which a client that has closed asks the owner to exit if no client is left
-    DIR/shared.owner    locked while the owner is alive; contains its process id, for information only
+    DIR/shared.handover the socket through which the node moves to other code or settings: see ``huton.rpc.handover``
+    DIR/shared.new      locked by a successor, the process that takes over in a handover, while it starts
+    DIR/shared.owner    locked while the owner is alive; contains its process id
     DIR/shared.next     locked by the standby: the process that will be the next owner
     DIR/shared.log      the owners' log
     DIR/shared.agent    marks the directory as owned by an agent, even while that agent restarts
@@ -26,21 +28,26 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from enum import StrEnum
 from pathlib import Path
 from typing import Final
+
+import attrs
 
 from huton.config import Config
 from huton.errors import ConfigError, DirectoryLocked, StorageError
 from huton.rpc.child_reaper import reap_launched, reap_peer
-from huton.rpc.shared_config import encode_settings
+from huton.rpc.shared_config import INSTALLATION, encode_settings
 from huton.storage.permissions import SHARED_MARKER_FILE, inherit_access, set_mode
 
 __all__ = [
     "AGENT_FILE",
+    "HANDOVER_FILE",
     "HTTP_PREFACE",
     "LOG_FILE",
     "RELEASE_FILE",
     "SOCKET_FILE",
+    "Role",
     "SharedDirectory",
     "inspection_socket_location",
     "inspection_socket_name",
@@ -48,6 +55,8 @@ __all__ = [
 
 SOCKET_FILE: Final = "shared.socket"
 RELEASE_FILE: Final = "shared.release"
+HANDOVER_FILE: Final = "shared.handover"
+SUCCESSOR_FILE: Final = "shared.new"
 OWNER_FILE: Final = SHARED_MARKER_FILE
 AGENT_FILE: Final = "shared.agent"
 STANDBY_FILE: Final = "shared.next"
@@ -75,7 +84,16 @@ BACKLOG: Final = 1_024
 DAEMONIZE_CODE: Final = "import os; os.fork() and os._exit(0)\n"
 """Python code that detaches a new node process from the client that launched it, so the client need not wait for it."""
 
-NODE_PROCESS_CODE: Final = "from huton.server.shared_process import main; main()"
+NODE_PROCESS_CODE: Final = "import gc; gc.disable(); from huton.server.shared_process import main; main()"
+
+
+class Role(StrEnum):
+    """Why a node process was started."""
+
+    FIRST = "first"
+    STANDBY = "standby"
+    SUCCESSOR = "successor"
+    LEGACY_SUCCESSOR = "legacy-successor"
 
 
 class SharedDirectory:
@@ -83,10 +101,13 @@ class SharedDirectory:
 
     Args:
         path: the directory; created with mode 0700 if missing.
+        installation: identifies the code of this process, and of the processes that it starts.
     """
 
-    def __init__(self, path: Path) -> None:
-        self.path: Final = path.absolute()
+    def __init__(self, path: Path, installation: str = INSTALLATION) -> None:
+        # The path may lead through a link in a release's directory, which a later deployment deletes.
+        self.path: Final = Path(os.path.realpath(path))
+        self.installation: Final = installation
         self._launches = 0
 
     # ------------------------------------------------------------------ for clients
@@ -113,12 +134,16 @@ class SharedDirectory:
             reap_peer(connection)
         return connection
 
+    def owner_pid(self) -> int | None:
+        """Return the id of the process that runs the directory's node, or that last ran it."""
+        try:
+            return int((self.path / OWNER_FILE).read_text())
+        except (OSError, ValueError):
+            return None
+
     def describe_owner(self) -> str:
         """Describe the process that runs the directory's node, or that last ran it, for error messages."""
-        try:
-            pid = (self.path / OWNER_FILE).read_text().strip()
-        except OSError:
-            pid = ""
+        pid = self.owner_pid()
         return f"process {pid}, which has {self.path} open" if pid else f"the process that has {self.path} open"
 
     @property
@@ -151,20 +176,33 @@ class SharedDirectory:
                     f"the node process for {self.path} keeps exiting at startup: see {LOG_FILE} in that directory"
                 )
             self._launches += 1
-            reap_launched(self.launch(config, lock_fd, DAEMONIZE_CODE))
+            reap_launched(self.launch(config, lock_fd, Role.FIRST))
         finally:
             os.close(lock_fd)
 
+    def launch_successor(self, config: Config, role: Role) -> bool:
+        """Start a process that takes the node over from its owner. Return False if one is starting already."""
+        lock_fd = self.try_lock(SUCCESSOR_FILE)
+        if lock_fd is None:
+            return False
+        try:
+            reap_launched(self.launch(config, lock_fd, role))
+        finally:
+            os.close(lock_fd)
+        return True
+
     # ------------------------------------------------------------------ for owners
 
-    def launch(self, config: Config, lock_fd: int, prelude: str = "") -> subprocess.Popen[bytes]:
-        """Start a standby process, which will run the directory's node as soon as no other process is running it.
+    def launch(self, config: Config, lock_fd: int, role: Role) -> subprocess.Popen[bytes]:
+        """Start a process that will run the directory's node as soon as no other process is running it.
 
         Args:
-            lock_fd: the file lock that allows only one standby at a time. The new process inherits it.
-            prelude: Python code that the new process runs first.
+            lock_fd: the file lock that allows only one standby or successor at a time. The new process inherits it.
         """
+        # The operator's take_over applies only to the first start.
+        config = attrs.evolve(config, data_dir=self.path, take_over=config.take_over and role is Role.FIRST)
         settings = encode_settings(config, lock_fd)
+        prelude = "" if role is Role.STANDBY else DAEMONIZE_CODE
         path = self.path / LOG_FILE
         with suppress(OSError):
             if path.stat().st_size > LOG_BYTES_MAX:
@@ -175,7 +213,7 @@ class SharedDirectory:
             raise StorageError(f"{path}: {error.strerror or error}") from error
         try:
             process = subprocess.Popen(  # noqa: S603  # runs the current Python interpreter
-                [_find_python(), "-P", "-c", prelude + NODE_PROCESS_CODE],
+                [_find_python(), "-P", "-c", prelude + NODE_PROCESS_CODE, role, self.installation],
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -195,12 +233,16 @@ class SharedDirectory:
             process.stdin.close()
         return process
 
-    def lock_standby(self) -> int | None:
-        """Try to lock the standby file. Its lock is held by the process that will run the node next.
+    def is_standby_lock(self, lock_fd: int) -> bool:
+        """Return whether *lock_fd* still refers to this directory's standby file."""
+        try:
+            return os.path.samestat(os.fstat(lock_fd), (self.path / STANDBY_FILE).stat())
+        except OSError:
+            return False
 
-        Return the lock's descriptor, or None if another process holds the lock.
-        """
-        lock_fd = self._open(STANDBY_FILE, os.O_RDWR)
+    def try_lock(self, name: str = STANDBY_FILE) -> int | None:
+        """Lock the file *name*, and return the lock's descriptor. Return None if another process holds the lock."""
+        lock_fd = self._open(name, os.O_RDWR)
         try:
             fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -224,8 +266,8 @@ class SharedDirectory:
         else:
             (self.path / AGENT_FILE).unlink(missing_ok=True)
 
-    def become_owner(self, *, blocking: bool = True) -> None:
-        """Take the file lock that marks this process as the node's owner, and hold it until the process exits.
+    def become_owner(self, *, blocking: bool = True) -> int:
+        """Take the file lock that marks this process as the node's owner, until it exits. Return its descriptor.
 
         Raises:
             DirectoryLocked: another process is the owner, and *blocking* is False.
@@ -239,8 +281,12 @@ class SharedDirectory:
                 f"{self.describe_owner()}, is serving programs that share the directory: stop those programs, "
                 "then that process"
             ) from None
-        os.ftruncate(lock_fd, 0)
-        os.pwrite(lock_fd, b"%d\n" % os.getpid(), 0)
+        self.record_owner(lock_fd)
+        return lock_fd
+
+    def record_owner(self, lock_fd: int) -> None:
+        """Write this process's id to the owner's file, whose lock *lock_fd* it holds."""
+        os.ftruncate(lock_fd, os.pwrite(lock_fd, b"%d\n" % os.getpid(), 0))
 
     def listen(self, name: str = SOCKET_FILE) -> socket.socket:
         """Listen on the socket *name*. Only users with write access to the directory can connect."""

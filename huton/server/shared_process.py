@@ -10,28 +10,34 @@ all processes at the same time, and the clients need the node until they have ex
 
 from __future__ import annotations
 
-import gc
 import logging
 import os
 import select
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import suppress
 from typing import Final
 
-import attrs
 import trio
 
+import huton.storage.lmdb  # noqa: F401  # loaded before clients wait for this process
+from huton.api.embedded import open_embedded
 from huton.api.node import Node, serve_shared_stream
-from huton.api.open import open_node
+from huton.backend.remote.local_clients import peek_data_version
 from huton.base.text import EscapingFormatter
 from huton.config import Config
-from huton.errors import ConfigError, DirectoryLocked, HutonError, RemoteError
+from huton.errors import ConfigError, DirectoryLocked, HutonError, RemoteError, StorageError
+from huton.node.core import NodeCore
 from huton.node.system import accept_with_retry, stream_from_socket, system_env
-from huton.rpc.shared_config import decode_settings
-from huton.rpc.shared_directory import LOG_FILE, RELEASE_FILE, SOCKET_FILE, SharedDirectory
-from huton.server.agent import GC_THRESHOLDS, GIL_SWITCH_INTERVAL_S
+from huton.raft.types import DATA_VERSION
+from huton.rpc.deployments import DataVersionHold
+from huton.rpc.legacy import find_legacy_group
+from huton.rpc.shared_config import decode_settings, describe_deployment
+from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, RELEASE_FILE, SOCKET_FILE, Role, SharedDirectory
+from huton.server.process_tuning import exit_at_once, tune_interpreter
+from huton.server.shared_handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
 from huton.wire.rpc import ClientKeepAlive, ClientRefusal, encode_client_frame
 
 __all__ = ["main"]
@@ -58,9 +64,20 @@ DRAIN_POLL_S: Final = 0.002
 RETRY_DELAY_S: Final = 0.05
 """The delay between attempts to open the node while the process that previously owned its directory is exiting."""
 
+VIEWS_TIMEOUT_S: Final = 60.0
+"""How long a handover waits for a moment without open views and backups, which would end with this process."""
+
+SUCCESSOR_TIMEOUT_S: Final = 30
+"""SIGALRM ends a successor that takes longer to open the node."""
+
+SOCKETS: Final = (HANDOVER_FILE, RELEASE_FILE, SOCKET_FILE)
+"""The owner's sockets, in the order in which it starts to listen."""
+
 
 def main() -> None:
     """Read the settings from stdin, wait until this process owns the shared data directory, and then run its node."""
+    # After an upgrade in place, programs of earlier releases start this code, and pass no arguments.
+    role, installation = sys.argv[1:3] or (Role.STANDBY, "")
     config, lock = decode_settings(sys.stdin.buffer.read())
     handler = logging.StreamHandler()
     handler.setFormatter(EscapingFormatter(f"%(asctime)s {os.getpid()} %(levelname)s %(name)s: %(message)s"))
@@ -68,87 +85,168 @@ def main() -> None:
     logging.getLogger("huton").setLevel(logging.WARNING)
     log.setLevel(logging.INFO)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    directory = SharedDirectory(config.data_dir)
-    directory.become_owner()
-    gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
-    sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)
-    trio.run(_SharedNodeProcess(config, directory, lock).run)
+    tune_interpreter()
+    process = _SharedNodeProcess(config, SharedDirectory(config.data_dir, installation), Role(role))
+    if process.take_directory(lock):
+        trio.run(process.run)
+    exit_at_once()
 
 
 class _SharedNodeProcess:
-    """Runs the node of a shared data directory, and serves the client processes that connect to it.
+    """Runs the node of a shared data directory, and serves the client processes that connect to it."""
 
-    Args:
-        lock: the descriptor of the file lock that reserves the role of standby, the process that will run the node
-            next. This process passes the lock on to the standby that it starts.
-    """
-
-    def __init__(self, config: Config, directory: SharedDirectory, lock: int) -> None:
+    def __init__(self, config: Config, directory: SharedDirectory, role: Role) -> None:
         self._config = config
         self._directory = directory
-        self._standby_lock: int | None = lock
+        self._role = role
+        self._deployment = describe_deployment(config, directory.installation)
+        self._owner_lock: int
+        # This process shares the standby's lock with its standby, so that no client can start another one.
+        self._standby_lock: int | None = None
         self._standby: subprocess.Popen[bytes] | None = None
+        self._sockets: list[socket.socket] = []
+        self._predecessor: Predecessor | None = None
+        self._successor: Successor | None = None
+        self._programs = AttachedPrograms(self._deployment, self._start_handover)
+        # The clients of an earlier owner need time to reconnect and show their versions.
+        self._hold = DataVersionHold(is_held=role is not Role.FIRST)
+        self._core: NodeCore | None = None
         self._node: Node | None = None
         # Set once the node has opened or has failed to open.
         self._startup_done = trio.Event()
         self._startup_error: HutonError | None = None
-        self._clients: list[trio.socket.SocketType] = []
+        # Each client with its ``ClientHello.data_version``, if it has sent one.
+        self._clients: dict[trio.socket.SocketType, int | None] = {}
+        self._accepting = trio.CancelScope()
         self._idle_since = 0.0
         self._shutdown_requested = False
         self._shutdown = trio.Event()
 
+    def take_directory(self, lock: int) -> bool:
+        """Block until this process may open the node. Return False if it is no longer needed.
+
+        *lock* is the descriptor of the standby's or the successor's file lock.
+        """
+        directory = self._directory
+        if self._role is Role.SUCCESSOR:
+            self._predecessor = wait_for_handover(directory, self._deployment)
+            if self._predecessor is None:
+                return False
+            self._owner_lock, self._standby_lock = self._predecessor.owner_lock, self._predecessor.standby_lock
+            signal.alarm(SUCCESSOR_TIMEOUT_S)
+            os.close(lock)
+        elif self._role is Role.LEGACY_SUCCESSOR:
+            if (group := find_legacy_group(directory)) is None:
+                return False
+            log.info("replacing process %s, which runs an older version", directory.owner_pid())
+            self._listen()  # A client that found no listener would start the older version again.
+            with suppress(ProcessLookupError):
+                os.killpg(group, signal.SIGKILL)
+            signal.alarm(SUCCESSOR_TIMEOUT_S)  # A standby outside that group may get the lock first.
+            self._owner_lock = directory.become_owner()
+            signal.alarm(0)
+            os.close(lock)
+        else:
+            # The directory may be deleted or replaced while this process starts, and while it waits.
+            if not directory.is_standby_lock(lock):
+                return False
+            self._owner_lock, self._standby_lock = directory.become_owner(), lock
+            if not directory.is_standby_lock(lock):
+                return False
+            self._listen()
+        return True
+
+    def _listen(self) -> None:
+        self._sockets = [self._directory.listen(name) for name in SOCKETS]
+
     async def run(self) -> None:
-        """Serve clients until the node is no longer needed."""
-        self._idle_since = trio.current_time()
-        listening = trio.socket.from_stdlib_socket(self._directory.listen())
-        releases = trio.socket.from_stdlib_socket(self._directory.listen(RELEASE_FILE))
+        """Serve clients until the node is no longer needed, or a successor has taken it over."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._handle_signals)
-            nursery.start_soon(self._accept_releases, releases)
-            nursery.start_soon(self._monitor)
-            accepting = trio.CancelScope()
-            nursery.start_soon(self._accept, listening, accepting)
+            if self._predecessor is None:
+                self._start_serving(nursery)
             try:
-                await self._run_node(accepting)
+                await self._run_node(nursery)
+                while self._successor is not None and not await self._hand_over(self._successor):
+                    await self._run_node(nursery)
+            except Exception as error:
+                await self._report_failure(error)
             finally:
+                self._stop_standby()
                 nursery.cancel_scope.cancel()
         log.info("stopped")
 
-    async def _run_node(self, accepting: trio.CancelScope) -> None:
-        """Open the node, and close it on shutdown."""
-        deadline = trio.current_time() + self._config.request_timeout
+    def _start_serving(self, nursery: trio.Nursery) -> None:
+        self._idle_since = trio.current_time()
+        handovers, releases, clients = map(trio.socket.from_stdlib_socket, self._sockets)
+        nursery.start_soon(self._programs.serve, handovers)
+        nursery.start_soon(self._accept_releases, releases)
+        nursery.start_soon(self._accept, clients)
+        nursery.start_soon(self._monitor)
+
+    async def _run_node(self, nursery: trio.Nursery) -> None:
+        """Open the node, and close it for a shutdown or a handover."""
+        config = self._config
+        # A predecessor has released the directory and the ports already, and its clients are waiting.
+        retry_until = trio.current_time() + (config.request_timeout if self._predecessor is None else 0)
         while True:
             try:
-                async with open_node(self._config, env=system_env(self._config, may_block=True)) as node:
-                    log.info("%s opened %s", node, self._config.data_dir)
+                async with open_embedded(config, system_env(config, may_block=True), self._prepare) as node:
+                    log.info("%s opened %s", node, config.data_dir)
+                    retry_until = trio.current_time()
+                    self._replace_predecessor(nursery)
                     self._node = node
                     self._startup_done.set()
                     await self._shutdown.wait()
-                    # Later clients start a new process, which waits for this one to exit.
-                    accepting.cancel()
                     self._stop_standby()
+                    if self._successor is None:
+                        # Later clients start a new process, which waits for this one to exit.
+                        self._accepting.cancel()
+                        self._unlock_standby()
             except Exception as error:
-                if self._node is None and _is_transient(error) and trio.current_time() < deadline:
-                    await trio.sleep(RETRY_DELAY_S)
-                    continue
-                if isinstance(error, HutonError):
-                    log.error("%s: %s", type(error).__name__, error)
-                    self._startup_error = error
-                else:
-                    # Without a refusal, a client that is opening the directory would start new processes forever.
-                    log.exception("the node failed")
-                    self._startup_error = HutonError(
-                        f"the node failed with {error!r}: see {self._directory.path / LOG_FILE}"
-                    )
-                self._startup_done.set()
-                await trio.sleep(REFUSAL_PERIOD_S)
-                self._stop_standby()
-            return
+                if not _is_transient(error) or trio.current_time() >= retry_until:
+                    raise
+                await trio.sleep(RETRY_DELAY_S)
+            else:
+                return
 
-    async def _accept(self, listening: trio.socket.SocketType, accepting: trio.CancelScope) -> None:
+    def _prepare(self, core: NodeCore) -> None:
+        def exit_if_directory_is_gone() -> None:
+            try:
+                check_directory()
+            except StorageError as error:
+                # Closing the node would change files that the user is deleting. Clients find the cause themselves.
+                log.error("%s", error)
+                self._stop_standby()
+                exit_at_once()
+
+        check_directory, core.check_directory = core.check_directory, exit_if_directory_is_gone
+        self._core = core
+        self._update_hold()
+
+    def _check_directory(self) -> None:
+        if self._core is not None:
+            self._core.check_directory()
+
+    async def _report_failure(self, error: Exception) -> None:
+        """Tell the predecessor or the clients why the node did not open, or has stopped."""
+        if isinstance(error, HutonError):
+            log.error("%s: %s", type(error).__name__, error)
+        else:
+            # Without a refusal, a client that is opening the directory would start new processes forever.
+            log.error("the node failed", exc_info=error)
+            error = HutonError(f"the node failed with {error!r}: see {self._directory.path / LOG_FILE}")
+        if self._predecessor is not None:
+            self._predecessor.report(f"{type(error).__name__}: {error}")
+        else:
+            self._check_directory()
+            self._node, self._startup_error = None, error
+            self._startup_done.set()
+            await trio.sleep(REFUSAL_PERIOD_S)
+
+    async def _accept(self, listening: trio.socket.SocketType) -> None:
         async with trio.open_nursery() as nursery:
-            with accepting:
+            with self._accepting:
                 while True:
                     nursery.start_soon(self._serve, await accept_with_retry(listening))
             listening.close()
@@ -156,8 +254,10 @@ class _SharedNodeProcess:
     async def _serve(self, connection: trio.socket.SocketType) -> None:
         """Serve one client. An error on its connection ends only that connection."""
         stream = stream_from_socket(connection)
-        self._clients.append(connection)
+        self._clients[connection] = None
         try:
+            self._clients[connection] = await peek_data_version(connection)
+            self._update_hold()
             while not self._startup_done.is_set():
                 await stream.send_all(encode_client_frame(ClientKeepAlive(os.getpid())))
                 with trio.move_on_after(KEEP_ALIVE_INTERVAL_S):
@@ -167,7 +267,7 @@ class _SharedNodeProcess:
                     encode_client_frame(ClientRefusal(type(self._startup_error).__name__, str(self._startup_error)))
                 )
             elif self._node is not None:
-                self._ensure_standby()  # A standby takes over if this process is killed.
+                self._check_directory()  # The client may have opened the directory at its new path.
                 await serve_shared_stream(self._node, connection, stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
@@ -176,25 +276,80 @@ class _SharedNodeProcess:
         except Exception:
             log.exception("a client connection failed")
         finally:
-            self._clients.remove(connection)
+            del self._clients[connection]
             self._idle_since = trio.current_time()
             with suppress(trio.BrokenResourceError):
                 await trio.aclose_forcefully(stream)
 
+    # ------------------------------------------------------------------ deployments
+
+    def _update_hold(self) -> None:
+        versions = [version for version in self._clients.values() if version is not None]
+        # Without the standby's lock, the standby is one that another program has started.
+        has_older = min(versions, default=DATA_VERSION) < DATA_VERSION or self._standby_lock is None
+        self._hold.update(trio.current_time(), has_older=has_older, has_current=bool(versions))
+        if self._core is not None:
+            self._core.hold_data_version(self._hold.is_held)
+
+    async def _start_handover(self, successor: Successor) -> None:
+        """Disconnect the clients and close the node, if *successor* is still wanted."""
+        with trio.move_on_after(VIEWS_TIMEOUT_S):
+            while self._core is not None and self._core.has_read_snapshots:  # noqa: ASYNC110  # there is no event
+                await trio.sleep(DRAIN_POLL_S)
+        is_serving = self._node is not None and not self._shutdown.is_set()
+        if not is_serving or self._standby_lock is None or successor.deployment != self._programs.wanted:
+            return
+        changed = ", ".join(sorted(successor.deployment.differences(self._deployment))) or "none"
+        log.info("handing over to %s; changed settings: %s", successor.deployment.installation, changed)
+        self._successor, self._node, self._startup_done = successor, None, trio.Event()
+        # A closing node fails its pending calls. A client that gets no reply sends them again instead.
+        for connection in self._clients:
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+        self._shutdown.set()
+        await successor.done.wait()
+
+    async def _hand_over(self, successor: Successor) -> bool:
+        """Let *successor* open the node, which this process has closed. Return whether this process should exit."""
+        assert self._standby_lock is not None
+        error = await successor.hand_over((self._owner_lock, self._standby_lock))
+        if not error:
+            return True
+        log.error("keeping the previous code and settings: %s", error)
+        await self._programs.reject(successor.deployment, error)
+        self._successor, self._shutdown = None, trio.Event()
+        # If the successor got as far as replacing the sockets, clients cannot reach this process and must start one.
+        return self._directory.owner_pid() != os.getpid()
+
+    def _replace_predecessor(self, nursery: trio.Nursery) -> None:
+        if self._predecessor is not None:
+            signal.alarm(0)
+            self._directory.record_owner(self._owner_lock)
+            self._listen()
+            self._start_serving(nursery)
+            self._predecessor.report()
+            self._predecessor = None
+
     # ------------------------------------------------------------------ shutdown and standby
 
     async def _monitor(self) -> None:
-        """Keep a standby process running while clients are connected, and start the shutdown once this process is idle.
-
-        The standby takes over the node if this process is killed.
-        """
+        """Follow the clients: keep a standby and the right deployment for them, and shut down once they have left."""
         while True:
             await trio.sleep(POLL_INTERVAL_S)
+            self._check_directory()
+            if self._shutdown.is_set():
+                continue
             if self._clients:
                 if self._node is not None:
                     self._ensure_standby()
             elif self._shutdown_requested or trio.current_time() - self._idle_since >= IDLE_TIMEOUT_S:
                 self._shutdown.set()
+            self._update_hold()
+            if self._node is not None and self._core is not None and (driver := self._core.driver) is not None:
+                data_version = driver.replica.raft.state.configuration.version
+                await self._programs.update(
+                    trio.current_time(), data_version, has_legacy_programs=0 in self._clients.values()
+                )
 
     async def _accept_releases(self, listening: trio.socket.SocketType) -> None:
         """Start the shutdown when a client asks for it, unless another client is still connected."""
@@ -203,13 +358,14 @@ class _SharedNodeProcess:
                 with trio.move_on_after(DRAIN_TIMEOUT_S):
                     while self._clients and not self._has_live_client():  # noqa: ASYNC110  # no event says "hung up"
                         await trio.sleep(DRAIN_POLL_S)
-                if self._has_live_client():
+                self._check_directory()
+                if self._has_live_client() or self._successor is not None:
                     continue
                 # The client waits for the end of this connection, which now comes when this process exits.
                 request.detach()
                 self._shutdown.set()
                 # Few tools can copy a directory that contains a socket.
-                for name in (SOCKET_FILE, RELEASE_FILE):
+                for name in reversed(SOCKETS):
                     with suppress(OSError):
                         (self._directory.path / name).unlink()
 
@@ -222,29 +378,29 @@ class _SharedNodeProcess:
         return len(poller.poll(0)) < len(descriptors)
 
     def _ensure_standby(self) -> None:
+        """Keep a standby process running, which takes over the node if this process is killed."""
         if self._standby is not None and self._standby.poll() is None:
             return
+        if self._standby_lock is not None and not self._directory.is_standby_lock(self._standby_lock):
+            self._unlock_standby()
+            return  # Do not create the file at once, because the whole directory may be being deleted.
         try:
-            lock = self._directory.lock_standby() if self._standby_lock is None else self._standby_lock
+            if self._standby_lock is None:
+                self._standby_lock = self._directory.try_lock()
+            if self._standby_lock is not None:
+                self._standby = self._directory.launch(self._config, self._standby_lock, Role.STANDBY)
         except OSError:
-            return  # Probably out of file descriptors; the next check tries again.
-        if lock is None:
-            return
-        self._standby_lock = None
-        # The operator's take_over applies only to this start, not to the standby.
-        config = attrs.evolve(self._config, take_over=False)
-        try:
-            self._standby = self._directory.launch(config, lock)
+            pass  # Probably out of file descriptors; the next check tries again.
         except HutonError as error:
             log.warning("cannot start a standby process: %s", error)
-        finally:
-            os.close(lock)
 
     def _stop_standby(self) -> None:
-        if self._standby is not None:
-            self._standby.kill()
-            self._standby.wait()
+        if (standby := self._standby) is not None:
+            standby.kill()
+            standby.wait()
             self._standby = None
+
+    def _unlock_standby(self) -> None:
         if self._standby_lock is not None:
             os.close(self._standby_lock)
             self._standby_lock = None

@@ -2,14 +2,70 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-__all__ = ["FORMAT_FILE", "REPLACEMENT_DIRECTORY", "TEMP_FORMAT_FILE", "is_claimed", "is_data_directory"]
+__all__ = [
+    "FORMAT_FILE",
+    "REPLACEMENT_DIRECTORY",
+    "TEMP_FORMAT_FILE",
+    "DirectoryIdentity",
+    "is_claimed",
+    "is_data_directory",
+]
 
 FORMAT_FILE: Final = "format"
 TEMP_FORMAT_FILE: Final = "format.new"
 REPLACEMENT_DIRECTORY: Final = "successor"
+
+IDENTIFYING_FILE: Final = "log/data.mdb"
+"""The file that lasts exactly as long as the database. The directory itself may be emptied and used again."""
+
+
+class DirectoryIdentity:
+    """Notices when *path* no longer holds the database that it held at the call of ``remember``."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path.absolute()
+        self._file = str(self._path / IDENTIFYING_FILE)
+        self._remembered: os.stat_result | None = None
+        self._fd: int | None = None
+        self._loss: str | None = None
+
+    def remember(self, *, keep_open: bool) -> bool:
+        """Remember the current database, and return whether there is one.
+
+        Pass *keep_open* unless this process has the database open: a new file may get the inode of a deleted one.
+        """
+        with suppress(OSError):
+            if keep_open:
+                self._fd = os.open(self._file, getattr(os, "O_PATH", os.O_RDONLY))
+            self._remembered = os.stat(self._file if self._fd is None else self._fd)  # noqa: PTH116  # or a descriptor
+        return self._remembered is not None
+
+    def describe_loss(self) -> str | None:
+        """Return the error message if the database has ever been found missing, otherwise None. Thread-safe."""
+        if self._loss is None and self._remembered is not None:
+            try:
+                if os.path.samestat(os.stat(self._file), self._remembered):  # noqa: PTH116  # on the write path
+                    return None
+            except (FileNotFoundError, NotADirectoryError):
+                pass
+            except OSError:
+                return None  # For example, this process has dropped its privileges.
+            self._loss = (
+                f"the data directory {self._path} was deleted, moved or replaced while it was open: "
+                "close this node, and open the directory again"
+            )
+        return self._loss
+
+    def close(self) -> None:
+        """Forget the database."""
+        fd, self._fd, self._remembered = self._fd, None, None
+        if fd is not None:
+            os.close(fd)
 
 
 def is_data_directory(path: Path) -> bool:

@@ -72,6 +72,7 @@ class RpcConnection:
         Without this check, a call after closing would make the client reconnect. For a shared data directory,
         reconnecting could even restart the background process that runs the node.
         """
+        self.client.check_directory()
         if self.client.guard.is_closed:
             raise Closed("this node is closed")
         return self.blocking_client

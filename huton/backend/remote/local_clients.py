@@ -15,9 +15,12 @@ import trio
 
 from huton.backend.local import LocalBackend
 from huton.backend.server_context import NodeAdmin
+from huton.errors import FrameError
 from huton.rpc.shared_directory import HTTP_PREFACE
+from huton.wire import FrameReader
+from huton.wire.rpc import ClientHello, decode_client_frame
 
-__all__ = ["serve_http_client", "wants_http"]
+__all__ = ["peek_data_version", "serve_http_client", "wants_http"]
 
 HTTP_MODULE: Final = "huton.server.local_http"
 """The module that serves HTTP. It is on a higher layer, and a node loads it only when the first HTTP client arrives."""
@@ -29,6 +32,20 @@ async def wants_http(connection: trio.socket.SocketType) -> bool:
         # A Unix socket delivers one short write in one piece.
         return await connection.recv(len(HTTP_PREFACE), trio.socket.MSG_PEEK) == HTTP_PREFACE
     return False
+
+
+async def peek_data_version(connection: trio.socket.SocketType) -> int | None:
+    """Wait for the client's first message without consuming it, and return ``ClientHello.data_version``.
+
+    Return None if the client is not a program that uses RPC.
+    """
+    with suppress(OSError, FrameError):
+        reader = FrameReader()
+        reader.feed(data := await connection.recv(reader.payload_bytes_max, trio.socket.MSG_PEEK))
+        if not data.startswith(HTTP_PREFACE) and (frame := reader.next_frame()) is not None:
+            hello = decode_client_frame(frame.kind, frame.payload)
+            return hello.data_version if isinstance(hello, ClientHello) else None
+    return None
 
 
 async def serve_http_client(backend: LocalBackend, admin: NodeAdmin, stream: trio.abc.Stream) -> None:

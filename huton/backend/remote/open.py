@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from socket import socket  # noqa: TID251  # used only as a type
 from typing import Final
 
@@ -11,15 +11,17 @@ import trio
 
 from huton.backend.remote.backend import RpcBackend
 from huton.backend.remote.connection import RpcConnection
-from huton.config import Config
+from huton.backend.remote.deployment import offer_deployment
+from huton.config import Config, DirectoryConfig
 from huton.errors import HutonError, NoLeader
-from huton.eventloop.thread_guard import check_trio
+from huton.eventloop.thread_guard import DirectoryGone, check_trio
 from huton.node.system import stream_from_socket, system_clock, system_network
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient, SharedNodeClient
 from huton.rpc.endpoints import ClientConfig, make_clients
 from huton.rpc.mapped_reader import MappedReader
 from huton.rpc.shared_directory import AGENT_FILE, RELEASE_FILE, SharedDirectory
+from huton.storage.markers import DirectoryIdentity
 
 __all__ = ["open_cluster", "open_shared", "release_directory"]
 
@@ -38,8 +40,17 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
         HutonError: see ``open_node``.
     """
     directory, clock = SharedDirectory(config.data_dir), system_clock()
+    identity = DirectoryIdentity(directory.path)
+    mapped_reader = MappedReader(directory.path, lambda: identity.describe_loss() is None)
+
+    def check_directory() -> None:
+        if loss := identity.describe_loss():
+            mapped_reader.close()
+            client.guard.close(loss)
+            raise DirectoryGone(loss)
 
     def connect() -> socket | None:
+        check_directory()
         connection = directory.connect()
         if connection is None and not directory.is_agent_owned:
             directory.ensure_process(config)
@@ -60,8 +71,14 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
 
     client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
-    async with _run_backend(client, blocking_client, MappedReader(directory.path)) as backend:
-        yield backend
+    client.check_directory = check_directory
+    with closing(identity):
+        async with _run_backend(client, blocking_client, mapped_reader) as backend:
+            identity.remember(keep_open=True)
+            # An unpickled node knows only some of its sender's settings.
+            if not (isinstance(config, DirectoryConfig) and config.cluster_id):
+                backend.start_soon(offer_deployment, backend, config, directory)
+            yield backend
 
 
 async def release_directory(config: Config) -> None:

@@ -1,0 +1,115 @@
+"""Decide whose code and settings the node of a shared data directory runs. This module does no I/O.
+
+A *deployment* is an installation of huton together with a node's settings. Every attached program has one, and so has
+the node. The node keeps its deployment while a program still has it, so overlapping workers cannot make it alternate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+
+__all__ = ["RESTART_GRACE_S", "SETTLE_S", "DataVersionHold", "Deployment", "DeploymentChoice"]
+
+SETTLE_S: Final = 3.0
+"""How long a deployment must be the best one before the node moves to it. A short script changes nothing."""
+
+RESTART_GRACE_S: Final = 8.0
+"""How long programs may be away for a restart before the node drops their settings or their data version."""
+
+LIMITS: Final = ("max_value_bytes", "map_size_bytes", "view_age_max")
+"""The settings for which a lower value could fail the calls of a program that relies on the default."""
+
+
+@attrs.frozen
+class Deployment:
+    """The code and settings with which a program would run the node.
+
+    Attributes:
+        installation: identifies the virtual environment and the files of huton.
+        data_version: the newest data version that this code can read.
+        settings: see ``describe_settings``.
+        given: the names of the settings that the program passed itself.
+    """
+
+    installation: str
+    data_version: int
+    settings: dict[str, str]
+    given: frozenset[str] = attrs.field(eq=False)
+
+    def __attrs_post_init__(self) -> None:
+        for name in LIMITS:
+            float(self.settings.get(name, 0))  # An invalid offer must fail while it is decoded.
+
+    def extends(self, other: Deployment) -> bool:
+        """Return whether this deployment only adds settings to *other*, so that it can serve the programs of both."""
+        changed = self.differences(other)
+        return (
+            bool(changed)
+            and changed <= self.given - other.given
+            and self.data_version >= other.data_version
+            and all(float(self.settings[name]) >= float(other.settings[name]) for name in LIMITS if name in changed)
+        )
+
+    def differences(self, other: Deployment) -> set[str]:
+        """Return the names of the settings that have another value in *other*."""
+        return {name for name, value in self.settings.items() if other.settings.get(name, value) != value}
+
+
+class DeploymentChoice:
+    """Chooses the deployment that should replace *running*.
+
+    Attributes:
+        failed: the deployments that could not open the node. Each is tried again only after all its programs have left.
+    """
+
+    def __init__(self, running: Deployment) -> None:
+        self.failed: list[Deployment] = []
+        self._running = running
+        self._best: Deployment | None = None
+        self._best_since = 0.0
+
+    def update(
+        self, now: float, programs: Sequence[Deployment], data_version: int, *, has_legacy_programs: bool
+    ) -> Deployment | None:
+        """Return the deployment to move to now, if any.
+
+        Args:
+            programs: the deployments of the attached programs, in the order of their arrival.
+            data_version: the version of the stored data.
+            has_legacy_programs: whether a program is too old to state its deployment. It may have the running one.
+        """
+        running = self._running
+        self.failed = [deployment for deployment in self.failed if deployment in programs]
+        candidates = [one for one in reversed(programs) if one.data_version >= data_version]
+        if has_legacy_programs or running in programs:
+            users = [running, *(one for one in programs if one == running)]
+            candidates = [one for one in candidates if all(map(one.extends, users))]
+        # An application passes more settings than a shell beside it. A tie does not restart the waiting time.
+        best = max(candidates, key=lambda one: (len(one.given), one.data_version, one == self._best), default=None)
+        if best != self._best:
+            self._best, self._best_since = best, now
+        if best is None or best in self.failed:  # The second best could be a shell without the application's ports.
+            return None
+        drops_settings = not best.differences(running) <= best.given
+        return best if now - self._best_since >= (RESTART_GRACE_S if drops_settings else SETTLE_S) else None
+
+
+class DataVersionHold:
+    """Decides whether the node keeps its data version, so that older programs can still read and restart it."""
+
+    def __init__(self, *, is_held: bool) -> None:
+        self.is_held = is_held
+        self._upgraded_since: float | None = None
+
+    def update(self, now: float, *, has_older: bool, has_current: bool) -> None:
+        """Record which versions are attached. Having no program at all is no sign that the upgrade is complete."""
+        self.is_held |= has_older
+        if has_older or not has_current:
+            self._upgraded_since = None
+        elif self._upgraded_since is None:
+            self._upgraded_since = now
+        elif now - self._upgraded_since >= RESTART_GRACE_S:
+            self.is_held = False

@@ -1,0 +1,92 @@
+"""Which deployment a shared node chooses, and when it raises its data version."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from huton.config import make_directory_config
+from huton.errors import ConfigError
+from huton.raft.types import DATA_VERSION
+from huton.rpc.deployments import RESTART_GRACE_S, SETTLE_S, DataVersionHold, Deployment, DeploymentChoice
+from huton.rpc.legacy import inherit_settings
+from huton.rpc.shared_config import describe_deployment, describe_settings
+
+
+def deployment(installation: str = "old", **settings: object) -> Deployment:
+    return describe_deployment(make_directory_config("data", settings), installation)
+
+
+SHELL, NEW_SHELL = deployment(), deployment("new")
+WEB, NEW_WEB = deployment(http="127.0.0.1:1"), deployment("new", http="127.0.0.1:1")
+OTHER_PORT, SMALL = deployment(http="127.0.0.1:2"), deployment(max_value_bytes=1000)
+
+
+def first_move(choice: DeploymentChoice, *programs: Deployment, legacy: bool = False) -> tuple[Deployment, int] | None:
+    for now in range(60):
+        if chosen := choice.update(now, programs, DATA_VERSION, has_legacy_programs=legacy):
+            return chosen, now
+    return None
+
+
+CASES = {
+    "overlapping environments": (WEB, [WEB, NEW_WEB], None),
+    "overlapping settings": (WEB, [WEB, OTHER_PORT], None),
+    "new environment": (WEB, [NEW_WEB], (NEW_WEB, SETTLE_S)),
+    "new value": (WEB, [OTHER_PORT], (OTHER_PORT, SETTLE_S)),
+    "shell beside the application": (WEB, [WEB, SHELL, NEW_SHELL], None),
+    "shell came first": (SHELL, [SHELL, WEB], (WEB, SETTLE_S)),
+    "shell during a deployment": (WEB, [NEW_WEB, NEW_SHELL], (NEW_WEB, SETTLE_S)),
+    "removed setting": (WEB, [SHELL], (SHELL, RESTART_GRACE_S)),
+    "lower limit beside the default": (SHELL, [SHELL, SMALL], None),
+    "explicit default": (SHELL, [deployment(view_age_max=10), deployment(view_age_max=20)], None),
+    "code too old for the data": (NEW_WEB, [attrs.evolve(WEB, data_version=DATA_VERSION - 1)], None),
+    "no programs": (WEB, [], None),
+}
+
+
+@pytest.mark.parametrize(("running", "programs", "expected"), CASES.values(), ids=CASES)
+def test_node_moves_at_most_once(running: Deployment, programs: list[Deployment], expected: tuple | None) -> None:
+    assert first_move(DeploymentChoice(running), *programs) == expected
+    assert expected is None or first_move(DeploymentChoice(expected[0]), *programs) is None
+
+
+def test_legacy_program_keeps_the_settings() -> None:
+    assert first_move(DeploymentChoice(WEB), OTHER_PORT, NEW_SHELL, legacy=True) is None
+
+
+def test_short_scripts_change_nothing() -> None:
+    choice = DeploymentChoice(SHELL)
+    for now in range(60):
+        programs = [SHELL, WEB] if now % 3 else [SHELL]
+        assert choice.update(now, programs, DATA_VERSION, has_legacy_programs=False) is None
+
+
+def test_failed_deployment_is_retried_only_after_its_programs_have_left() -> None:
+    choice = DeploymentChoice(WEB)
+    choice.failed.append(OTHER_PORT)
+
+    assert first_move(choice, OTHER_PORT) is None
+    assert first_move(choice, OTHER_PORT, SHELL) is None
+    assert first_move(choice) is None
+    assert first_move(choice, OTHER_PORT) == (OTHER_PORT, SETTLE_S)
+
+
+def test_data_version_rises_only_after_current_programs_were_alone_for_a_while() -> None:
+    hold = DataVersionHold(is_held=False)
+    steps = [(0, True, True), (1, False, True), (2, True, True), (3, False, False), (99, False, False)]
+    for now, has_older, has_current in (*steps, (100, False, True), (101, False, True)):
+        hold.update(now, has_older=has_older, has_current=has_current)
+        assert hold.is_held
+    hold.update(100 + RESTART_GRACE_S, has_older=False, has_current=True)
+    assert not hold.is_held
+
+
+def test_successor_of_a_legacy_node_inherits_its_settings() -> None:
+    settings = {"bind": "127.0.0.1:1", "peers": "127.0.0.1:2", "resp": "127.0.0.1:3", "password": "p"}
+    running = describe_settings(make_directory_config("data", settings))
+    own = make_directory_config("data", {"password": "p", "max_value_bytes": 1000})
+
+    assert describe_settings(inherit_settings(own, running)) == running
+    with pytest.raises(ConfigError, match="password: the node has this secret"):
+        inherit_settings(make_directory_config("data", {}), running)
