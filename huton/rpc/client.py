@@ -20,6 +20,7 @@ from huton.rpc.handshake import ClientHandshake
 from huton.rpc.send_buffer import SendBuffer
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import (
+    ClientKeepAlive,
     ClientMessage,
     ClientReply,
     ClientWelcome,
@@ -306,6 +307,8 @@ class SharedNodeClient(RpcClient):
                         self.calls.handle_reply(now, message)
                     elif isinstance(message, ClientWelcome):
                         self.welcome = message
+                    elif isinstance(message, ClientKeepAlive):
+                        self.calls.on_keep_alive(now)
                 self._flush()
                 data = await stream.receive_some(RECEIVE_BYTES)
                 if not data:
