@@ -30,9 +30,9 @@ NOT_LOWERED: Final = {
     # The cache of compiled scripts belongs to the process, and does not affect results.
     "CACHE_TOKENS_MAX",
     # Limits that change replies, which the models do not predict. tests/kv/redis/test_calls.py checks the refusals.
-    *("WORK_MAX", "REPLY_ELEMENTS_MAX", "SCAN_BYTES_MAX"),
-    # tests/kv/test_receipts.py checks these limits on pops and on undoing them.
-    *("RECEIPT_BYTES_MAX", "SEARCHED_ELEMENTS_MAX"),
+    *("CLIENT_RESULT_BYTES_MAX", "SCAN_BYTES_MAX"),
+    # tests/kv/test_receipts.py checks this limit on undoing a pop.
+    "SEARCHED_ELEMENTS_MAX",
     # A few long elements exceed these limits.
     *("INLINE_BYTES_MAX", "RELEASE_RECORDS_MAX"),
     # Limits on plausible numbers in messages, which the fault "corrupt" exceeds.

@@ -13,7 +13,7 @@ import msgspec
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX, ExpireCondition
 from huton.kv.ttl import pack_time
 from huton.sim.app.commands import packed_expiry
-from huton.sim.app.model import BUCKETS, KEYS, NEVER, BucketModel, Stored, StoreModel
+from huton.sim.app.model import BUCKETS, KEYS, LONG_KEYS, NEVER, BucketModel, Stored, StoreModel
 from huton.sim.option_types import MS, SECOND
 from huton.sim.rng import KeyedRandom
 
@@ -69,9 +69,17 @@ class Draw:
         self._numbers: list[int] = []
         self._refills = 0
         self._store = store
+        self._keys: tuple[bytes, ...] = KEYS
+        self.bounds: tuple[bytes, ...] = BOUNDS
         self.version = version
         self.bucket = self.choice((*BUCKETS, BUCKETS[0]))
-        self.key = self.choice(KEYS)
+        self.key = self.choice(self._keys)
+
+    def use_long_keys(self) -> None:
+        """Also draw ``LONG_KEYS`` from now on."""
+        self._keys = KEYS[:3] + LONG_KEYS
+        self.bounds = (*BOUNDS, *LONG_KEYS, *[key + b"\0" for key in LONG_KEYS])
+        self.key = self.choice(self._keys)
 
     def below(self, stop: int) -> int:
         """Return a number from 0 to *stop*, exclusive."""
@@ -90,11 +98,11 @@ class Draw:
 
     def any_key(self) -> bytes:
         """Return a key, usually the operation's own."""
-        return self.key if self.below(3) else self.choice(KEYS)
+        return self.key if self.below(3) else self.choice(self._keys)
 
     def some_keys(self, minimum: int) -> tuple[bytes, ...]:
         """Return at least *minimum* keys, possibly with repetitions."""
-        keys = (self.any_key(), *(self.choice(KEYS) for _ in range(4)))
+        keys = (self.any_key(), *(self.choice(self._keys) for _ in range(4)))
         return keys[: self.choice((minimum, 1, 1, 2, 2, 3, 3, 5, 5))]
 
     def value(self) -> bytes:
@@ -112,7 +120,7 @@ class Draw:
 
     def key_count(self) -> int:
         """Return a number that is usually the number of keys in the operation's bucket."""
-        return len(self._store.live(self.bucket)) if self.below(3) else self.choice((0, 1, 2, 3, 4, KEYS_MAX + 1))
+        return len(self._store.live(self.bucket)) if self.below(3) else self.choice((0, 1, 2, 3, 10_001, KEYS_MAX + 1))
 
     def ttl(self) -> int:
         """Return a TTL in nanoseconds."""
@@ -167,8 +175,8 @@ _COMMON: Final[Mapping[str, Callable[[Draw], Any]]] = {
     "amount": lambda draw: draw.choice((1, 5, -7, -1, 0, INTEGER_MAX, INTEGER_MIN)),
     "only_if": lambda draw: draw.choice(("absent", "present")),
     "expected_revision": Draw.revision,
-    "start": lambda draw: draw.choice(BOUNDS),
-    "stop": lambda draw: draw.choice(BOUNDS),
+    "start": lambda draw: draw.choice(draw.bounds),
+    "stop": lambda draw: draw.choice(draw.bounds),
 }
 
 ARGUMENTS: Final[Mapping[str, Callable[[Draw], Any]]] = {
@@ -190,9 +198,9 @@ ARGUMENTS: Final[Mapping[str, Callable[[Draw], Any]]] = {
 
 INVALID: Final[Mapping[str, Sequence[Any]]] = {
     "key": (b"", bytes(KEY_BYTES_MAX + 1), 7, None),
-    "keys": ((b"a", b""), (b"a",) * (KEYS_MAX + 1)),
+    "keys": ((b"a", b""), (b"a", 7)),
     "value": ("text", bytes(VALUE_BYTES_MAX + 1), None),
-    "items": ({b"a": 7}, {b"%d" % number: b"" for number in range(KEYS_MAX + 1)}),
+    "items": ({b"a": 7}, {b"": b""}),
     "amount": (1.5, INTEGER_MAX + 1, 1 << 200),
     "ttl": (-1, "soon", b"1", [1]),
     "only_if": ("maybe", True),
@@ -222,8 +230,8 @@ FIELDS: Final[Mapping[str, Callable[[Draw], Any]]] = {
     "negate": lambda draw: True,
     "ValueIs.value": lambda draw: draw.stored().value,
     "expiry": lambda draw: packed_expiry(draw.stored().expiry),
-    "RangeUnchanged.start": lambda draw: b"" if draw.below(2) else draw.choice(BOUNDS),
-    "RangeUnchanged.stop": lambda draw: None if draw.below(2) else draw.choice(BOUNDS),
+    "RangeUnchanged.start": lambda draw: b"" if draw.below(2) else draw.choice(draw.bounds),
+    "RangeUnchanged.stop": lambda draw: None if draw.below(2) else draw.choice(draw.bounds),
     "count": Draw.key_count,
 }
 """How to draw each field of an operation or a condition. An entry for ``Class.name`` takes precedence."""

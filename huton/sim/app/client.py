@@ -19,7 +19,6 @@ from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv import commands
 from huton.kv.commands import (
     ENCODED_SWEEP,
-    KEYS_MAX,
     VALUE_BYTES_MAX,
     TransactionCommand,
     decode_result,
@@ -29,8 +28,10 @@ from huton.kv.conditions import LockHeld
 from huton.kv.coordination.locks import get_lock, is_abandoned
 from huton.kv.coordination.turns import turn_lock_name
 from huton.kv.keyspace import KeyValue
+from huton.kv.limits import RAISED_LIMITS_SINCE
 from huton.kv.queries import BucketsQuery, TurnsQuery
 from huton.kv.results import FailureResult, TransactionResult
+from huton.kv.transactions import EXPIRED_KEYS_MAX
 from huton.kv.ttl import LONG_TTL_SINCE
 from huton.sim.app.arguments import Call, Draw
 from huton.sim.app.backend import AmbiguousWrite, AppProcess, EncodingBackend
@@ -137,6 +138,8 @@ class _Operation:
         self._acknowledged = self._history.acknowledged
         self._process = AppProcess(world, member, client)
         self._draw = Draw(world.rng, ("app", client, number), self._history.states[-1], self._process.data_version)
+        if world.options.workload.long_keys and self._draw.version >= RAISED_LIMITS_SINCE:
+            self._draw.use_long_keys()
         self._backend = (EncodingBackend if self._draw.below(2) else ReplicaBackend)(self._process)
         # In tier "wire", further sessions would evict those of the clients whose progress is checked.
         if self._draw.below(3) == 0 and (world.options.tier == "core" or world.options.sessions_max >= SESSIONS_MIN):
@@ -193,6 +196,8 @@ class _Operation:
         def some(kinds: Sequence[type], counts: Sequence[int]) -> tuple[Any, ...]:
             return tuple(draw.struct(draw.choice(kinds)) for _ in range(draw.choice(counts)))
 
+        if self._world.options.workload.long_keys:
+            draw.use_long_keys()  # Before the upgrade, every member must fail the command.
         command: Any = draw.struct(draw.choice(tuple(OPERATIONS)))
         if limits.cached_results_bytes:
             # The checks take a command for applied once it has a result, even if the session cannot cache that
@@ -204,7 +209,7 @@ class _Operation:
             command = TransactionCommand(conditions, (command, *then), otherwise, draw.below(2) == 0)
         if command.since > draw.version:
             return
-        expired_keys_max = limits.range_expired_keys or KEYS_MAX
+        expired_keys_max = limits.range_expired_keys or EXPIRED_KEYS_MAX
         self._process.effect = lambda store, applied: execute(store, command, applied.version, expired_keys_max)
         outcome = await _outcome(self._process.submit(encode_command(command)))
         self._check_write(command, _without_messages(decode_result(outcome)) if isinstance(outcome, bytes) else outcome)

@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from huton.errors import CommandFailed, CompareFailed
 from huton.kv import commands, conditions, results
-from huton.kv.commands import KEYS_MAX, TTL_NS_MAX, Operation, TransactionCommand
+from huton.kv.commands import TTL_NS_MAX, Operation, TransactionCommand
+from huton.kv.limits import RAISED_LIMITS_SINCE, V9_KEY_BYTES_MAX
 from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.results import BAD_COMMAND, NOT_A_NUMBER, VALUE_TOO_LONG
 from huton.kv.ttl import LONG_TTL_SINCE, pack_time, unpack_time
@@ -161,7 +162,7 @@ def execute(store: StoreModel, command: Operation | TransactionCommand, version:
         return OPERATIONS[type(command)](BucketModel(store, command.bucket), command)
     for part in (*command.conditions, *command.then, *command.otherwise):
         _check_version(part, version)
-    if sum(getattr(condition, "count", 0) for condition in command.conditions) > KEYS_MAX:
+    if sum(getattr(condition, "count", 0) for condition in command.conditions) > (250_000 if version >= 10 else 10_000):
         raise CommandFailed(BAD_COMMAND, "")
     holds = [_holds(store, condition, expired_keys_max) for condition in command.conditions]
     outcomes = []
@@ -195,6 +196,10 @@ def _holds(store: StoreModel, condition: Any, expired_keys_max: int) -> bool:
 
 
 def _check_version(part: Any, version: int) -> None:
+    keys = [getattr(part, "key", b""), *getattr(part, "keys", ()), *dict(getattr(part, "items", ()))]
+    keys += [(getattr(part, bound, None) or b"")[:-1] for bound in ("start", "stop")]
+    if version < RAISED_LIMITS_SINCE and max(map(len, keys)) > V9_KEY_BYTES_MAX:
+        raise CommandFailed(BAD_COMMAND, "")
     is_long = (_ttl(part) or 0) > TTL_NS_MAX or getattr(part, "expiry", 0) >= 1 << 63
     if getattr(part, "since", 1) > version or (is_long and version < LONG_TTL_SINCE):
         raise CommandFailed(BAD_COMMAND, "")

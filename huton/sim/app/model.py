@@ -22,11 +22,22 @@ from huton.kv.ttl import LONG_TTL_NS_MAX, unpack_time
 from huton.sim.option_types import MS, SECOND
 from huton.statemachine import StateReader
 
-__all__ = ["BUCKETS", "KEYS", "NEVER", "BucketModel", "StoreModel", "Stored", "TransactionModel", "read_store"]
+__all__ = [
+    "BUCKETS",
+    "KEYS",
+    "LONG_KEYS",
+    "NEVER",
+    "BucketModel",
+    "StoreModel",
+    "Stored",
+    "TransactionModel",
+    "read_store",
+]
 
 BUCKETS: Final = (b"app1", b"app2")
 
 KEYS: Final = (b"a", b"a\0", b"ab", b"b", b"b\xff", b"\xff")
+LONG_KEYS: Final = (b"a" * 401, b"a" * 8191 + b"\0", b"a" * 8192, b"\xff" * 8192)
 """The keys in each bucket. They include the hard cases for prefixes and for the bounds of pages."""
 
 NEVER: Final = 1 << 128
@@ -82,7 +93,7 @@ def read_store(state: StateReader) -> StoreModel:
         for key, record in scan_with_expired(state, bucket, b""):
             expiry = unpack_time(record_expiry(record)) or NEVER
             store.buckets[bucket][key] = Stored(record_value(record), *record_revisions(record), expiry)
-        for key in KEYS:
+        for key in KEYS + LONG_KEYS:
             store.marks[bucket, key] = get_mark(state, mark_key(bucket, key))
     return store.copy(0, state.cluster_time)
 
@@ -298,7 +309,7 @@ class TransactionModel(BucketModel):
         target = self._target
         if self._cleared:
             target.clear()
-        for key in KEYS:
+        for key in KEYS + LONG_KEYS:
             stored = self.find(key)
             if stored is None:
                 target.delete(key)

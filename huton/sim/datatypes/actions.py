@@ -108,7 +108,7 @@ class Actor:
     def _refill(self, store: Store, time: int) -> Iterator[Call]:
         """Fill a collection that has become short or has another type. Random commands alone keep most keys empty."""
         draw, type = self._draw, self._draw.choice(tuple(_ADD_COMMANDS))
-        key = draw.choice(KEYS[type])
+        key = draw.key_of(KEYS[type])
         value = store.find(BUCKETS[0], key, time)
         if value is not None and value.type != type:
             yield self._call(BUCKETS[0], (b"DEL", key))

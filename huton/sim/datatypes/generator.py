@@ -38,6 +38,8 @@ KEYS: Final[Mapping[str, tuple[bytes, ...]]] = {
 }
 """The keys that usually hold each type. Lexical ranges need equal scores, so they have their own key, ``lexkey``."""
 
+_LONG_KEY_BYTES: Final = {b"h2": 8192, b"l2": 401, b"s2": 8192, b"z2": 1000, b"x2": 491, b"t1": 1000}
+
 _ANY_KEYS: Final = tuple(key for keys in KEYS.values() for key in keys)
 
 _SCAN: Final = "key cursor [MATCH pattern] [COUNT count]"
@@ -191,6 +193,7 @@ class CommandGenerator:
     Attributes:
         group: the group of the last command.
         key_count: the number of keys that the last argument ``keys`` drew.
+        long_keys: whether the second key of each type, the string's key and some elements have up to 8 KiB.
     """
 
     def __init__(self, below: Callable[[int], int], groups: Sequence[str] = tuple(SYNTAX), elements: int = 20) -> None:
@@ -199,6 +202,7 @@ class CommandGenerator:
         self._groups = groups
         self.group = groups[0]
         self.key_count = 0
+        self.long_keys = False
 
     def choice(self, options: Sequence[T]) -> T:
         """Return one of *options*."""
@@ -252,13 +256,20 @@ class CommandGenerator:
     def key(self) -> bytes:
         """Return a key, which usually has the type that the last command needs."""
         is_typed = self.group in KEYS and self.below(2 if self.group == "string" else 8)
-        return self.choice(KEYS[self.group] if is_typed else _ANY_KEYS)
+        return self.key_of(KEYS[self.group] if is_typed else _ANY_KEYS)
+
+    def key_of(self, keys: Sequence[bytes]) -> bytes:
+        """Return one of *keys*, or its long form."""
+        key = self.choice(keys)
+        return key.rjust(_LONG_KEY_BYTES.get(key, 0), b"k") if self.long_keys else key
 
     def element(self) -> bytes:
         """Return an element. Long ones share their beginning, and some have a length near a power of two."""
         kind = self.below(12)
         if kind == 0:
             return self.choice((b"", b"\0", b"e1\0", b"\xff", "é".encode()))
+        if kind == 1 and self.long_keys:
+            return self.key_of(tuple(_LONG_KEY_BYTES))
         if kind == 1:
             return b"x" * (self.choice((56, 64, 120, 128)) + self.below(2))
         return (b"x" * 150 if kind == 2 else b"e") + b"%d" % self.below(self.elements)

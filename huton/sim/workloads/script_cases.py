@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from huton.kv.redis.replies import FailureReply, SetReply
 from huton.kv.scripts.store import digest
 
-__all__ = ["BUCKET", "CASES", "COUNT", "LOADED_SCRIPT", "REFUSALS", "Step"]
+__all__ = ["BUCKET", "CASES", "COUNT", "LOADED_SCRIPT", "REFUSALS", "SCAN_STEPS", "Step"]
 
 BUCKET: Final = b"scripts"
 OTHER_BUCKET: Final = b"scripts2"
@@ -113,7 +113,7 @@ _INVALID_CALLS: Final = (
 )
 
 REFUSALS: Final = (
-    _eval("redis.pcall('GET', ('k'):rep(401))", _error("expected a key")),
+    _eval("redis.pcall('GET', ('k'):rep(9e3))", _error("expected a key")),
     _eval("pcall(redis.call, 'SETRANGE', 'k', 2^24, 'v')", _error("exceeds maximum allowed size")),
     _on(_SET, "redis.pcall('SRANDMEMBER', 'k', -100001)", _error("a reply is limited")),
     _eval("redis.pcall('PUBLISH', ('c'):rep(401), 'm')", _error("expected a channel")),

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from huton.errors import CommandFailed
 from huton.kv.commands import Command, encode_command
+from huton.kv.limits import RAISED_LIMITS_SINCE
 from huton.kv.redis.calls import Call
 from huton.kv.redis.command_table import CALLS_SINCE
 from huton.replica import Answer
@@ -40,7 +41,8 @@ class CollectionClient:
         self._count = 0
         self.open = 0
         self._numbers: Iterator[int] = iter(())
-        self._actor = Actor(CommandGenerator(lambda stop: next(self._numbers) % stop, GROUPS))
+        self._generator = CommandGenerator(lambda stop: next(self._numbers) % stop, GROUPS)
+        self._actor = Actor(self._generator)
         self._schedule_next()
 
     def _schedule_next(self) -> None:
@@ -67,6 +69,9 @@ class CollectionClient:
         world.script.record_call(self.name, draw_key, number, member)
         check, limits, series = world.checks.find(ValueModelCheck), world.options.limits, world.rng.series
         self._numbers = (value for block in map(series(draw_key, self.name, number), count()) for value in block)
+        self._generator.long_keys = (
+            world.options.workload.long_keys and replica.revisions.version >= RAISED_LIMITS_SINCE
+        )
         writes: list[Command] = []
         # The model does not predict the size of a result, which these limits would need.
         is_modelled = not (limits.result_bytes or limits.cached_results_bytes)

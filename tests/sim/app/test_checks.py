@@ -32,6 +32,19 @@ def test_real_state_machine_agrees_with_the_model() -> None:
     assert report.happened["write_answered"] > 100
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("version", [9, 10])
+def test_long_keys_agree_with_the_model(version: int) -> None:
+    """Data version 9 refuses them."""
+    workload = WorkloadOptions(clients=0, apps=4, watchers=1, think_ns=10 * MS, long_keys=True)
+
+    report = simulate(
+        calm_schedule(nodes=1, duration_ns=SECOND, data_version=version, build_version=version, workload=workload)
+    )
+
+    assert (report.check, report.evidence) == (None, "")
+
+
 def test_lost_ttl_is_detected_without_a_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """No result shows that an append has removed a TTL, but the data does."""
     monkeypatch.setattr(strings, "record_expiry", lambda record: 0)

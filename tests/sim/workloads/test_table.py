@@ -22,7 +22,7 @@ from huton.sim.world import World
 
 ROOT = Path(__file__).parents[3]
 
-BEHAVIOUR_OPTIONS = ("keys", "think_ns", "burst", "ahead", "stay", "ttl_ns", "silent", "plain", "failing")
+BEHAVIOUR_OPTIONS = ("keys", "think_ns", "burst", "ahead", "stay", "ttl_ns", "silent", "plain", "failing", "long_keys")
 """The fields of ``WorkloadOptions`` that add no clients."""
 
 IDLE = Schedule(seed=1, options=Options(tier="wire", workload=WorkloadOptions(clients=0)))
