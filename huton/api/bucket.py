@@ -72,7 +72,7 @@ D = TypeVar("D")
 class Bucket:
     """A named, ordered map of keys to values, replicated to every node. Returned by ``Node.bucket``.
 
-    Keys are 1 to 400 bytes; a str key is encoded as UTF-8. Values are 0 to ``Config.max_value_bytes`` bytes. A bucket
+    Keys are 1 to 8,192 bytes; a str is encoded as UTF-8. Values are 0 to ``Config.max_value_bytes`` bytes. A bucket
     exists as long as it has at least one key.
 
     Each write is atomic. It returns once the leader has applied it, and is then durable as long as a majority of the

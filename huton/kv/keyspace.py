@@ -17,7 +17,7 @@ Data version 1 has no bucket numbers. Its bucket records contain only the count,
 
 Existing buckets and keys keep their format until they are rewritten. Integers are big-endian. A bucket's keys are
 contiguous and in byte order. The "b" records list the buckets in byte order with their key counts, which are never 0: a
-bucket exists only while it has a key. The longest of these state keys is 1 + 8 + 2 + 64 + 400 = 475 bytes.
+bucket exists only while it has a key. These state keys add at most 1 + 8 + 2 + 64 = 75 bytes to a key.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from math import inf
 from struct import Struct
 from typing import Final
 
+from huton.base.pacing import paced
 from huton.errors import WrongType
 from huton.kv.entry import CollectionEntry, KeyValue
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, check_range
@@ -212,7 +213,7 @@ def scan(
     found = scan_range(reader, bucket, prefix, start, stop, reverse=reverse)
     if strings_only:
         found = filter(_holds_string, found)
-    return [to_key_value(key, record, now) for key, record in islice(found, limit)]
+    return [to_key_value(key, record, now) for key, record in paced(islice(found, limit))]
 
 
 def _holds_string(item: tuple[bytes, bytes]) -> bool:

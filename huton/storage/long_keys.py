@@ -15,6 +15,7 @@ branches, however many keys there are. A leaf names its whole key, so it can be 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 from hashlib import sha256
 from struct import Struct
 from typing import Final
@@ -166,7 +167,12 @@ def _find_path(get: GetStored, key: bytes) -> list[Change]:
 
 
 def _child_slot(prefix: bytes, key: bytes) -> bytes:
-    return CHILDREN_START + sha256(prefix).digest() + key[len(prefix) : len(prefix) + STEP_BYTES]
+    return _children_prefix(prefix) + key[len(prefix) : len(prefix) + STEP_BYTES]
+
+
+@lru_cache(maxsize=64)
+def _children_prefix(prefix: bytes) -> bytes:
+    return CHILDREN_START + sha256(prefix).digest()
 
 
 def _pack(children: int, name: bytes) -> bytes:

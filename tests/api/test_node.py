@@ -72,7 +72,7 @@ async def test_limits_are_checked_before_anything_is_proposed(tmp_path: Path) ->
 
         for refused in (
             bucket.set(b"", b"v"),
-            bucket.set(b"k" * 401, b"v"),
+            bucket.set(b"k" * 8193, b"v"),
             bucket.set(b"k", b"v" * 11),
             bucket.set_many({}, ttl=-1),
             bucket.delete(""),

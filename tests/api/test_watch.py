@@ -76,7 +76,7 @@ async def test_closing_a_watch_ends_iteration_but_closing_its_node_raises(tmp_pa
                 with pytest.raises(huton.InvalidRequest):
                     users.watch(since=-1)
                 with pytest.raises(huton.InvalidRequest):
-                    users.watch("k" * 402)
+                    users.watch("k" * 8194)
                 async with users.watch() as changes:
                     nursery.start_soon(follow, changes)
                     await trio.testing.wait_all_tasks_blocked(0.01)

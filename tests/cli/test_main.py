@@ -410,7 +410,7 @@ def test_scan_reads_multiple_pages(agent: AgentProcess) -> None:
 @pytest.mark.slow
 def test_exceeded_limit_exits_with_code_2(agent: AgentProcess) -> None:
     """The error names the limit, and the exit code differs from that for a missing key."""
-    refused = run_huton(agent, "set", "k" * 401, "v")
+    refused = run_huton(agent, "set", "k" * 8193, "v")
 
     assert refused.returncode == 2
     assert b"400" in refused.stderr

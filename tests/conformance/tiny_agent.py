@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import runpy
 
-from huton.kv import results, work
-from huton.kv.redis import arguments, call_context
+from huton.kv.keyspace import record_length
+from huton.kv.limits import LIMITS, V9_LIMITS
 from huton.kv.values import key_commands
 from huton.node.backend import _NodeBackend
 
 
 def lower_limits() -> None:
-    work.WorkMeter.__init__.__defaults__ = (3_500,)
-    key_commands.KEYS_MAX = 2
-    call_context.REPLY_ELEMENTS_MAX = 6
-    call_context.RESULT_BYTES_MAX = 400
-    results.RESULT_BYTES_MAX = 300
-    arguments.KEY_BYTES_MAX = call_context.KEY_BYTES_MAX = 24
+    LIMITS.work, LIMITS.reply_elements, LIMITS.result_bytes = 3_500, 6, 300
+    LIMITS.key_bytes = V9_LIMITS.key_bytes = 24
+    # COPY takes two elements. A lower ``LIMITS.keys`` would also limit transactions.
+    key_commands.record_length = lambda record: record_length(record) * (LIMITS.keys // 2)
     _NodeBackend.value_bytes_max = property(lambda _: 160, lambda _, configured: None)
 
 

@@ -41,7 +41,7 @@ NEAR_LIMITS: Final = (
     *("COPY l1 l2 REPLACE", "COPY h1 h2 REPLACE", "DEL l1 h1", "RENAME s1 s2", "MGET t1 t1", "PFADD p e"),
     *("SETRANGE t1 160 v", "SETRANGE none 536870912 v", "HSCAN none 77", "HSCAN none x"),
     *("EXPIRE h1 9000000000000000", "PEXPIRE h1 9223372036854775807", "EXPIRE l1 9000", "GETDEL t1"),
-    *(f"SET {'k' * 401} v", f"RENAME l1 {'k' * 25}", f"LMOVE l1 {'k' * 25} LEFT LEFT", "EXISTS" + " h1" * 500),
+    *(f"SET {'k' * 8193} v", f"RENAME l1 {'k' * 25}", f"LMOVE l1 {'k' * 25} LEFT LEFT", "EXISTS" + " h1" * 500),
     *[f"{name} {'v' * size}" for name in ("SET t1", "APPEND t1", "HSET h1 f", "RPUSH l1") for size in (160, 161)],
 )
 

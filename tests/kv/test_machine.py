@@ -332,7 +332,7 @@ def test_recreated_bucket_gets_a_new_key_prefix() -> None:
 
 
 def test_longest_bucket_name_and_key_fit_in_a_state_key(world: MachineHarness) -> None:
-    """State keys may have 1 to 500 bytes."""
+    """The longest bucket name and key of data version 1 fit a state key."""
     world.version = 1
     world.apply(Set(b"b" * 64, b"k" * 400, b"v"))
 
@@ -342,8 +342,8 @@ def test_longest_bucket_name_and_key_fit_in_a_state_key(world: MachineHarness) -
 
 def test_scan_rejects_oversized_bounds_and_negative_limits(world: MachineHarness) -> None:
     """A longer bound would exceed the storage's key size limit."""
-    with pytest.raises(InvalidRequest, match=r"prefix .* got 402"):
-        scan(world.state, b"b", b"p" * 402)
+    with pytest.raises(InvalidRequest, match=r"prefix .* got 8194"):
+        scan(world.state, b"b", b"p" * 8194)
     with pytest.raises(InvalidRequest, match=r"limit .* got -1"):
         scan(world.state, b"b", limit=-1)
 

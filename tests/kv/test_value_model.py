@@ -22,10 +22,12 @@ from tests.kv.call_harness import CallHarness
 DEEP_TREES = LimitOptions(tree_page_entries=3, tree_removed_at_once=2, sweep_keys=3, scan_whole_elements=1)
 
 
-def run_random_commands(seed: int, actions: int, elements: int) -> None:
+def run_random_commands(seed: int, actions: int, elements: int, *, long_keys: bool = False) -> None:
     """Check that many random *actions*, and then that no record outlives the buckets."""
     random, harness, observer = Random(seed), CallHarness(), ModelObserver()
-    actor = Actor(CommandGenerator(random.randrange, GROUPS, elements))
+    generator = CommandGenerator(random.randrange, GROUPS, elements)
+    generator.long_keys = long_keys
+    actor = Actor(generator)
 
     def apply(command: Command) -> None:
         outcome: object
@@ -57,6 +59,12 @@ def test_deep_trees_give_the_replies_of_the_model(seed: int) -> None:
     """With three entries in a page, a collection of 30 elements has four levels."""
     with lowered_limits(DEEP_TREES):
         run_random_commands(seed, 400, elements=30)
+
+
+@pytest.mark.slow
+def test_long_keys_and_elements_give_the_replies_of_the_model() -> None:
+    with lowered_limits(DEEP_TREES):
+        run_random_commands(4, 300, elements=20, long_keys=True)
 
 
 def test_production_pages_give_the_replies_of_the_model() -> None:

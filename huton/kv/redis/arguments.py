@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, V9_KEY_BYTES_MAX
+from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX
 from huton.kv.redis.command_table import Words, arity_error
 from huton.kv.redis.patterns import GlobPattern, MeteredPattern, compile_pattern
 from huton.kv.redis.refusals import Unsupported
@@ -99,13 +99,6 @@ def parse_multi_pop(arguments: Words, ends: tuple[bytes, bytes]) -> tuple[Words,
 def is_redis_cursor(argument: bytes) -> bool:
     """Return whether Redis would accept *argument* as the cursor of a scan, as it does any number."""
     return re.fullmatch(rb"(?:[+-]?[0-9]+)?", argument) is not None
-
-
-def parse_key(key: bytes) -> bytes:
-    """Return *key*, or raise ``CommandFailed`` if it is empty or too long."""
-    if not 1 <= len(key) <= V9_KEY_BYTES_MAX:
-        raise Unsupported(f"expected a key of 1 to {V9_KEY_BYTES_MAX} bytes, got {len(key)}")
-    return key
 
 
 def pairs(words: Words, start: int) -> list[tuple[bytes, bytes]]:

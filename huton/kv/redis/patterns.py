@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from huton.base.pacing import pace
 from huton.kv.limits import KEY_BYTES_MAX, V9_KEY_BYTES_MAX
 from huton.kv.work import WorkMeter
 
@@ -123,7 +124,7 @@ class MeteredPattern:
         prefix: the literal prefix of every match.
     """
 
-    def __init__(self, pattern: bytes, meter: WorkMeter, key_bytes_max: int = V9_KEY_BYTES_MAX) -> None:
+    def __init__(self, pattern: bytes, meter: WorkMeter, key_bytes_max: int) -> None:
         meter.spend(COMPILE_WORK_PER_BYTE * len(pattern))
         self._glob = compile_pattern(pattern, key_bytes_max)
         self._meter = meter
@@ -145,6 +146,7 @@ def _atoms(pattern: bytes) -> Iterator[tuple[bytes | None, bytes | None]]:
     """
     position = 0
     while position < len(pattern):
+        pace(COMPILE_WORK_PER_BYTE)
         byte = pattern[position : position + 1]
         if byte == b"*":
             yield None, None
@@ -167,6 +169,7 @@ def _parse_character_class(pattern: bytes, position: int) -> tuple[set[int], int
     position += negated
     members: set[int] = set()
     while position < len(pattern) and pattern[position] != 0x5D:  # "]"
+        pace(1)
         if pattern[position] == 0x5C and position + 1 < len(pattern):  # "\"
             position += 1
             members.add(pattern[position])

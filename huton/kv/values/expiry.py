@@ -10,7 +10,7 @@ from typing import Final
 
 from huton.kv.keyspace import record_expiry, remaining_ns
 from huton.kv.limits import TTL_NS_MAX, ExpireCondition
-from huton.kv.redis.arguments import parse_integer, parse_key
+from huton.kv.redis.arguments import parse_integer
 from huton.kv.redis.call_context import CallContext
 from huton.kv.redis.command_table import NO_KEYS, READ, WRITE, Words, command
 from huton.kv.redis.refusals import argument_error
@@ -135,13 +135,13 @@ def ttl_reply(name: bytes, ttl: int | None, unix_time: int) -> int:
 def expire(call: CallContext, words: Words) -> Reply:
     """``EXPIRE key time [NX | XX | GT | LT]`` and its variants: reply with 1 if the TTL was set, otherwise 0."""
     ttl, when = parse_expire(words, call.environment.unix_time)
-    return int(Expire(call.bucket.name, parse_key(words[1]), ttl, when).apply(call.bucket).changed)
+    return int(Expire(call.bucket.name, call.parse_key(words[1]), ttl, when).apply(call.bucket).changed)
 
 
 @command("generic", b"PERSIST", 2, "Remove a key's TTL", WRITE)
 def persist(call: CallContext, words: Words) -> Reply:
     """``PERSIST key``: reply with 1 if the key had a TTL, otherwise 0."""
-    return int(Expire(call.bucket.name, parse_key(words[1])).apply(call.bucket).changed)
+    return int(Expire(call.bucket.name, call.parse_key(words[1])).apply(call.bucket).changed)
 
 
 @command("generic", b"EXPIRETIME", 2, "Return a key's expiry as Unix time", READ)

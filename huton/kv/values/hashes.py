@@ -161,6 +161,6 @@ def scan_fields(call: CallContext, words: Words) -> Reply:
     """``HSCAN key cursor [MATCH pattern] [COUNT count]``: reply with the next cursor, and fields and values in turn."""
     position, fields = parse_cursor(words[2]), call.open(words[1], HASH)
     # Redis does not parse the options if the key is absent.
-    options = parse_scan_options(words[3:] if fields else (), call.environment.meter)
+    options = parse_scan_options(words[3:] if fields else (), call.environment.meter, call.key_bytes_max)
     cursor, entries = scan_tree(fields, position, options)
     return [cursor, [part for entry in entries for part in entry]]

@@ -104,7 +104,7 @@ def get_members(call: CallContext, words: Words) -> Reply:
 def scan_members(call: CallContext, words: Words) -> Reply:
     """``SSCAN key cursor [MATCH pattern] [COUNT count]``: reply with the next cursor and the members."""
     position, members = parse_cursor(words[2]), call.open(words[1], SET)
-    options = parse_scan_options(words[3:] if members else (), call.environment.meter)
+    options = parse_scan_options(words[3:] if members else (), call.environment.meter, call.key_bytes_max)
     cursor, entries = scan_tree(members, position, options)
     return [cursor, [member for member, _ in entries]]
 

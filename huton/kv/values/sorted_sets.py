@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from math import isnan
 from typing import Final
 
+from huton.base.pacing import paced
 from huton.kv.limits import INTEGER_MAX
 from huton.kv.redis.arguments import (
     SYNTAX_ERROR,
@@ -49,6 +50,7 @@ _SPAN_PARSERS: Final[dict[bytes, Callable[[bytes, bytes], Span]]] = {
 
 def members_reply(keys: Iterable[bytes], *, with_scores: bool) -> Reply:
     """Return the reply that lists the tree's *keys* as members, or as pairs of member and score."""
+    keys = paced(keys)
     return PairsReply([split_entry(key) for key in keys]) if with_scores else [key[SCORE_BYTES:] for key in keys]
 
 
@@ -73,7 +75,7 @@ def add_members(call: CallContext, words: Words) -> Reply:
         raise command_error("GT, LT, and/or NX options at the same time are not compatible")
     if increments and len(words) - start > 2:
         raise command_error("INCR option supports a single increment-element pair")
-    scores = [parse_score(word) for word in words[start::2]]
+    scores = [parse_score(word) for word in paced(words[start::2])]
     members = call.open(words[1], SORTED_SET)
     added = changed = 0
     new_score: float | None = None
@@ -169,7 +171,7 @@ def random_members(call: CallContext, words: Words) -> Reply:
 def scan_members(call: CallContext, words: Words) -> Reply:
     """``ZSCAN key cursor [MATCH pattern] [COUNT count]``: reply with the next cursor, and members and scores."""
     position, members = parse_cursor(words[2]), call.open(words[1], SORTED_SET)
-    options = parse_scan_options(words[3:] if members else (), call.environment.meter)
+    options = parse_scan_options(words[3:] if members else (), call.environment.meter, call.key_bytes_max)
     call.environment.meter.spend(KEY_SCAN_WORK)  # The member index is a range of records.
     next_position, entries = members.scan_members(position, options.count)
     matching = [(member, score) for member, score in entries if options.pattern.matches(member)]

@@ -61,7 +61,7 @@ def test_export_and_import_round_trip(options: list[str], agent: AgentProcess) -
 def test_bad_row_stops_import_after_writing_earlier_rows(agent: AgentProcess, tmp_path: Path) -> None:
     """The reader or the agent rejects the row. The message gives its line and the number of rows written."""
     rows = [f"k{number:04},v" for number in range(1_500)]
-    for bad, reason in ((",v", "key is empty"), ("x" * 401 + ",v", "expected a key of 1 to 400 bytes, got 401")):
+    for bad, reason in ((",v", "key is empty"), ("x" * 8193 + ",v", "expected a key of 1 to 8192 bytes, got 8193")):
         table = tmp_path / "table.csv"
         table.write_text("\n".join(["key,value", *rows, bad, "last,v"]))
         bucket = f"bad {reason}"[:20]

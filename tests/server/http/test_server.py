@@ -95,7 +95,7 @@ async def test_put_get_and_delete_key(tmp_path: Path) -> None:
 
 async def test_keys_and_buckets_are_any_bytes(tmp_path: Path) -> None:
     """Percent-encoding handles slashes, percent signs, dots and invalid UTF-8."""
-    names = [b"a/b", b"/", b"..", b"%2F", b"a b+c?d#e&f", b"\x00\xff", b"k" * 400]
+    names = [b"a/b", b"/", b"..", b"%2F", b"a b+c?d#e&f", b"\x00\xff", b"k" * 8192]
 
     def put(client: Client) -> None:
         for name in names:
@@ -437,13 +437,13 @@ BODY_MAX = http_server.BODY_BYTES_MAX
         (request(b"GET /v1/buckets/b/keys/%4"), 400, "bad-target"),
         (request(b"GET /v1/buckets/b/keys/"), 400, "invalid-request"),
         (request(b"GET /v1/buckets//keys/k"), 400, "invalid-request"),
-        (request(b"GET /v1/buckets/b/keys/" + b"k" * 401), 400, "invalid-request"),
+        (request(b"GET /v1/buckets/b/keys/" + b"k" * 8193), 400, "invalid-request"),
         (request(b"GET /v1/buckets/b/keys/k?loca=true"), 400, "bad-query"),
         (request(b"GET /v1/nothing"), 404, "no-such-resource"),
         (request(b"PATCH /v1/buckets/b/keys/k"), 405, "method-not-allowed"),
         (request(b"POST /v1/status"), 405, "method-not-allowed"),
         (request(b"GET /" + b"a" * http_server.TARGET_BYTES_MAX), 414, "target-too-long"),
-        (request(b"GET /", b"A: " + b"a" * 100_000), 431, "bad-request"),
+        (request(b"GET /", b"A: " + b"a" * 300_000), 431, "bad-request"),
         (request(b"PUT /v1/buckets/b/keys/k", b"Content-Length: %d" % (BODY_MAX + 1)), 413, "body-too-large"),
         (request(b"PUT /v1/buckets/b/keys/k", b"Content-Length: 1", b"Content-Length: 2"), 400, "bad-request"),
         (request(b"PUT /v1/buckets/b/keys/k", b"Transfer-Encoding: gzip"), 501, "bad-request"),

@@ -8,7 +8,7 @@ __all__ = ["LONG_KEY", "Model", "pipelines"]
 
 keys = st.sampled_from(["a", "b", "c"])
 numbers = st.integers(-3, 3).map(str)
-LONG_KEY = "k" * 401
+LONG_KEY = "k" * 8193
 """One byte longer than the key size limit."""
 
 any_key = st.one_of(keys, st.just(LONG_KEY))

@@ -57,7 +57,7 @@ async def test_invalid_rename_copy_and_move_are_rejected(tmp_path: Path, monkeyp
                     "source and destination objects are the same": "COPY a a",
                     "objects are the same$": "MOVE a 0",
                     "syntax error": "COPY a b DB",
-                    "400": f"RENAME a {'k' * 401}",
+                    "8192": f"RENAME a {'k' * 8193}",
                 }.items():
                     with pytest.raises(redis.ResponseError, match=words):
                         client.execute_command(*command.split())
