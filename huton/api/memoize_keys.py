@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
+from operator import add
 from types import FunctionType
 from typing import Final
 
@@ -76,6 +77,7 @@ class CallKeys:
         self._parameters: Final = tuple(self._signature.parameters.values())
         self._has_plain_defaults: Final = all(map(_has_plain_default, self._parameters))
         self._is_variadic: Final = any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in self._parameters)
+        self._encoded_names: Final = [encode(name) for name in self._signature.parameters]
         self._valid_shapes: Final[set[tuple[object, ...]]] = set()
         self._is_wrapper: Final = _is_wrapper(function)
         # All scripts have the same module name.
@@ -105,8 +107,11 @@ class CallKeys:
             InvalidRequest: an argument has no stable key.
             Uncacheable: an argument holds something outside its fields that has no stable key.
         """
+        if self._is_plain_call(args, kwargs):
+            encoded = b"".join(map(add, self._encoded_names, map(encode, args)))
+            return _variant(self.prefix + sha256(encoded).hexdigest().encode(), identity)
         parts = self._encode_call(args, kwargs)
-        key, details = self._basic_key(parts), []
+        key, details = self._basic_key(parts), [identity]
         for index, (value, basic) in enumerate(parts):
             if basic and not is_plain(value):
                 exact = _encode_exactly(ExactEncoder(), value, "an argument holds", "a key= that returns plain values")
@@ -115,10 +120,7 @@ class CallKeys:
         # A wrapper can add or move arguments, so that f(1) and f(x=1) need not mean the same.
         if self._is_wrapper and self._key_function is None and not self._is_shortest_call(args, kwargs):
             details.append(b"spelling " + encode((len(args), *kwargs)))
-        if not (identity or details):
-            return key
-        variant = b"".join([key, identity, *details])
-        return key[:-VARIANT_CHARS] + sha256(variant).hexdigest()[:VARIANT_CHARS].encode()
+        return _variant(key, b"".join(details))
 
     def prefixes(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> list[bytes]:
         """Return the prefixes of the keys that ``invalidate(*args, **kwargs)`` deletes."""
@@ -142,6 +144,16 @@ class CallKeys:
             raise errors[0]
         return prefixes
 
+    def _is_plain_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bool:
+        """Return whether the call passes a plain value to each parameter by position, which needs no binding."""
+        return (
+            not (kwargs or self._is_wrapper)
+            and self._key_function is None
+            and len(args) == len(self._parameters)
+            and (len(args),) in self._valid_shapes
+            and PLAIN_TYPES.issuperset(map(type, args))
+        )
+
     def _is_receiver(self, value: object) -> bool:
         """Return whether *value* is an instance or a subclass of the class that defines the function."""
         kind = value if isinstance(value, type) else type(value)
@@ -161,8 +173,9 @@ class CallKeys:
 
     def _encode_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> list[tuple[object, bytes]]:
         """Return the values that identify a call, each with its part of the basic key."""
+        is_checked = self._key_function is not None and (len(args), *kwargs) in self._valid_shapes
         try:
-            bound = self._bind(args, kwargs)
+            bound = () if is_checked else self._bind(args, kwargs)
         except TypeError:
             if not self._is_wrapper:
                 raise
@@ -209,6 +222,11 @@ class CallKeys:
             f"cannot memoize this call to {self.name}: {description} {problem}. "
             "Pass plain values, or give memoize a key= function that returns plain values"
         )
+
+
+def _variant(key: bytes, details: bytes) -> bytes:
+    """Return the variant of the basic *key* that has these *details*, if there are any."""
+    return key[:-VARIANT_CHARS] + sha256(key + details).hexdigest()[:VARIANT_CHARS].encode() if details else key
 
 
 def _default_name(function: Callable[..., object]) -> str:

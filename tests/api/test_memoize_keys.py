@@ -310,6 +310,10 @@ def test_a_repeated_call_has_the_key_of_a_first_call() -> None:
             assert keys.key(*call) == CallKeys(report, "f", None).key(*call)
         with pytest.raises(TypeError):
             keys.key((1, 2), {"b": value})
+    for other, key_function in [(divmod, None), (divmod, max), (function, None), (cache(lambda a, b=2: 0), None)]:
+        for args in [(1, 2), (True, 2.0), (Level.ONE, 2), (bytearray(1), b"")]:
+            keys = CallKeys(other, "f", key_function)
+            assert keys.key(args, {}, b"identity") == keys.key(args, {}, b"identity")
 
 
 def test_values_that_skip_the_exact_encoding_lose_nothing() -> None:
