@@ -16,16 +16,19 @@ from huton.errors import FrameError, HutonError, NoLeader, NotCertified, Overloa
 from huton.eventloop.coroutines import InTask
 from huton.eventloop.polled_stream import PolledStream
 from huton.eventloop.reactor import ReactorWakeup
+from huton.eventloop.slices import read_in_slices
 from huton.kv.parts import PARTS_RPC_VERSION
 from huton.kv.queries import COLLECTIONS_RPC_VERSION
 from huton.node.transport.connections import certificate_names
 from huton.rpc.errors import error_reply
 from huton.rpc.server_protocol import RpcRequestHandler
+from huton.statemachine import StateReader
 from huton.wire import FRAME_BYTES_MAX, Frame, FrameReader, member_name
 from huton.wire.rpc import (
     RPC_VERSION,
     ClientChallenge,
     ClientHello,
+    ClientKeepAlive,
     ClientMessage,
     ClientProof,
     ClientRefusal,
@@ -73,6 +76,9 @@ LONG_POLLS_MAX: Final = 1_024
 
 ANNOUNCE_INTERVAL_S: Final = 0.25
 """How often a member checks for changes in the status (``ClientWelcome``) that it sends to its clients."""
+
+KEEP_ALIVES_SINCE: Final = 10
+"""The first ``ClientHello.data_version`` whose clients accept a keep-alive after the handshake."""
 
 CONNECTION_AGE_MIN_NS: Final = 2_000_000_000
 """A member that has lost contact with its cluster closes a client's connection only once it is at least this old.
@@ -150,6 +156,7 @@ async def _announce(core: NodeCore, get_welcome: WelcomeFactory, connections: di
             announced = welcome  # Connections recognize an unchanged welcome by its identity.
         for connection in connections:
             connection.announce(now, announced)
+            connection.keep_alive(now)
         await trio.sleep(ANNOUNCE_INTERVAL_S)
 
 
@@ -245,7 +252,7 @@ class _ServerConnection:
         self._handler: RpcRequestHandler | None = None
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
-        self._node_calls = self._long_polls = 0
+        self._node_calls = self._long_polls = self._long_reads = 0
         self._hello: ClientHello | None = None
         self._keep_until = core.env.clock.now() + CONNECTION_AGE_MIN_NS
         # Whether the client has started a long poll since ``announce`` last checked.
@@ -303,6 +310,15 @@ class _ServerConnection:
         can_move = self._is_remote and len(welcome.members) > 1
         if needs_quorum and can_move and not welcome.in_contact and now >= self._keep_until:
             self.close()
+
+    def keep_alive(self, now: int) -> None:
+        """Tell the client to keep waiting, if a long command or read delays its requests."""
+        driver = self._core.driver
+        if driver is None or self._hello is None or self._hello.data_version < KEEP_ALIVES_SINCE:
+            return
+        is_waiting = self._node_calls or self._long_polls or (self._handler is not None and self._handler.pending)
+        if self._long_reads or (is_waiting and driver.replica.long_entries.is_delaying(now)):
+            self._send(encode_client_frame(ClientKeepAlive(0)))
 
     async def receive_loop(self, admitted: tuple[FrameReader, ClientHello] | None) -> None:
         """Read and dispatch requests until the client disconnects."""
@@ -379,7 +395,22 @@ class _ServerConnection:
                 strings_only=self._strings_only,
                 hides_parts=self._hides_parts,
             )
+            self._handler.start_long_read = self._start_long_read
         self._handler.handle(message)
+
+    def _start_long_read(
+        self, read: Callable[[StateReader], bytes | RequestError], reply: Callable[[bytes | RequestError], object]
+    ) -> None:
+        async def run() -> None:
+            try:
+                reply(await read_in_slices(self._core.state, read))
+            except HutonError as error:
+                reply(NoLeader(str(error)))
+            self._long_reads -= 1
+
+        self._long_reads += 1
+        with suppress(RuntimeError):  # The connection has ended while the read waited for the leader.
+            self.start_soon(run)
 
     async def _run_long_poll(self, request: NodeRequest) -> None:
         await self._execute_and_reply(request)
