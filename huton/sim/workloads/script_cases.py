@@ -112,10 +112,20 @@ _INVALID_CALLS: Final = (
     _command("SCRIPT FLUSH NOW", _error("SYNC|ASYNC")),
 )
 
+SCAN_STEPS: Final = (
+    _on(
+        "'MSET', 'page:1', 1, 'page:2', 2",
+        "return redis.call('SET', 'k', tonumber(redis.call('SCAN', 0, 'MATCH', 'page:*', 'COUNT', 1)[1]))",
+        "OK",
+    ),
+    _eval("return redis.call('SCAN', redis.call('GET', 'k'), 'MATCH', 'page:*')", [b"0", [b"page:2"]]),
+)
+"""One script begins a scan, and the next one continues it. This needs ``NUMERIC_CURSORS_SINCE``."""
+
 REFUSALS: Final = (
     _eval("redis.pcall('GET', ('k'):rep(9e3))", _error("expected a key")),
     _eval("pcall(redis.call, 'SETRANGE', 'k', 2^24, 'v')", _error("exceeds maximum allowed size")),
-    _on(_SET, "redis.pcall('SRANDMEMBER', 'k', -100001)", _error("a reply is limited")),
+    _on(_SET, "redis.pcall('SRANDMEMBER', 'k', -2000001)", _error("a reply is limited to 2000000")),
     _eval("redis.pcall('PUBLISH', ('c'):rep(401), 'm')", _error("expected a channel")),
     _eval("redis.pcall('SORT', 'k')", _error("does not support SORT")),
     _eval("pcall(function() return cmsgpack end)", _error("not implemented")),
