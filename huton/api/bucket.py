@@ -147,7 +147,7 @@ class Bucket:
         only_if: OnlyIf | None = None,
         holding: FencingToken | None = None,
     ) -> int:
-        """Set up to 10,000 *items* atomically, and return their common revision.
+        """Set up to 250,000 *items* atomically, and return their common revision.
 
         *ttl* and *only_if* are as for ``set``, and apply to every key. If one key fails *only_if*, no key is set.
         If *items* is empty, nothing is written, and the result is 0.
@@ -198,7 +198,7 @@ class Bucket:
             raise CompareFailed("the key has a different revision or does not exist")
 
     async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
-        """Delete up to 10,000 *keys* atomically, and return how many of them existed."""
+        """Delete up to 250,000 *keys* atomically, and return how many of them existed."""
         if not (checked := check_batch(keys)):
             return await self._skip_empty_batch()
         return (await submit(self._backend, Delete(self._name, checked), DeleteResult, holding)).count
@@ -313,9 +313,9 @@ class Bucket:
         return (await self._backend.query(EntryQuery(self._name, (check_key(key_bytes(key)),)), min_revision))[0]
 
     async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[KeyValue | None]:
-        """Read up to 10,000 *keys* atomically, and return their entries in order, with None for missing keys.
+        """Read up to 250,000 *keys* atomically, and return their entries in order, with None for missing keys.
 
-        Raises ``InvalidRequest`` if the values exceed 64 MiB in total.
+        Raises ``InvalidRequest`` if the values exceed 128 MiB in total.
         """
         if not (checked := check_batch(keys)):
             await self._skip_empty_batch()
