@@ -236,6 +236,7 @@ class Options:
         shortcuts: whether a follower that forms a majority with the leader commits a write that it forwarded once both
             have it on disk, without waiting for the leader's commit index. Real nodes do this. See
             ``huton.raft.follower_commit``.
+        long_commands, apply_ns: the share of the commands that take long to apply, and the longest duration.
         chunk_ns: the maximum transfer time of one snapshot chunk.
         data_version: the data format version with which the cluster is bootstrapped.
         build_version: the newest data format version that members can read until an ``upgrade`` fault updates them.
@@ -282,6 +283,8 @@ class Options:
     session_idle_ns: int = 3600 * SECOND
     sessions_max: int = min_field(1, 4096)
     recent_bytes_max: int = 32 << 20
+    long_commands: float = fraction_field()
+    apply_ns: int = SECOND
     chunk_ns: int = 2 * MS
     data_version: int = min_field(1, 1)
     build_version: int = min_field(1, 1)

@@ -53,6 +53,7 @@ class RunState:
         revision_of: the revision of each command.
         acknowledged_index: the highest index of a write that was acknowledged to its client.
         app_history: the reference model of the app workload.
+        predictions: the cluster time, command and result of each renewal that a member could answer early.
         queue_commands: how often clients have submitted each command that involves a work queue.
         previous: the previously observed state of the member whose step is being checked.
         event, effects: the input and the output of that step.
@@ -73,6 +74,7 @@ class RunState:
     acknowledged_index: int = 0
     app_history: AppHistory = attrs.Factory(AppHistory)
     queue_commands: dict[bytes, int] = attrs.Factory(dict)
+    predictions: dict[tuple[int, bytes, bytes], None] = attrs.Factory(dict)
     previous: ObservedRaftState | None = None
     event: Event | None = None
     effects: Sequence[Effect] = ()

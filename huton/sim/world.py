@@ -18,6 +18,7 @@ from huton.sim.checks.liveness import (
     format_pending_work,
     isolate_removed_from_leader,
 )
+from huton.sim.checks.long_commands import LongCommandsCheck
 from huton.sim.consistency.history import Operation
 from huton.sim.faults.scheduler import FaultScheduler
 from huton.sim.limits import lowered_limits
@@ -226,6 +227,8 @@ class World(BaseWorld):
         Raises:
             Violation: the operation started after the faults had ended and the grace period for recovery had passed.
         """
+        if self.options.long_commands and (check := self.checks.find(LongCommandsCheck)) is not None:
+            check.require_fault(f"{client} got {error}")
         # Only reads may be rejected. Writes wait for queue space, which a healthy cluster frees in time.
         refused = error == "Overloaded" and not is_write and self.options.may_reject_reads
         # A leader whose queue of reads is tiny may reject every retry of a read, until the read times out.

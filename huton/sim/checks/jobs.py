@@ -204,6 +204,8 @@ class JobsCheck(Check):
 
     def check_reply(self, command: bytes, reply: bytes, earlier: int) -> None:
         """Check a client's *reply*. When the client submitted *command*, it had been applied *earlier* times."""
+        if (command, reply) in [(each, result) for _, each, result in self.run_state.predictions]:
+            return  # ``LongCommandsCheck`` compares it once the command has been applied.
         if reply not in self._results.get(command, [])[earlier:]:
             raise self.violation(f"a client got {decode_outcome(reply)} for {command!r}, which no member returned")
 

@@ -301,11 +301,20 @@ class LockLossDetected(Check):
                 f"{client.name} believes that it holds lock {name!r}, which another client has acquired"
             )
         ends_at = member.clock.time_of(lease.expires_at)
-        if lease.fence == fence and ends_at > free_at:
+        if lease.fence == fence and ends_at > free_at and ends_at > self._predicted_free_at(fence):
             raise self.violation(
                 f"{client.name} believes that it holds lock {name!r} until {ends_at}, but other clients can "
                 f"acquire it at {free_at}"
             )
+
+    def _predicted_free_at(self, fence: int) -> int:
+        """Return when the lease *fence* ends according to the renewals that were answered early, or 0."""
+        free_at = 0
+        for time, _, result in self.run_state.predictions:
+            outcome = decode_outcome(result)
+            if isinstance(outcome, LockResult) and outcome.fence == fence:
+                free_at = max(free_at, self._written_at[time] + outcome.until - time)
+        return free_at
 
     def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
         if self._enabled:

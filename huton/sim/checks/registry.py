@@ -44,6 +44,7 @@ from huton.sim.checks.legacy_prevote import LegacyPreVote
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
 from huton.sim.checks.locks import LockLossDetected, LockSafety
 from huton.sim.checks.log_repair import ConflictingEntriesTruncated, SnapshotReplacesLog
+from huton.sim.checks.long_commands import LongCommandsCheck
 from huton.sim.checks.membership import (
     ChangeReportedAfterCommit,
     LatestConfigurationUsed,
@@ -159,6 +160,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     SizeLimits,
     LockSafety,
     LockLossDetected,
+    LongCommandsCheck,
     SemaphoreSafety,
     RateLimitSafety,
     PopConservation,

@@ -161,7 +161,7 @@ class SessionConsistency(Check):
             return
         if applied > model.last_index:
             self._advance_model(member, applied)
-            for id in model.touched:
+            for id in [] if member.replica.is_applying else list(model.touched):
                 self._compare(member, id, applied)
         if type(event) is SnapshotPersisted:
             self._compare_all(member, applied)

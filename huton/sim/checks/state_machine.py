@@ -130,7 +130,7 @@ class EqualStates(Check):
     def on_full_check(self, members: Sequence[SimMember]) -> None:
         states: dict[Index, tuple[str, list[tuple[bytes, bytes]], dict[int, Session]]] = {}
         for member in members:
-            if member.replica is not None:
+            if member.replica is not None and not member.replica.is_applying:
                 state = list(member.replica.state.scan(b"", None))
                 applied = member.replica.raft.state.applied
                 sessions = member.replica.sessions.member_sessions

@@ -176,6 +176,8 @@ class RevisionAgreement(Check):
 
     def _compare(self, member: SimMember, index: Index) -> None:
         assert member.replica is not None
+        if member.replica.is_applying:
+            return  # The state includes a part of the next entry.
         local = member.replica.revision
         expected = self._revision_at.setdefault(index, local)
         if local != expected:

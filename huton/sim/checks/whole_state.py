@@ -82,7 +82,7 @@ class WholeStateEqualsReplay(Check):
 
     def _compare_process(self, member: SimMember, verb: str) -> None:
         replica = member.replica
-        if replica is not None:
+        if replica is not None and not replica.is_applying:
             state = replica.raft.state
             found = _summarize(replica.sessions, replica.revisions, replica.state.cluster_time)
             # While a snapshot is being written, it has replaced the log but not yet the state.

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
 from typing import Final, Generic
 
+from huton.base.pacing import Interrupted
+from huton.errors import CommandFailed
 from huton.kv.commands import frees_space
 from huton.kv.machine import KeyValueMachine
 from huton.raft.types import RaftConfig, RecoveredState
 from huton.replica import Replica, ReplicaConfig
 from huton.sim.model.interfaces import Environment, MemberT
+from huton.sim.model.pacer import ObservedForecast, SimPacer
 from huton.sim.options import MS
 from huton.sim.violation import Violation
 from huton.statemachine import ApplyContext, StateWriter
@@ -20,6 +25,7 @@ class ObservedMachine(Generic[MemberT]):
     """Wraps the production key-value state machine, and reports every applied command to the checks."""
 
     def __init__(self, world: Environment[MemberT], member: MemberT) -> None:
+        self.pacer = SimPacer(world, member) if world.options.long_commands else None
         self._on_applied = world.checks.on_apply
         self._defer = world.checks.defer
         self._member = member
@@ -33,6 +39,10 @@ class ObservedMachine(Generic[MemberT]):
         if len(changes) and changes.get(len(changes) - 1).revision >= context.revision:
             evidence = f"{self._member.name} keeps changes for watchers from a failed attempt at revision"
             self._defer(Violation("watched-whole", f"{evidence} {context.revision}"))
+        if self.pacer is not None and self.pacer.is_long(context.revision):
+            with suppress(CommandFailed):
+                self._apply(context, command, state)  # The replica must undo this.
+            raise Interrupted
         try:
             result = self._apply(context, command, state)
         except Exception as error:
@@ -45,6 +55,8 @@ class ObservedMachine(Generic[MemberT]):
         self, context: ApplyContext, commands: list[bytes], state: StateWriter, changes_bytes_max: int
     ) -> list[bytes]:
         results = self._apply_run(context, commands, state, changes_bytes_max)
+        if results and self.pacer is not None and self.pacer.is_long(context.revision):
+            raise Interrupted
         for number, result in enumerate(results):
             command_context = ApplyContext(
                 context.index, context.cluster_time, context.revision + number, context.version, context.changes
@@ -89,7 +101,8 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
             for candidate in world.checks.run_state.possible_configurations()[0].members
         ),
     )
-    return Replica(
+    machine = ObservedMachine(world, member)
+    replica = Replica(
         ReplicaConfig(
             raft=raft,
             request_timeout_ns=options.request_timeout_ns,
@@ -107,8 +120,11 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
         ),
         boot=recovered,
         base=member.storage.state(),
-        machine=ObservedMachine(world, member),
+        machine=machine,
         timeouts=draw_timeout,
         epoch=incarnation,
         frees_space=frees_space,
     )
+    if machine.pacer is not None:
+        replica.apply_in_slices(machine.pacer, partial(ObservedForecast, world.checks.run_state.predictions))
+    return replica

@@ -63,6 +63,7 @@ class JobProcess(ProcessBackend):
         self.sent: Final[list[bytes]] = []
         self.reply = b""
         self.is_killed = False
+        self.has_long_commands: Final = world.options.long_commands > 0
         self.tries: Final = world.checks.find(JobTriesCheck)
 
     def kill(self) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Final, cast
 
 from huton.api.codecs import Coder
 from huton.api.queues.job import Job
-from huton.backend.leases.job_ledger import NEVER, Isolation, Lease, Ledger
+from huton.backend.leases.job_ledger import NEVER, Batch, Isolation, Lease, Ledger
 from huton.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton.backend.submit import require_version
 from huton.backend.waiting.job_waiter import JobWaiter
@@ -99,7 +99,15 @@ class SimConsumer:
         while not self._has_ended:
             await self._wait_for_deadline(self.ledger.deadline)
             self.ledger.on_timer()
+            for batch in self.ledger.overdue_renewals() if self._process.has_long_commands else ():
+                run_in_background(self._renew(batch))
             self.notify()
+
+    async def _renew(self, batch: Batch) -> None:
+        with suppress(RequestError):
+            result = decode_result(await self._process.submit(encode_command(batch.command)))
+            assert isinstance(result, SettleResult)
+            self.ledger.on_renewed(batch, result)
 
     async def _wait_for_deadline(self, deadline: int) -> None:
         await self.wait_until(lambda: self.ledger.deadline < deadline or self._has_ended, deadline)

@@ -193,13 +193,15 @@ class KeyValueClient:
             member.read(lambda outcome: self._finish_get(member, key, called_at, answered, outcome))
             return
         before, index = replica.state.pin(), replica.raft.state.applied
+        was_applying = replica.is_applying  # The checks know the state only between entries.
 
         def finish_get(outcome: RequestOutcome) -> None:
-            if isinstance(outcome, LocalReadReady) and member.replica is not None:
+            if isinstance(outcome, LocalReadReady) and member.replica is not None and not member.replica.is_applying:
                 self._world.checks.on_scan(
                     member, outcome.index, observe_scan(member.replica.state, BUCKET, scan_range)
                 )
-            self._world.checks.on_scan(member, index, observe_scan(before, BUCKET, scan_range))
+            if not was_applying:
+                self._world.checks.on_scan(member, index, observe_scan(before, BUCKET, scan_range))
             before.close()
             self._finish_get(member, key, called_at, answered, outcome)
 
@@ -283,9 +285,10 @@ class KeyValueClient:
         assert replica is not None
         self.open += 1
         if kind == "get":
-            self._world.checks.on_scan(
-                member, replica.raft.state.applied, observe_scan(replica.state, TTL_BUCKET, FULL_RANGE)
-            )
+            if not replica.is_applying:
+                self._world.checks.on_scan(
+                    member, replica.raft.state.applied, observe_scan(replica.state, TTL_BUCKET, FULL_RANGE)
+                )
             member.read(lambda outcome: self._finish_ttl_read(member, called_at, outcome))
         elif replica.revisions.is_counted:
             unique = self._count * options.clients + self._number + 1

@@ -16,6 +16,7 @@ from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
 from huton.kv.conditions import LockHeld
 from huton.kv.results import LockResult
+from huton.sim.checks.long_commands import LongCommandsCheck
 from huton.sim.options import MS, SECOND
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.violation import Violation
@@ -154,7 +155,7 @@ class LockClient:
                 self._held = lease, command.name, member, incarnation
                 # Both tasks end on their own, though possibly after the run does.
                 run_in_background(self._keep_alive(lease))
-                run_in_background(lease.wait_for_expiry())
+                run_in_background(self._wait_for_expiry(lease, lease.expires_at - sleeper.now() > command.ttl // 2))
                 if late % 3 == 0 and world.now < world.ends_at:
                     renewal = Renew(command.name, token, lease.fence)
                     self._spawn(
@@ -193,6 +194,12 @@ class LockClient:
         await lease.keep_alive()
         if not lease.ended:
             raise Violation("lock-told", f"{self.name} stopped renewing its lock but still believes it holds it")
+
+    async def _wait_for_expiry(self, lease: LockLease, was_granted_in_time: bool) -> None:
+        await lease.wait_for_expiry()
+        check = self._world.checks.find(LongCommandsCheck)
+        if check is not None and was_granted_in_time and lease.loss_reason == "it could not be renewed in time":
+            check.require_fault(f"{self.name} lost its lock")
 
     async def _attempt_on_other_member(self, command: Acquire, for_ns: int, member_draw: int) -> None:
         """Simulate an earlier attempt by the same client to acquire the lock, made through another member.
