@@ -418,6 +418,10 @@ class ReplicaDriver:
         self._direct_reads.close()
         self._step(self._env.clock.now(), PersistFailed(seq, str(error)))
         self._stopped = True
+        for position, (callback, result) in enumerate(self._results):
+            if isinstance(result, OutcomeUnknown):  # The replica reports it as a timeout.
+                cause = OutcomeUnknown(f"this node stopped, and the write may have happened: {error}")
+                self._results[position] = callback, cause
         self._deliver_results()
         return error if isinstance(error, StorageError) else StorageError(f"the disk failed: {error}")
 

@@ -105,10 +105,14 @@ class ClockOptions:
     Attributes:
         skew_ns: the maximum initial offset between clocks.
         drift: the maximum fraction by which a clock runs fast or slow.
+        downtime: whether cluster time counts the time without a leader, as it does on real nodes by default.
+        reboots: whether a restarted member has only its wall clock to tell how long it was down.
     """
 
     skew_ns: int = SECOND
     drift: float = fraction_field(maximum=0.5)
+    downtime: bool = False
+    reboots: bool = False
 
 
 @attrs.frozen(kw_only=True)

@@ -176,7 +176,7 @@ class Lease:
     def lose(self, reason: str) -> None:
         """Stop the holder's work, unless the delivery has ended.
 
-        The cluster may still consider the lease valid, because cluster time stops during an outage. The job is
+        The cluster may still consider the lease valid, because cluster time can lag after an outage. The job is
         then released, so the outage costs it no try. But if this process was too blocked to renew in time, the try
         counts: a job that blocks the event loop or holds the GIL would otherwise be delivered forever.
         """

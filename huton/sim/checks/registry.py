@@ -23,6 +23,7 @@ from huton.sim.checks.counters import CounterAccuracy
 from huton.sim.checks.coverage import CoverageProbes
 from huton.sim.checks.direct_reads import ReadAloneFreshness
 from huton.sim.checks.disaster_recovery import DisasterRecovery
+from huton.sim.checks.downtime import DowntimeCheck
 from huton.sim.checks.durability import (
     AckDurable,
     AckMatchesLeader,
@@ -154,6 +155,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     DataVersionReadable,
     RevisionAgreement,
     ClusterTimeCheck,
+    DowntimeCheck,
     ExpiryConsistency,
     ExpiredKeysSwept,
     SweptUnderLoad,

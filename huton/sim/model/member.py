@@ -12,6 +12,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
 from huton.errors import CorruptRecord, OutcomeUnknown, SessionExpired, StorageFull
 from huton.raft.effects import (
     ChangeFinished,
@@ -41,13 +43,14 @@ from huton.replica import (
     SubmitReads,
     WriteSource,
 )
+from huton.replica.clock_record import changed_record, restore_clock
 from huton.replica.outbox.outbox import Outbox
 from huton.sim.model.clock import SimClock
 from huton.sim.model.disk import SimDisk
 from huton.sim.model.interfaces import Environment
 from huton.sim.model.replica import make_replica
 from huton.sim.model.snapshot_transfer import SimSnapshotTransfer
-from huton.storage.interface import SnapshotWriter
+from huton.storage.interface import ClockRecord, SnapshotWriter
 from huton.storage.memory import MemoryStorage
 from huton.wire import PROTOCOL_VERSION_MAX, ForwardWrites, PeerMessage, downgrade_message
 
@@ -235,6 +238,9 @@ class SimMember:
         self._timer_at: int | None = None
         self._timer_deadline = 0
         self._was_leader = False
+        self._clock_record: ClockRecord | None = None
+        self._boot_id: Final = b"" if world.options.clocks.reboots else b"boot"
+        self._counts_downtime: Final = world.options.clocks.downtime
         # Used only for membership tests and never iterated, so set order cannot affect the run.
         self.connected_peers: set[str] = set()
 
@@ -253,6 +259,10 @@ class SimMember:
         # Request ids restart in each process, although replies to the previous process may still be in flight.
         self._last_id = 0
         self.replica = make_replica(world, self, recovered)
+        self._clock_record = None
+        if self.storage.clock:
+            record, now = msgspec.msgpack.decode(self.storage.clock, type=ClockRecord), self.now()
+            restore_clock(self.replica.raft, record, now + self.clock.wall_offset, now, self._boot_id)
         self._outbox = SimOutbox(self, self.replica, self._deliver)
         world.checks.on_start(self, recovered)
         self._set_timer()
@@ -431,6 +441,8 @@ class SimMember:
         except Exception:
             world.record_step_error(self, replica.raft.state, event)
             raise
+        if self._counts_downtime:
+            self._save_clock(replica, now)
         world.record_step(self, replica.raft.state, event, effects)
         for effect in effects:
             if type(effect) is Send:
@@ -439,6 +451,12 @@ class SimMember:
                 _EFFECT_HANDLERS[type(effect)](self, effect)
         replica.watchers.dispatch(now)
         self._set_timer()
+
+    def _save_clock(self, replica: Replica, now: int) -> None:
+        record = changed_record(replica.raft, self._clock_record, now, now + self.clock.wall_offset, self._boot_id)
+        if record is not None:
+            self._clock_record = record
+            self.storage.save_clock(msgspec.msgpack.encode(record))
 
     def _set_timer(self) -> None:
         """Set a timer for the replica's next deadline. A timer that fires before the deadline is simply set again."""

@@ -96,6 +96,8 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
         compact_entries=options.compact_entries,
         data_version=member.build_version,
         absent_ns=options.absent_ns,
+        counts_downtime=options.clocks.downtime,
+        suspend_ns=4 * options.election_timeout_ns,
         was_admitted=any(
             candidate.id == member.storage.identity.node_id
             for candidate in world.checks.run_state.possible_configurations()[0].members
