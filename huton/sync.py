@@ -810,7 +810,7 @@ class Node(Closable):
 class Bucket:
     """A named, ordered map of keys to values, replicated to every node. Returned by ``Node.bucket``.
 
-    Keys are 1 to 400 bytes; a str key is encoded as UTF-8. Values are 0 to ``Config.max_value_bytes`` bytes. A bucket
+    Keys are 1 to 8,192 bytes; a str is encoded as UTF-8. Values are 0 to ``Config.max_value_bytes`` bytes. A bucket
     exists as long as it has at least one key. It supports ``bucket[key]``, assignment, ``del``, ``in``, ``len`` and
     iteration, like a dict. Unlike a dict, it is always true, and it compares by identity.
 
@@ -889,7 +889,7 @@ class Bucket:
         holding: FencingToken | None = None,
         timeout: Seconds | None = None,
     ) -> int:
-        """Set up to 10,000 *items* atomically, and return their common revision.
+        """Set up to 250,000 *items* atomically, and return their common revision.
 
         *ttl* and *only_if* are as for ``set``, and apply to every key. If one key fails *only_if*, no key is set.
         If *items* is empty, nothing is written, and the result is 0.
@@ -963,7 +963,7 @@ class Bucket:
             raise
 
     def delete(self, *keys: Key, holding: FencingToken | None = None, timeout: Seconds | None = None) -> int:
-        """Delete up to 10,000 *keys* atomically, and return how many of them existed."""
+        """Delete up to 250,000 *keys* atomically, and return how many of them existed."""
         try:
             return call(self._loop, timeout, self._inner.delete, *keys, holding=holding)
         except InvalidRequest as invalid:
@@ -1120,9 +1120,9 @@ class Bucket:
     def get_many(
         self, keys: Sequence[Key], *, min_revision: int | None = None, timeout: Seconds | None = None
     ) -> list[KeyValue | None]:
-        """Read up to 10,000 *keys* atomically, and return their entries in order, with None for missing keys.
+        """Read up to 250,000 *keys* atomically, and return their entries in order, with None for missing keys.
 
-        Raises ``InvalidRequest`` if the values exceed 64 MiB in total.
+        Raises ``InvalidRequest`` if the values exceed 128 MiB in total.
         """
         try:
             return call(self._loop, timeout, self._inner.get_many, keys_bytes(keys), min_revision=min_revision)
