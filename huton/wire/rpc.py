@@ -99,6 +99,8 @@ class ClientProof:
 class ClientKeepAlive:
     """A keep-alive message that the node sends to the client periodically while the node is still starting up.
 
+    The node also sends it, with *process* 0, while a long command delays the client's requests.
+
     Attributes:
         process: the node's process id, for diagnostics.
     """

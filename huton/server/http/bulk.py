@@ -12,8 +12,10 @@ import trio
 from huton.backend.server_context import ServerContext
 from huton.backend.submit import put
 from huton.backend.ttl import ttl_ns
+from huton.base.pacing import pace
 from huton.base.text import bytes_to_json_field
 from huton.errors import InvalidRequest, OutcomeUnknown, RequestError
+from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import KEYS_MAX, check_bucket_name, check_items
 from huton.kv.keyspace import KeyValue, get_record, value_size
 from huton.kv.trees.pages import LAST_NUMBER_KEY
@@ -116,7 +118,7 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
     """Set the keys that the request body lists. Keys that have the same TTL are set together, in one atomic write."""
     (name,) = request.path_parameters
     request.query.reject_unknown()
-    bucket, entries = check_bucket_name(name), _parse_entries(request.body)
+    bucket, entries = check_bucket_name(name), await TaskRunner().run(lambda: _parse_entries(request.body))
     # Validate all entries before writing any.
     check_items({key: value for key, (value, _) in entries.items()}, context.backend.value_bytes_max)
     by_ttl: dict[int | None, dict[bytes, bytes]] = {}
@@ -132,8 +134,10 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
             errors.append(error)
 
     async with trio.open_nursery() as nursery:
-        for ttl, items in by_ttl.items():
+        for count, (ttl, items) in enumerate(by_ttl.items(), 1):
             nursery.start_soon(write, ttl, items)
+            if not count % LIMIT_DEFAULT:
+                await trio.lowlevel.checkpoint()  # Each key may have a TTL of its own.
     if errors and revisions:
         raise OutcomeUnknown(f"some keys were written, and the others may not have been: {errors[0]}") from errors[0]
     if errors:
@@ -176,6 +180,7 @@ def decode_json_lines(body: bytes, decoder: msgspec.json.Decoder[G]) -> Iterator
         end = body.find(b"\n", start) + 1 or len(body)
         line, start = body[start:end], end
         lines += 1
+        pace(10)
         if lines > KEYS_MAX:
             raise InvalidRequest(f"more than {KEYS_MAX} lines in one request")
         if not line.strip():

@@ -13,8 +13,10 @@ import msgspec
 
 from huton.backend.server_context import ServerContext
 from huton.backend.submit import linearizable_state, submit_transaction
+from huton.base.pacing import paced
 from huton.base.text import bytes_to_json_field
 from huton.errors import WrongType
+from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import (
     KEYS_MAX,
     Delete,
@@ -198,11 +200,17 @@ async def put_elements(context: ServerContext, request: Request) -> Response:
     (name,) = request.path_parameters
     request.query.reject_unknown()
     bucket, bytes_max = check_bucket_name(name), context.backend.value_bytes_max
-    lines = [_parse_line(number, line, bytes_max) for number, line in decode_json_lines(request.body, _LINE_DECODER)]
+    operations = await TaskRunner().run(lambda: _parse_operations(request.body, bucket, bytes_max))
+    result = await submit_transaction(context.backend, TransactionCommand((), tuple(operations)))
+    return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % result.revision),))
+
+
+def _parse_operations(body: bytes, bucket: bytes, bytes_max: int) -> list[Operation]:
+    lines = [_parse_line(number, line, bytes_max) for number, line in decode_json_lines(body, _LINE_DECODER)]
     if not lines:
         raise HttpProblem(400, "bad-request", "the request body is empty; expected at least one line of JSON")
     operations: list[Operation] = []
-    for (key, type), group in groupby(lines, lambda parsed: (parsed[0], parsed[1].type)):
+    for (key, type), group in groupby(paced(lines), lambda parsed: (parsed[0], parsed[1].type)):
         elements: list[list[bytes]] = []
         ttl, replace = None, False
         for _, line, arguments in group:
@@ -218,8 +226,7 @@ async def put_elements(context: ServerContext, request: Request) -> Response:
         operations += [Call(bucket, words, bytes_max=bytes_max) for words in _add_commands(type, key, elements)]
         if ttl is not None:
             operations.append(Expire(bucket, key, ttl))
-    result = await submit_transaction(context.backend, TransactionCommand((), tuple(operations)))
-    return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % result.revision),))
+    return operations
 
 
 def _add_commands(type: str, key: bytes, elements: list[list[bytes]]) -> Iterator[tuple[bytes, ...]]:

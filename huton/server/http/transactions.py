@@ -12,8 +12,10 @@ from huton.backend.submit import submit_transaction
 from huton.backend.transactions.transaction_buffer import PendingPut, build_operations
 from huton.base.text import quote_bytes
 from huton.errors import Conflict
+from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import TransactionCommand, check_bucket_name, check_key, check_revision, check_value
 from huton.kv.conditions import AtRevision
+from huton.kv.transactions import TransactionPart
 from huton.server.http.bulk import JsonEntry, decode_json_lines, text_or_bytes
 from huton.server.http.locks import pop_fencing_token
 from huton.server.http.messages import HttpProblem, Request, Response, json_response
@@ -46,10 +48,23 @@ _ITEM_DECODER: Final = msgspec.json.Decoder(TransactionItem)
 async def put_transaction(context: ServerContext, request: Request) -> Response:
     fencing_token = pop_fencing_token(request.query)
     request.query.reject_unknown()
+    comparisons, operations = await TaskRunner().run(lambda: _parse(request.body, context.backend.value_bytes_max))
+    lock_conditions = () if fencing_token is None else (fencing_condition(fencing_token),)
+    result = await submit_transaction(context.backend, TransactionCommand((*lock_conditions, *comparisons), operations))
+    if result.unmet is None:
+        return json_response(200, {"revision": result.revision})
+    if result.unmet < len(lock_conditions):
+        raise lock_lost_error(*lock_conditions)
+    changed = comparisons[result.unmet - len(lock_conditions)]
+    what = f"{quote_bytes(changed.key)} in bucket {quote_bytes(changed.bucket)}"
+    raise Conflict(f"{what} is not at revision {changed.revisions[0]}; nothing was written")
+
+
+def _parse(body: bytes, value_bytes_max: int) -> tuple[list[AtRevision], tuple[TransactionPart, ...]]:
     comparisons: list[AtRevision] = []
     writes: dict[bytes, dict[bytes, PendingPut | None]] = {}
     seen: set[tuple[bytes, bytes]] = set()
-    for number, item in decode_json_lines(request.body, _ITEM_DECODER):
+    for number, item in decode_json_lines(body, _ITEM_DECODER):
         bucket, (key, value) = text_or_bytes(item.bucket, item.bucket_base64), item.key_and_value
         is_write = item.delete or item.value is not None or item.value_base64 is not None
         if bucket is None or key is None or (is_write and (value is None) != item.delete):
@@ -63,25 +78,11 @@ async def put_transaction(context: ServerContext, request: Request) -> Response:
         if item.mod_revision is not None:
             comparisons.append(AtRevision(*bucket_and_key, (check_revision(item.mod_revision),)))
         if is_write:
-            written = (
-                None
-                if value is None
-                else PendingPut(check_value(value, context.backend.value_bytes_max), item.ttl_ns, False)
-            )
+            written = None if value is None else PendingPut(check_value(value, value_bytes_max), item.ttl_ns, False)
             writes.setdefault(bucket, {})[key] = written
     if not seen:
         raise HttpProblem(400, "bad-request", "the request body is empty; expected at least one line of JSON")
-    lock_conditions = () if fencing_token is None else (fencing_condition(fencing_token),)
-    result = await submit_transaction(
-        context.backend, TransactionCommand((*lock_conditions, *comparisons), tuple(build_operations(writes)))
-    )
-    if result.unmet is None:
-        return json_response(200, {"revision": result.revision})
-    if result.unmet < len(lock_conditions):
-        raise lock_lost_error(*lock_conditions)
-    changed = comparisons[result.unmet - len(lock_conditions)]
-    what = f"{quote_bytes(changed.key)} in bucket {quote_bytes(changed.bucket)}"
-    raise Conflict(f"{what} is not at revision {changed.revisions[0]}; nothing was written")
+    return comparisons, tuple(build_operations(writes))
 
 
 def _malformed_line_error(line: int, text: str) -> HttpProblem:
