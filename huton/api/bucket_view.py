@@ -55,7 +55,7 @@ class BucketView:
         return self._reader.query_local(EntryQuery(self._name, (check_key(key_bytes(key)),)))[0]
 
     def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for up to 10,000 *keys* in order, with None for missing keys."""
+        """Return the entries for up to 250,000 *keys* in order, with None for missing keys."""
         checked = check_batch(keys)
         return self._reader.query_local(EntriesQuery(self._name, checked)) if checked else []
 

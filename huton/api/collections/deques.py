@@ -61,7 +61,7 @@ class StoredDeque(Handle[V, Any]):
         """Return the elements that ``[start:stop]`` would select in a Python list.
 
         Raises:
-            CommandFailed: the result would have more than 100,000 elements or 16 MiB.
+            CommandFailed: the result would have more than 2,000,000 elements or 128 MiB.
         """
         return list(map(self._decode, await self._access.read((b"LRANGE", *range_words(start, stop)))))
 
@@ -100,11 +100,11 @@ class StoredDeque(Handle[V, Any]):
         await self._access.send(*self._target.push([self._encode(value)], left=True), holding=holding)
 
     async def extend(self, values: Iterable[V], *, holding: FencingToken | None = None) -> None:
-        """Add up to 10,000 *values* on the right, like ``append``."""
+        """Add up to 250,000 *values* on the right, like ``append``."""
         await self._access.send(*self._target.push(element_words(values, self._encode), left=False), holding=holding)
 
     async def extendleft(self, values: Iterable[V], *, holding: FencingToken | None = None) -> None:
-        """Add up to 10,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
+        """Add up to 250,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
         await self._access.send(*self._target.push(element_words(values, self._encode), left=True), holding=holding)
 
     async def pop(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:

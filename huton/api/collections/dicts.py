@@ -50,7 +50,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         return default if data is None else self._coder.decode(encoded, data)
 
     async def get_many(self, fields: Iterable[Key]) -> dict[K, V]:
-        """Return those of up to 10,000 *fields* that exist, with their values."""
+        """Return those of up to 250,000 *fields* that exist, with their values."""
         encoded = element_words(fields, self._coder.encode_key)
         found = await self._access.read((b"HMGET", *encoded)) if encoded else []
         return dict([self._coder.decode_item(item) for item in zip(encoded, found, strict=True) if item[1] is not None])
@@ -67,7 +67,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         """Return all fields and values as a ``dict``.
 
         Raises:
-            CommandFailed: there are more than 100,000 fields or 16 MiB. Use ``items`` instead.
+            CommandFailed: there are more than 2,000,000 fields or 128 MiB. Use ``items`` instead.
         """
         return dict(map(self._coder.decode_item, (await self._access.read((b"HGETALL",))).items()))
 
@@ -103,7 +103,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         holding: FencingToken | None = None,
         **fields: V,
     ) -> None:
-        """Set up to 10,000 fields, which are given as a mapping, as pairs or as keyword arguments.
+        """Set up to 250,000 fields, which are given as a mapping, as pairs or as keyword arguments.
 
         A field called "holding" or "timeout" must be in *items*, because these names are options.
         """
@@ -147,7 +147,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         return default if data is None else self._coder.decode(encoded, data)
 
     async def delete(self, *fields: Key, holding: FencingToken | None = None) -> int:
-        """Delete up to 10,000 *fields*, and return how many of them existed."""
+        """Delete up to 250,000 *fields*, and return how many of them existed."""
         commands = batch(b"HDEL", element_words(fields, self._coder.encode_key))
         return int(await self._access.send(*commands, holding=holding))
 

@@ -68,7 +68,7 @@ class StoredRanking(Handle[V, Any]):
         """Return ``(member, score)`` for the ranks ``[start:stop]``. *reverse* is as for ``rank``.
 
         Raises:
-            CommandFailed: the result would have more than 100,000 members or 16 MiB. Use ``items`` instead.
+            CommandFailed: the result would have more than 2,000,000 members or 128 MiB. Use ``items`` instead.
         """
         name = b"ZREVRANGE" if check_flag("reverse", reverse) else b"ZRANGE"
         reply = await self._access.read((name, *range_words(start, stop), b"WITHSCORES"))
@@ -115,7 +115,7 @@ class StoredRanking(Handle[V, Any]):
     async def update(
         self, scores: Mapping[V, float] | Iterable[tuple[V, float]], *, holding: FencingToken | None = None
     ) -> int:
-        """Set up to 10,000 *scores*, given as a mapping or as pairs, and return how many members are new."""
+        """Set up to 250,000 *scores*, given as a mapping or as pairs, and return how many members are new."""
         pairs = pair_list(scores)
         words = [word for member, score in pairs for word in (score_word(score), self._encode_member(member))]
         return int(await self._access.send(*batch(b"ZADD", words), holding=holding))

@@ -51,7 +51,7 @@ class StoredSet(Handle[V, Any]):
         return bool(await self._access.send((b"SADD", self._encode_member(member)), holding=holding))
 
     async def update(self, members: Iterable[V], *, holding: FencingToken | None = None) -> int:
-        """Add up to 10,000 *members*, and return how many are new."""
+        """Add up to 250,000 *members*, and return how many are new."""
         commands = batch(b"SADD", element_words(members, self._encode_member))
         return int(await self._access.send(*commands, holding=holding))
 
@@ -60,7 +60,7 @@ class StoredSet(Handle[V, Any]):
         return bool(await self._access.send((b"SREM", self._encode_member(member)), holding=holding))
 
     async def difference_update(self, members: Iterable[V], *, holding: FencingToken | None = None) -> int:
-        """Remove up to 10,000 *members*, and return how many were in the set."""
+        """Remove up to 250,000 *members*, and return how many were in the set."""
         commands = batch(b"SREM", element_words(members, self._encode_member))
         return int(await self._access.send(*commands, holding=holding))
 

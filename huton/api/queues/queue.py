@@ -81,7 +81,7 @@ class Queue(Generic[V]):
         return await self._put(self._put_command(value, delay=delay, priority=priority, key=key))
 
     async def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> list[int]:
-        """Add a job for each of up to 10,000 *values* atomically, and return their ids. See ``put``."""
+        """Add a job for each of up to 250,000 *values* atomically, and return their ids. See ``put``."""
         return await self._put_many(self._put_many_command(values, delay=delay, priority=priority))
 
     async def take(self, *, timeout: Seconds | None = None) -> Job[V] | None:  # noqa: ASYNC109  # the timeout returns None

@@ -34,7 +34,7 @@ class TransactionQueue(Generic[V]):
         self._add(self._put_command(value, delay=delay, priority=priority, key=key))
 
     def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> None:
-        """Add a job for each of *values* at commit. Each job counts towards the transaction's 10,000 writes."""
+        """Add a job for each of *values* at commit. Each job counts towards the transaction's 250,000 writes."""
         self._add(self._put_many_command(values, delay=delay, priority=priority))
 
     def _put_command(self, value: V, *, delay: Seconds, priority: int, key: str | bytes | None) -> PutJobs:
