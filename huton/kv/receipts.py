@@ -45,7 +45,7 @@ RECEIPT_PREFIX: Final = b"u"
 RECEIPT_ID_BYTES: Final = 16
 
 RECEIPT_TTL_NS: int = 10_000_000_000
-"""How long a node has to confirm a delivery. It is measured in cluster time, which stops while there is no leader."""
+"""How long a node has to confirm a delivery. It is measured in cluster time."""
 
 ReceiptId = Annotated[bytes, msgspec.Meta(min_length=RECEIPT_ID_BYTES, max_length=RECEIPT_ID_BYTES)]
 
