@@ -1,4 +1,4 @@
-"""Run the bulk operations of six libraries with their default settings, on an agent in broker mode.
+"""Run the bulk operations of six libraries on an agent in broker mode.
 
 usage: python -m tests.queues.bulk [--items N] [LIBRARY ...]
 """

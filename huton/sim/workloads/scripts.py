@@ -15,13 +15,14 @@ from huton.kv.commands import TransactionCommand
 from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.kv.redis.replies import FailureReply, decode_reply, error_text
 from huton.kv.results import RESULT_TOO_LONG, CallResult, FailureResult, TransactionResult
+from huton.kv.scripts.cursors import NUMERIC_CURSORS_SINCE
 from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
 from huton.kv.scripts.store import digest
 from huton.replica import Overtaken
 from huton.sim.violation import Violation
 from huton.sim.workloads.loop import LoopingClient
 from huton.sim.workloads.process import ProcessBackend
-from huton.sim.workloads.script_cases import BUCKET, CASES, COUNT, LOADED_SCRIPT, REFUSALS, Step
+from huton.sim.workloads.script_cases import BUCKET, CASES, COUNT, LOADED_SCRIPT, REFUSALS, SCAN_STEPS, Step
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -87,8 +88,14 @@ class ScriptClient(LoopingClient):
 
     async def _run_cases(self, backend: ProcessBackend) -> None:
         steps = [step for _ in range(CASES_PER_TRANSACTION) for step in CASES[self._draw(len(CASES))]]
+        if backend.data_version >= NUMERIC_CURSORS_SINCE:
+            steps += SCAN_STEPS
         transaction = self._transaction(steps)
-        for step, result in zip(steps, (await submit(backend, transaction, TransactionResult)).results, strict=True):
+        try:
+            results = (await submit(backend, transaction, TransactionResult)).results
+        except CommandFailed as error:
+            raise Violation("scripts", f"a transaction of {self.name} was refused: {error}") from None
+        for step, result in zip(steps, results, strict=True):
             reply = decode_reply(result.reply) if isinstance(result, CallResult) else result
             if isinstance(result, FailureResult):
                 reply = FailureReply(error_text(command_failed(result.code, result.message)))

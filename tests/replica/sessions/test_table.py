@@ -12,13 +12,14 @@ from huton.errors import CommandFailed, CorruptRecord
 from huton.replica.change_history import ChangeHistory
 from huton.replica.revisions import Revisions
 from huton.replica.sessions.client import decode_session_id
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch, encode_command
+from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION, REGISTER_SESSION, encode_batch, encode_command
 from huton.replica.sessions.table import (
     ALREADY_ACKED,
     RESULT_CACHE_FULL,
     SEQUENCE_GAP_MAX,
     V9_CACHED_RESULTS_BYTES_MAX,
     SessionTable,
+    decode_session,
 )
 from huton.statemachine import ApplyContext, StateReader, StateWriter
 from huton.storage.interface import Identity
@@ -46,6 +47,8 @@ class Counter:
                 raise ZeroDivisionError("a bug")
             case b"disk":
                 raise OSError("input/output error")
+            case b"longer":
+                return bytes(V9_CACHED_RESULTS_BYTES_MAX)
             case b"long":
                 return bytes(V9_CACHED_RESULTS_BYTES_MAX // 2 + 1)
         return b"%d" % len(self.commands)
@@ -114,6 +117,21 @@ def test_disk_error_is_raised_and_not_cached() -> None:
         log.apply(encode_command(session, 1, 1, b"disk"))
 
     assert log.sessions.member_sessions[session].results == {}
+
+
+def test_only_members_get_larger_results_after_the_upgrade() -> None:
+    """An older remote client could not receive the result, and would lose what it had popped."""
+    log = Log()
+    log.sessions._revisions.version = 10
+    member = log.register()
+    client = decode_session_id(log.apply(encode_command(member, 1, 1, OPEN_CLIENT_SESSION)).data)
+
+    assert log.apply(encode_command(client, 1, 1, b"longer")).code == "answer-too-long"
+    assert log.overlay.get(b"last") is None
+    assert [log.apply(encode_command(member, number, 1, b"longer")).code for number in (2, 3)] == ["", ""]
+    assert all(
+        decode_session(*record).is_remote == bool(n) for n, record in enumerate(log.sessions.pop_dirty_records())
+    )
 
 
 def test_sessions_are_independent() -> None:
