@@ -278,7 +278,7 @@ class Config:
         pause_time_while_down: stop TTLs, rate limits and job delays while the directory is closed, the machine is
             suspended or the cluster has no leader. Set it on all members.
         max_value_bytes: the maximum size of a value. A setting above 16 MiB is capped, with a warning in the log.
-        map_size_bytes: the virtual address space reserved for each of the two LMDB maps: the memory-mapped database
+        map_size_bytes: the quota: the maximum size of each of the two LMDB maps, the memory-mapped database
             files that hold the log and the data.
         disk_reserve_bytes: the space to keep free on the disk and in each LMDB map. In a map, at most an eighth is kept
             free. With less free space, the node rejects writes but still serves reads.
