@@ -99,7 +99,7 @@ def _make_config(path: Path) -> Config:
     settings = {
         "shared": False,
         "request_timeout": REQUEST_TIMEOUT_S,
-        "map_size_bytes": max(attrs.fields(Config).map_size_bytes.default, 2 * stored_bytes),
+        "map_size_bytes": max(make_directory_config(path, {}).map_size_bytes, 2 * stored_bytes),
         "max_value_bytes": SETTINGS["max_value_bytes"].cap,
         "checkpoint_bytes": LOG_BYTES,
         "log_bytes_kept": LOG_BYTES,

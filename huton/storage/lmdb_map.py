@@ -101,8 +101,11 @@ class GrowingMap:
             return self._write()
         reader = _Reader(self, next(self._reader_ids))
         with self.lock:
-            self._readers[reader.number] = self._environment.begin(buffers=buffers), buffers
+            self._readers[reader.number] = self._begin_read(buffers), buffers
         return reader
+
+    def _begin_read(self, buffers: bool) -> lmdb.Transaction[Any]:
+        return self._environment.begin(buffers=True) if buffers else self._environment.begin()
 
     def transaction_of(self, reader: int) -> lmdb.Transaction[Any]:
         """Return the transaction of *reader*, which is valid while the caller holds ``lock``."""
@@ -168,7 +171,7 @@ class GrowingMap:
         self._environment.set_mapsize(size)
         self._size = size
         for number, (_, buffers) in readers.items():
-            renewed = self._environment.begin(buffers=buffers), buffers
+            renewed = self._begin_read(buffers), buffers
             if number in self._readers:
                 self._readers[number] = renewed
 

@@ -104,6 +104,19 @@ def test_program_starts_with_its_own_settings_during_a_command(path: Path, share
         assert client.get("0", b"key") == b"changed"
 
 
+def test_read_continues_when_the_program_closes(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    db = huton.sync.open(path, shared=False)
+
+    def connect(client: DirectoryClient) -> object:
+        monkeypatch.undo()
+        with closing(db):
+            return client.open_http_socket()
+
+    monkeypatch.setattr(DirectoryClient, "open_http_socket", connect)
+
+    assert run(path, "get", "key").output == "value"
+
+
 def test_backup_starts_again_when_a_program_interrupts_it(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with huton.sync.open(path, shared=False, request_timeout=DEADLINE_S) as db:
         db.bucket("0").set_many({str(number): bytes(1 << 20) for number in range(4)})

@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 from contextlib import suppress
+from http.client import IncompleteRead
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +21,7 @@ import attrs
 import click
 
 from huton.base.text import escape_controls
-from huton.cli.client.http_client import NotSent
+from huton.cli.client.http_client import NotSent, Response, Unreachable
 from huton.cli.client.local_node import LocalNodeClient, NotRunning, connect_inspection, connect_through_proc
 from huton.errors import StorageError
 from huton.storage.borrowing import borrow
@@ -132,6 +133,15 @@ class DirectoryClient(LocalNodeClient):
 
     def close(self) -> None:
         self._temporary.stop()
+
+    def _request_once(self, method: str, target: str, body: bytes | None) -> Response:
+        try:
+            return super()._request_once(method, target, body)
+        except Unreachable as error:
+            if not isinstance(error.__cause__, ConnectionError | IncompleteRead):
+                raise
+        # The node has closed the directory during the request, and nothing was written.
+        return super()._request_once(method, target, body)
 
     def open_http_socket(self) -> socket.socket:
         deadline = time.monotonic() + self.timeout

@@ -64,7 +64,10 @@ def list_(client: NodeClient, as_json: bool) -> None:
         for member in found:
             print_json(member)
         return
-    rows = [(member["name"], member["address"], member["part"], _format_state(member)) for member in found]
+    rows = [
+        (member["name"], member["address"], member["part"], "-" if client.found_closed else _format_state(member))
+        for member in found
+    ]
     for line in format_table(rows):
         click.echo(escape_controls(line))
 
