@@ -2,7 +2,8 @@
 
 The first client that needs the node starts this process. If another process is already running the node, this process
 waits to take over. It exits a few seconds after its last client disconnects. The last client can also ask it to exit at
-once, and a client created by ``huton.open`` does so when it closes.
+once, and a client created by ``huton.open`` does so when it closes. It also exits after a handover to other code
+or settings (``huton.rpc.handover``), and when its directory is gone.
 
 After SIGTERM, the process keeps running until no client is left, and then exits at once. A service manager may signal
 all processes at the same time, and the clients need the node until they have exited.
@@ -269,11 +270,11 @@ class _SharedNodeProcess:
             elif self._node is not None:
                 self._check_directory()  # The client may have opened the directory at its new path.
                 await serve_shared_stream(self._node, connection, stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
-        except RemoteError as error:
-            log.warning("disconnecting a client: %s", error)
-        except Exception:
+        except* RemoteError as errors:
+            log.warning("disconnecting a client: %s", errors.exceptions[0])
+        except* Exception:
             log.exception("a client connection failed")
         finally:
             del self._clients[connection]

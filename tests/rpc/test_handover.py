@@ -20,6 +20,7 @@ import huton
 from huton.rpc import shared_directory
 from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
 from tests.rpc.test_shared import DEADLINE_S, owner_pid, wait_for
+from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
@@ -63,6 +64,7 @@ def test_node_and_standby_get_the_new_settings(tmp_path: Path) -> None:
             old.close()
             wait_for(lambda: owner_pid(tmp_path) != first)
         new.bucket("b").set("k", bytes(2000))
+        wait_for(lambda: len(set(node_processes(tmp_path)) - {first}) == 2)
         os.kill(owner_pid(tmp_path), signal.SIGKILL)
         new.bucket("b").set("k", bytes(2000))
 
