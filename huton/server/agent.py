@@ -6,12 +6,10 @@ it is restarted.
 
 from __future__ import annotations
 
-import gc
 import logging
 import os
 import resource
 import signal
-import sys
 from typing import Final
 
 import attrs
@@ -26,25 +24,13 @@ from huton.node.system import system_env
 from huton.rpc.shared_directory import SharedDirectory
 from huton.server.agent_ports import log_port_exposures, peer_port_exposure
 from huton.server.client_ports import ListenAddresses, start_client_ports, warn_if_insecure
+from huton.server.process_tuning import tune_interpreter
 from huton.server.systemd import notify
 from huton.server.tls_reload import CertificateFiles, CertificateReloader
 
 __all__ = ["ListenAddresses", "run_agent"]
 
 log = logging.getLogger("huton.agent")
-
-GC_THRESHOLDS: Final = (50_000, 50, 100)
-"""The garbage collector's thresholds, as passed to ``gc.set_threshold``.
-
-The first is the number of allocations between two collections of the youngest generation. The others set how often the
-older generations are collected, relative to the generation before.
-"""
-
-GIL_SWITCH_INTERVAL_S: Final = 0.0005
-"""How long the thread that writes checkpoints may hold the GIL, which stalls the event loop.
-
-Python's default of 5 ms causes noticeable delays.
-"""
 
 OPEN_FILES_MIN: Final = 10_240
 """The open file limit that a node with many clients needs. Shells often default to 1,024."""
@@ -69,11 +55,7 @@ def run_agent(config: Config, listen_addresses: ListenAddresses, certificates: C
         OSError: an address cannot be bound, or the disk failed.
         SafetyViolation: a safety guarantee was violated. The error keeps its full traceback.
     """
-    # The log and the changes not yet in a checkpoint keep many objects alive, and the agent creates few reference
-    # cycles. With Python's default thresholds, garbage collection takes 10 % of the time.
-    gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
-    sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)
+    tune_interpreter()
     soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft_limit != resource.RLIM_INFINITY and soft_limit < OPEN_FILES_MIN:
         new_limit = OPEN_FILES_MIN if hard_limit == resource.RLIM_INFINITY else min(OPEN_FILES_MIN, hard_limit)
