@@ -28,7 +28,7 @@ MODULES: Final = sorted(PACKAGE.rglob("*.py"))
 
 IO_MODULES: Final = (
     # The simulator has its own storage.
-    *("storage/lmdb.py", "storage/directory.py"),
+    *("storage/lmdb.py", "storage/directory.py", "storage/borrowing.py", "storage/lmdb_map.py"),
     # Configuration and system access: the simulator uses only their types.
     *("backend/interface.py", "config.py", "base/tls.py", "eventloop/env.py", "base/text.py", "base/cli_output.py"),
     *("base/settings_table.py", "base/durations.py"),
