@@ -34,6 +34,7 @@ __all__ = [
     "Event",
     "Forecast",
     "LocalReadReady",
+    "LongRequest",
     "PeerReachable",
     "Receive",
     "ReplicaConfig",
@@ -179,8 +180,14 @@ class ApplySlice:
     """Continue applying a long entry. The driver sends this between other events while ``Replica.is_applying``."""
 
 
+@attrs.frozen
+class LongRequest:
+    """The node is working on a large request outside the log, such as a read."""
+
+
 Event = (
     Submit
+    | LongRequest
     | ApplySlice
     | SubmitReads
     | Receive[PeerMessage]

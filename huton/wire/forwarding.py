@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import enum
+from typing import Final
 
+import attrs
 import msgspec
 
 from huton.raft.fast_struct import fast_struct
@@ -14,8 +16,10 @@ from huton.raft.types import Index, RequestId, Term
 from huton.wire.census import CensusQuery, CensusReply
 
 __all__ = [
+    "LONG_WORK_SINCE",
     "ForwardReads",
     "ForwardWrites",
+    "LongWork",
     "OutcomeStatus",
     "PeerMessage",
     "ReadAnswers",
@@ -123,4 +127,13 @@ class ReadAnswers:
     answers: tuple[tuple[RequestId, Index | None], ...]
 
 
-PeerMessage = Message | ForwardWrites | WriteAnswers | ForwardReads | ReadAnswers | CensusQuery | CensusReply
+LONG_WORK_SINCE: Final = 10
+"""The first data version at which all members accept ``LongWork``."""
+
+
+@attrs.frozen
+class LongWork:
+    """Announces that the sender is working on a large request, so that its next messages may be late."""
+
+
+PeerMessage = Message | LongWork | ForwardWrites | WriteAnswers | ForwardReads | ReadAnswers | CensusQuery | CensusReply

@@ -110,6 +110,8 @@ class ReadYourWritesCheck(Check):
     def on_write_acknowledged(self, member: SimMember, command: bytes) -> None:
         assert member.replica is not None, "a member that acknowledges a write is running"
         state, now, index = member.replica.raft.state, self.world.now, self.run_state.index_of.get(command, 0)
+        if member.replica.is_applying and self.run_state.revision_of.get(command, 0) <= member.replica.revision:
+            return  # The write is in the applied part of a long entry.
         exempt = state.halted or now <= self._exempt_until.get(member.name, -1)
         if index > state.applied and not exempt and not member.replica.lags_acknowledged_writes:
             raise self.violation(

@@ -74,6 +74,8 @@ class LeaderStepsDown(Check):
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         self._leaderships: dict[str, Leadership] = {}
+        # During long work, a leader waits for three election timeouts instead of one.
+        self._silent_beats_max = HEARTBEATS_MAX + (20 if world.options.long_commands else 0)
 
     def on_elected(self, member: SimMember, state: RaftState) -> None:
         self._leaderships[member.name] = Leadership(state.current_term)
@@ -107,7 +109,7 @@ class LeaderStepsDown(Check):
         if is_quorum(state.configuration, leadership.responders | {state.id}):
             leadership.responders.clear()
             leadership.no_quorum_beats = 0
-        if leadership.stalled_beats > HEARTBEATS_MAX:
+        if leadership.stalled_beats > self._silent_beats_max:
             raise self.violation(
                 f"{member.name} remains leader of term {state.current_term} although its disk has stalled"
             )
@@ -123,7 +125,7 @@ class LeaderStepsDown(Check):
             raise self.violation(
                 f"{member.name}, leader of term {state.current_term}, never aborts its leadership transfer"
             )
-        if leadership.no_quorum_beats > HEARTBEATS_MAX:
+        if leadership.no_quorum_beats > self._silent_beats_max:
             raise self.violation(
                 f"{member.name} remains leader of term {state.current_term} without contact to a quorum"
             )

@@ -20,6 +20,7 @@ from huton.raft.types import Configuration, Entry, EntryKind, Index, Member, Mem
 from huton.sim.explain.format_commands import format_entry_data, format_list, format_name
 from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
 from huton.wire.census import CensusQuery, CensusReply
+from huton.wire.forwarding import LongWork
 
 __all__ = ["format_entries", "format_entry", "format_members", "format_message", "format_message_label"]
 
@@ -142,6 +143,7 @@ MESSAGE_FORMATTERS: Final[Mapping[type, Callable[[str, str, Any], str]]] = {
     ),
     ForwardReads: lambda source, target, message: f"{source} asks {target} for a read index",
     ReadAnswers: _format_read_replies,
+    LongWork: lambda source, target, message: f"{source} tells {target} that it works on a long command",
     CensusQuery: lambda source, target, message: f"{source} asks {target} to count its subscribers",
     CensusReply: lambda source, target, message: f"{source} sends {target} its subscriber counts",
 }
@@ -173,6 +175,7 @@ MESSAGE_LABELS: Final[Mapping[type, str]] = {
     ReadAnswers: "ReadIndex reply",
     TimeoutNow: "TimeoutNow",
     Stored: "leader synced",
+    LongWork: "long work",
     CensusQuery: "count subscribers",
     CensusReply: "subscriber counts",
 }

@@ -83,6 +83,8 @@ class JobProcess(ProcessBackend):
         self.sent.append(data)
         world = self._world
         luck = 100 if world.healed else world.rng.between(0, 99, "job loss", self._client, world.now, len(self.sent))
+        if self.has_long_commands and not world.schedule.faults:
+            luck = 100  # ``LongCommandsCheck`` requires every request of such a run to succeed.
         if luck < LOST_REQUESTS_PERCENT:
             if luck % 2:
                 await self._send(data)
