@@ -1504,7 +1504,7 @@ class BucketView:
             raise
 
     def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for up to 10,000 *keys* in order, with None for missing keys."""
+        """Return the entries for up to 250,000 *keys* in order, with None for missing keys."""
         try:
             return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
         except InvalidRequest as invalid:
@@ -1818,7 +1818,7 @@ class TransactionBucket(BucketView):
     then, a key that the transaction itself has set has revision 0.
 
     ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
-    client inserts a key there. A transaction can read at most 10,000 keys. If another client changes only a key's TTL,
+    client inserts a key there. A transaction can read at most 250,000 keys. If another client changes only a key's TTL,
     the transaction does not conflict, so a TTL that it has read may be outdated at commit.
 
     A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
@@ -2371,7 +2371,7 @@ class Queue(Generic[V]):
             raise
 
     async def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> list[int]:
-        """Add a job for each of up to 10,000 *values* atomically, and return their ids. See ``put``."""
+        """Add a job for each of up to 250,000 *values* atomically, and return their ids. See ``put``."""
         try:
             return await call(
                 self._loop, self._inner._put_many, self._inner._put_many_command(values, delay=delay, priority=priority)
@@ -2738,7 +2738,7 @@ class TransactionQueue(Generic[V]):
             raise
 
     def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> None:
-        """Add a job for each of *values* at commit. Each job counts towards the transaction's 10,000 writes."""
+        """Add a job for each of *values* at commit. Each job counts towards the transaction's 250,000 writes."""
         try:
             self._loop.run_sync(self._inner._add, self._inner._put_many_command(values, delay=delay, priority=priority))
         except InvalidRequest as invalid:

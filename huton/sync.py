@@ -1622,7 +1622,7 @@ class BucketView:
             raise
 
     def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
-        """Return the entries for up to 10,000 *keys* in order, with None for missing keys."""
+        """Return the entries for up to 250,000 *keys* in order, with None for missing keys."""
         try:
             return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
         except InvalidRequest as invalid:
@@ -1936,7 +1936,7 @@ class TransactionBucket(BucketView):
     then, a key that the transaction itself has set has revision 0.
 
     ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
-    client inserts a key there. A transaction can read at most 10,000 keys. If another client changes only a key's TTL,
+    client inserts a key there. A transaction can read at most 250,000 keys. If another client changes only a key's TTL,
     the transaction does not conflict, so a TTL that it has read may be outdated at commit.
 
     A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
@@ -2501,7 +2501,7 @@ class Queue(Generic[V]):
     def put_many(
         self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0, timeout: Seconds | None = None
     ) -> list[int]:
-        """Add a job for each of up to 10,000 *values* atomically, and return their ids. See ``put``."""
+        """Add a job for each of up to 250,000 *values* atomically, and return their ids. See ``put``."""
         try:
             return call(
                 self._loop,
@@ -2872,7 +2872,7 @@ class TransactionQueue(Generic[V]):
             raise
 
     def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> None:
-        """Add a job for each of *values* at commit. Each job counts towards the transaction's 10,000 writes."""
+        """Add a job for each of *values* at commit. Each job counts towards the transaction's 250,000 writes."""
         try:
             self._loop.run_sync(self._inner._add, self._inner._put_many_command(values, delay=delay, priority=priority))
         except InvalidRequest as invalid:
@@ -3994,7 +3994,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         return default if data is None else self._coder.decode(encoded, data)
 
     def get_many(self, fields: Iterable[Key], *, timeout: Seconds | None = None) -> dict[K, V]:
-        """Return those of up to 10,000 *fields* that exist, with their values."""
+        """Return those of up to 250,000 *fields* that exist, with their values."""
         encoded = element_words(fields, self._coder.encode_key)
         found = self._access.read((b"HMGET", *encoded), timeout=timeout) if encoded else []
         return dict([self._coder.decode_item(item) for item in zip(encoded, found, strict=True) if item[1] is not None])
@@ -4011,7 +4011,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         """Return all fields and values as a ``dict``.
 
         Raises:
-            CommandFailed: there are more than 100,000 fields or 16 MiB. Use ``items`` instead.
+            CommandFailed: there are more than 2,000,000 fields or 128 MiB. Use ``items`` instead.
         """
         return dict(map(self._coder.decode_item, (self._access.read((b"HGETALL",), timeout=timeout)).items()))
 
@@ -4048,7 +4048,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         timeout: Seconds | None = None,
         **fields: V,
     ) -> None:
-        """Set up to 10,000 fields, which are given as a mapping, as pairs or as keyword arguments.
+        """Set up to 250,000 fields, which are given as a mapping, as pairs or as keyword arguments.
 
         A field called "holding" or "timeout" must be in *items*, because these names are options.
         """
@@ -4101,7 +4101,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
         return default if data is None else self._coder.decode(encoded, data)
 
     def delete(self, *fields: Key, holding: FencingToken | None = None, timeout: Seconds | None = None) -> int:
-        """Delete up to 10,000 *fields*, and return how many of them existed."""
+        """Delete up to 250,000 *fields*, and return how many of them existed."""
         commands = batch(b"HDEL", element_words(fields, self._coder.encode_key))
         return int(self._access.send(*commands, holding=holding, timeout=timeout))
 
@@ -4166,7 +4166,7 @@ class StoredSet(Handle[V, Any]):
     def update(
         self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> int:
-        """Add up to 10,000 *members*, and return how many are new."""
+        """Add up to 250,000 *members*, and return how many are new."""
         commands = batch(b"SADD", element_words(members, self._encode_member))
         return int(self._access.send(*commands, holding=holding, timeout=timeout))
 
@@ -4177,7 +4177,7 @@ class StoredSet(Handle[V, Any]):
     def difference_update(
         self, members: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> int:
-        """Remove up to 10,000 *members*, and return how many were in the set."""
+        """Remove up to 250,000 *members*, and return how many were in the set."""
         commands = batch(b"SREM", element_words(members, self._encode_member))
         return int(self._access.send(*commands, holding=holding, timeout=timeout))
 
@@ -4248,7 +4248,7 @@ class StoredDeque(Handle[V, Any]):
         """Return the elements that ``[start:stop]`` would select in a Python list.
 
         Raises:
-            CommandFailed: the result would have more than 100,000 elements or 16 MiB.
+            CommandFailed: the result would have more than 2,000,000 elements or 128 MiB.
         """
         return list(map(self._decode, self._access.read((b"LRANGE", *range_words(start, stop)), timeout=timeout)))
 
@@ -4289,7 +4289,7 @@ class StoredDeque(Handle[V, Any]):
     def extend(
         self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> None:
-        """Add up to 10,000 *values* on the right, like ``append``."""
+        """Add up to 250,000 *values* on the right, like ``append``."""
         self._access.send(
             *self._target.push(element_words(values, self._encode), left=False), holding=holding, timeout=timeout
         )
@@ -4297,7 +4297,7 @@ class StoredDeque(Handle[V, Any]):
     def extendleft(
         self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> None:
-        """Add up to 10,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
+        """Add up to 250,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
         self._access.send(
             *self._target.push(element_words(values, self._encode), left=True), holding=holding, timeout=timeout
         )
@@ -4426,7 +4426,7 @@ class StoredRanking(Handle[V, Any]):
         """Return ``(member, score)`` for the ranks ``[start:stop]``. *reverse* is as for ``rank``.
 
         Raises:
-            CommandFailed: the result would have more than 100,000 members or 16 MiB. Use ``items`` instead.
+            CommandFailed: the result would have more than 2,000,000 members or 128 MiB. Use ``items`` instead.
         """
         name = b"ZREVRANGE" if check_flag("reverse", reverse) else b"ZRANGE"
         reply = self._access.read((name, *range_words(start, stop), b"WITHSCORES"), timeout=timeout)
@@ -4497,7 +4497,7 @@ class StoredRanking(Handle[V, Any]):
         holding: FencingToken | None = None,
         timeout: Seconds | None = None,
     ) -> int:
-        """Set up to 10,000 *scores*, given as a mapping or as pairs, and return how many members are new."""
+        """Set up to 250,000 *scores*, given as a mapping or as pairs, and return how many members are new."""
         pairs = pair_list(scores)
         words = [word for member, score in pairs for word in (score_word(score), self._encode_member(member))]
         return int(self._access.send(*batch(b"ZADD", words), holding=holding, timeout=timeout))
