@@ -413,7 +413,7 @@ def test_exceeded_limit_exits_with_code_2(agent: AgentProcess) -> None:
     refused = run_huton(agent, "set", "k" * 8193, "v")
 
     assert refused.returncode == 2
-    assert b"400" in refused.stderr
+    assert b"8192" in refused.stderr
 
 
 def test_http_host_accepts_comma_separated_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

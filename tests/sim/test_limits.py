@@ -39,6 +39,8 @@ NOT_LOWERED: Final = {
     *("COUNTER_STEP_MAX", "ENTRIES_MISSED_MAX", "CLUSTER_TIME_MAX", "CLUSTER_TIME_STEP_MAX"),
     # The simulator does not test these limits, and docs/simulator-workloads.md lists them.
     *("QUERY_NAMES_MAX", "RUNNING_COUNTS_MAX", "TAKE_SKIPPED_MAX"),
+    # Only the shutdown of a real node reads this limit.
+    "RECORDS_MAX",
     # Runs reach this limit without lowering it.
     "SHORT_RESULT_BYTES_MAX",
     # A leader refuses further processes until its term ends, which the checks of liveness would report.

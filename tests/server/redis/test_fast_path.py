@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from huton.errors import CorruptRecord, Overloaded, RemoteError, RequestError
 from huton.eventloop.coroutines import CallbackFuture, Coroutine, gather_in_order
-from huton.kv.limits import KEY_BYTES_MAX
+from huton.kv.limits import V9_KEY_BYTES_MAX
 from huton.kv.redis.command_table import CALLS_SINCE
 from huton.kv.results import DeleteResult, encode_result
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
@@ -19,7 +19,7 @@ from huton.server.redis import handler
 from tests.server.redis.test_pipeline import connect, exchange, run_to_completion
 from tests.server.redis.test_resp import packed
 
-KEYS = st.sampled_from([b"a", b"a", b"", b"a\r\n", b"k" * KEY_BYTES_MAX, b"k" * (KEY_BYTES_MAX + 1)])
+KEYS = st.sampled_from([b"a", b"a", b"", b"a\r\n", b"k" * V9_KEY_BYTES_MAX, b"k" * (V9_KEY_BYTES_MAX + 1)])
 VALUES = st.sampled_from([b"", b"1", b"\r\n", b"1\r\n$1\r\n2", b"v" * 2_000, b"v" * 2_001])
 COMMANDS = st.one_of(
     st.tuples(st.sampled_from([b"GET", b"get", b"Get", b"SET", b"DEL"]), KEYS),
