@@ -45,7 +45,7 @@ ROTATIONS: Final = (
     # Raft and storage: 2,000 events per run. Their bugs need rare timing, and therefore many runs.
     *_short_runs("core", {
         "elections": 40, "reconfigurations": 38, "full-disks": 26, "versions": 20, "catch-ups": 20, "moments": 18,
-        "restarts": 14, "tails": 12, "recoveries": 7, "mixed-elections": 7, "members": 3,
+        "restarts": 14, "tails": 12, "recoveries": 7, "mixed-elections": 7, "members": 3, "downtime": 8,
     }),
     # The API: 6,000 events per run. Most of its bugs show in the first few runs that use the feature.
     *_short_runs("core", {

@@ -56,7 +56,7 @@ class ClusterTimeCheck(Check):
       the previous leader wrote or sent.
 
     Apart from clock jumps and drift, the timestamps of two entries therefore never differ by more than the real time
-    that passed between them.
+    that passed between them. With the option ``clocks.downtime``, ``DowntimeCheck`` checks the timestamps instead.
     """
 
     name = "expiry-alike"
@@ -67,6 +67,7 @@ class ClusterTimeCheck(Check):
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         self._newest = 0
+        self._counts_downtime = world.options.clocks.downtime
         # For the last entry of each append, by index and term: the real time of the append, and the number of clock
         # jumps until then.
         self._written_at: dict[tuple[Index, Term], tuple[int, int]] = {}
@@ -83,7 +84,7 @@ class ClusterTimeCheck(Check):
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
         message = send.message
         assert isinstance(message, AppendEntries)
-        if message.stamp > self._newest:
+        if message.stamp > self._newest and not self._counts_downtime:
             leader_clock = self._leader_clocks[member.name]
             upper = self._upper_bound(member, leader_clock)
             if message.stamp > upper:
@@ -98,6 +99,8 @@ class ClusterTimeCheck(Check):
         )
 
     def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
+        if self._counts_downtime:
+            return
         first, last = persist.entries[0].stamp, persist.entries[-1].stamp
         clock = member.clock
         elapsed, jumps = clock.read_without_jumps(self.world.now), clock.jumps

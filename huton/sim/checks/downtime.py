@@ -70,6 +70,8 @@ class DowntimeCheck(Check):
     def _may_lose(self, last_index: int) -> bool:
         """Return whether a voter may have been unable to tell how much time has passed since the entry *last_index*."""
         members = list(self.world.members.values())
+        if any(member.clock.was_set for member in members):
+            return True
         if len(members) == 1:
-            return members[0].clock.was_set
+            return False
         return not self._only_crashes or any(member.storage.durable_last_index != last_index for member in members)

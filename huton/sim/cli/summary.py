@@ -31,7 +31,7 @@ FAULT_NOUNS: Final = {
     "corrupt log record": ("rot", "misdirect"),
     "lost disk": ("wipe",),
     "disk rollback": ("revert",),
-    "clock jump": ("clock_jump", "set_clock"),
+    "clock jump": ("clock_jump",),
     "clock rate change": ("clock_drift",),
     "address change": ("move",),
     "cloned node": ("copy",),

@@ -235,7 +235,6 @@ FAULT_TEMPLATES: Final[Mapping[str, str]] = {
     "misdirect": "a misdirected write overwrites a record on {who}'s disk, and its process is killed",
     "pause": "{who}'s process is paused{time: for }",
     "clock_jump": "{who}'s clock jumps forward{time: by }",
-    "set_clock": "{who}'s wall clock is changed{time: by }",
     "clock_drift": "{who}'s clock runs at {amount:g} times normal speed{time: for }",
     "slow_disk": "{who}'s disk is {amount:g} times slower{time: for }",
     "stall_disk": "{who}'s disk stalls{time: for }",

@@ -84,8 +84,19 @@ def _crash(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     if member.replica is None:
         return False  # The process is already down, and the fault that crashed it will restart it.
     member.crash(surviving_fraction=fault.amount)
+    if world.options.clocks.downtime:
+        _set_wall_clock(world, member)
     world.schedule_fault_end(fault, lambda: world.restart(member))
     return True
+
+
+def _set_wall_clock(world: BaseWorld, member: SimMember) -> None:
+    """In most runs that count downtime, one member's wall clock changes whenever that member is down."""
+    rng = world.rng
+    if rng.chance(0.6, "wrong clock") and member.name == rng.choice(world.all_names, "wrong clock", "member"):
+        seconds = rng.choice((-1000, 2, 1000), "wrong clock", member.incarnation)
+        member.clock.wall_offset += seconds * 1_000_000_000
+        member.clock.was_set = True
 
 
 def _upgrade(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
@@ -105,12 +116,6 @@ def _pause(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
 def _clock_jump(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     member.clock.jump(world.now, fault.for_ns)
     member.reset_timer()
-    return True
-
-
-def _set_clock(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
-    member.clock.wall_offset += -fault.for_ns if fault.amount == 1 else fault.for_ns
-    member.clock.was_set = True
     return True
 
 
@@ -318,7 +323,6 @@ NODE_FAULT_HANDLERS: Final[Mapping[str, Callable[[BaseWorld, Fault, SimMember], 
     "misdirect": _misdirect_write,
     "pause": _pause,
     "clock_jump": _clock_jump,
-    "set_clock": _set_clock,
     "clock_drift": _clock_drift,
     "slow_disk": _slow_disk,
     "stall_disk": _stall_disk,

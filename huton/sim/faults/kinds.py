@@ -42,7 +42,6 @@ FAULTS: Final = {
     "misdirect": "like `rot`, but one log record is overwritten with another",
     "pause": "the process is paused for the duration `for`",
     "clock_jump": "the node's clock jumps forward by `for`, as after a suspend",
-    "set_clock": "the node's wall clock is set forward by `for`, or back if `amount` is 1",
     "clock_drift": "the node's clock runs `amount` times as fast for the duration `for`",
     "recover": "a separate cluster starts from the node's disk, as a crash would leave it; tier `core` only",
     "restore": "like `recover`, but from a backup that the running node writes over the duration `for`",
@@ -103,7 +102,6 @@ FAULTS_WITHOUT_UNTIL: Final = (
     "wipe",
     "pause",
     "clock_jump",
-    "set_clock",
     "sync_error",
     "cut_transfers",
     "echo",
@@ -119,7 +117,7 @@ These faults are instantaneous, or their duration is fixed when they start.
 """
 
 FAULTS_WITH_DURATION: Final = (
-    *("pause", "clock_jump", "clock_drift", "set_clock", "slow_disk", "stall_disk", "fill_disk", "isolate"),
+    *("pause", "clock_jump", "clock_drift", "slow_disk", "stall_disk", "fill_disk", "isolate"),
     *("partition", "one_way", "delay", "ring", "flaky", "corrupt"),
 )
 """The faults that have no effect without a duration."""
