@@ -100,6 +100,9 @@ def campaign(state: RaftState, now: int, event: Timeout) -> None:
     """Start a pre-vote if the election timer has expired."""
     if now < state.election_deadline:
         return
+    if event.patience_ns and state.leader is not None and now - state.leader_contact_at < event.patience_ns:
+        state.reset_heartbeat_timer(now)
+        return
     state.reset_election_timer(now)
     if state.role is Role.CANDIDATE and not state.durability.hard_state_durable:
         # If a disk write takes longer than an election, a new campaign would keep delaying the candidate's own vote.
@@ -292,14 +295,15 @@ def _vote_for(state: RaftState, now: int, candidate: NodeId) -> None:
 def tick_leader(state: RaftState, now: int, event: Timeout) -> None:
     """Leader: send heartbeats when they are due, and step down if this node can no longer make progress."""
     if now >= state.quorum_deadline:
-        if _must_step_down(state, now) or is_commit_blocked_by_full_disks(state):
+        if _must_step_down(state, now, event.patience_ns) or is_commit_blocked_by_full_disks(state):
             state.become_follower(now, state.current_term, None)
             return
         state.quorum_deadline = now + state.config.election_timeout_ns
         for progress in state.progress.values():
             progress.active = False
         transfer_if_disk_full(state, now)
-        transfer_if_disk_slow(state, now)
+        if not event.patience_ns:
+            transfer_if_disk_slow(state, now)
     if state.transfer is not None and now >= state.transfer.deadline:
         handle_propose(state, now, Propose(tuple(abort_transfer(state, now))))
     expire_change(state, now)
@@ -310,16 +314,20 @@ def tick_leader(state: RaftState, now: int, event: Timeout) -> None:
         replicate(state, heartbeat=True)
 
 
-def _must_step_down(state: RaftState, now: int) -> bool:
+def _must_step_down(state: RaftState, now: int, patience_ns: int) -> bool:
     """Return whether the leader is blocking the cluster and must therefore step down.
 
-    That is the case if either of these conditions has lasted for an election timeout:
+    That is the case if either of these conditions has lasted for an election timeout, and for *patience_ns*:
 
     - A majority has been silent, so the leader cannot commit entries (thesis §6.2).
     - The local disk has stalled, so the leader cannot apply entries, while its heartbeats keep suppressing elections.
     """
     active = {peer: progress.active for peer, progress in state.progress.items()}
+    for peer, progress in state.progress.items():
+        # Until a follower has replied, its ``last_contact_at`` is only the time at which tracking began.
+        if patience_ns and progress.match_index and state.cluster_time - progress.last_contact_at < patience_ns:
+            active[peer] = True
     active[state.id] = True
     pending_since = state.durability.oldest_pending_since()
-    stalled = pending_since is not None and now - pending_since >= state.config.election_timeout_ns
+    stalled = pending_since is not None and now - pending_since >= max(state.config.election_timeout_ns, patience_ns)
     return stalled or vote_result(state.quorums, active) is not True

@@ -27,6 +27,7 @@ from huton.wire.codec import Codec
 from huton.wire.forwarding import (
     ForwardReads,
     ForwardWrites,
+    LongWork,
     OutcomeStatus,
     PeerMessage,
     ReadAnswers,
@@ -196,6 +197,7 @@ _CODEC: Final = Codec[PeerMessage](
         12: Stored,
         13: CensusQuery,
         14: CensusReply,
+        15: LongWork,
     },
     {
         PreVote: _vote_in_range,
@@ -208,6 +210,7 @@ _CODEC: Final = Codec[PeerMessage](
         WriteAnswers: _write_replies_in_range,
         ForwardReads: _reads_in_range,
         ReadAnswers: _read_replies_in_range,
+        LongWork: lambda _: True,
         TimeoutNow: lambda message: _fit_number_bits(message.term),
         Stored: lambda message: _fit_number_bits(message.term) and _fit_count_bits(message.index),
         CensusQuery: lambda message: _fit_number_bits(message.epoch) and _fit_count_bits(message.id),

@@ -93,6 +93,7 @@ from huton.wire import (
     encode_snapshot_message,
 )
 from huton.wire.census import CensusKind, CensusQuery, CensusReply
+from huton.wire.forwarding import LongWork
 
 ASSIGNABLE_ROLES = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING)
 numbers = st.integers(0, 200) | st.integers(0, (1 << NUMBER_BITS) - 1)
@@ -204,6 +205,7 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
     ),
     ForwardReads: st.builds(ForwardReads, epoch=numbers, requests=tuples_of(request_ids), term=terms),
     ReadAnswers: st.builds(ReadAnswers, epoch=numbers, answers=tuples_of(st.tuples(request_ids, st.none() | indexes))),
+    LongWork: st.just(LongWork()),
     CensusQuery: st.builds(
         CensusQuery,
         epoch=numbers,
@@ -447,6 +449,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         10,
         {"epoch": 1, "answers": [[2, 3], [4, None]]},
     ),
+    (LongWork(), 15, {}),
     (TimeoutNow(term=Term(1)), 11, {"term": 1}),
     (Stored(term=Term(1), index=Index(2)), 12, {"term": 1, "index": 2}),
     (

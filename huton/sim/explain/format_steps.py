@@ -33,10 +33,12 @@ from huton.raft.messages import AppendEntries
 from huton.raft.types import Role
 from huton.replica import (
     Answer,
+    ApplySlice,
     Checkpoint,
     CheckpointPersisted,
     Effect,
     LocalReadReady,
+    LongRequest,
     PeerReachable,
     Receive,
     Send,
@@ -176,6 +178,8 @@ def _format_writes(effect: Effect, *, entries_shown: bool) -> list[str]:
 
 EVENT_TEXTS: Final[Mapping[type, str]] = {
     LogRead: "has read entries from its log",
+    ApplySlice: "continues a long entry",
+    LongRequest: "works on a large request",
     PeerReachable: "connects to a peer",
     PeerUnreachable: "loses the connection to a peer",
     PersistDeferred: "learns that a write was deferred because its disk is full",
