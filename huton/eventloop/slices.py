@@ -8,8 +8,8 @@ not release the GIL, and a computation that hangs silences its node like any oth
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread  # noqa: TID251  # never runs at the same time as the event loop
@@ -25,7 +25,16 @@ if TYPE_CHECKING:
     from huton.statemachine import StateReader
     from huton.storage.interface import LiveState
 
-__all__ = ["DirectRunner", "ReactorRunner", "TaskRunner", "ThreadPacer", "read_in_slices", "try_directly"]
+__all__ = [
+    "DirectRunner",
+    "ReactorRunner",
+    "TaskRunner",
+    "ThreadPacer",
+    "on_long_work",
+    "read_in_slices",
+    "report_long_work",
+    "try_directly",
+]
 
 T = TypeVar("T")
 
@@ -39,6 +48,7 @@ RUNNING_MAX: Final = 4
 """The most long computations for requests that one event loop runs in turns. Further ones wait in order."""
 
 _RUNNING: Final[trio.lowlevel.RunVar[trio.Semaphore]] = trio.lowlevel.RunVar("running_computations")
+_LISTENERS: Final[trio.lowlevel.RunVar[tuple[Callable[[], object], ...]]] = trio.lowlevel.RunVar("long_work", ())
 
 
 class ThreadPacer:
@@ -148,9 +158,30 @@ async def _run_in_slices(work: Callable[[], T]) -> T:
 async def _finish(work: Callable[[], T], check_open: Callable[[], object]) -> T:
     with closing(ThreadPacer().start(work)) as computation:
         while not computation.run_slice():
-            await trio.lowlevel.checkpoint()
+            await _pause()
             check_open()
         return computation.result
+
+
+async def _pause() -> None:
+    report_long_work()
+    await trio.lowlevel.checkpoint()
+
+
+def report_long_work() -> None:
+    """Tell the nodes in this event loop that a large request is in progress."""
+    for listener in _LISTENERS.get():
+        listener()
+
+
+@contextmanager
+def on_long_work(listener: Callable[[], object]) -> Iterator[None]:
+    """Within the block, call *listener* whenever a large request makes progress in this event loop."""
+    _LISTENERS.set((*_LISTENERS.get(), listener))
+    try:
+        yield
+    finally:
+        _LISTENERS.set(tuple([other for other in _LISTENERS.get() if other is not listener]))
 
 
 def _running() -> trio.Semaphore:
@@ -197,7 +228,7 @@ class TaskRunner(DirectRunner):
         return await self._wait(partial(read_in_slices, get_state, read))
 
     async def pause(self) -> None:
-        await self._wait(trio.lowlevel.checkpoint)
+        await self._wait(_pause)
 
     def _wait(self, function: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         return function()

@@ -25,7 +25,7 @@ from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
-from huton.eventloop.slices import ThreadPacer
+from huton.eventloop.slices import ThreadPacer, on_long_work
 from huton.eventloop.wakeup import Wakeup
 from huton.kv.renewals import RenewalForecast
 from huton.node.checkpoint_pacing import is_background_thread, yield_gil
@@ -46,6 +46,7 @@ from huton.replica import (
     Effect,
     Event,
     LocalReadReady,
+    LongRequest,
     Overtaken,
     PeerReachable,
     Receive,
@@ -285,10 +286,17 @@ class ReplicaDriver:
             self._reactor.call_soon(self._step_batch)
 
     async def _apply_slices(self) -> None:
-        """Continue a long entry once per iteration of trio's event loop."""
-        while not self._stopped:
-            await self._slice_wakeup.wait()
-            self._reactor.run_iteration(lambda: self._process_events(ApplySlice()))
+        """Continue a long entry once per iteration of trio's event loop, and report other long work to the replica."""
+        with on_long_work(self._on_long_request):
+            while not self._stopped:
+                await self._slice_wakeup.wait()
+                self._reactor.run_iteration(self._apply_slice)
+
+    def _apply_slice(self) -> None:
+        self._process_events(ApplySlice())
+
+    def _on_long_request(self) -> None:
+        self.post_event(LongRequest())
 
     def _process_events(self, *events: Event) -> None:
         self._inbox.extend(events)

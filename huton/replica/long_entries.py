@@ -13,7 +13,7 @@ from huton.raft import Raft
 from huton.raft.types import COMMAND, Entry, Index
 from huton.replica.applier import AppliedState
 from huton.replica.contact import ContactTracker
-from huton.replica.driver_interface import Forecast, ReplicaConfig
+from huton.replica.driver_interface import Effect, Forecast, ReplicaConfig
 from huton.replica.requests.router import RequestRouter
 from huton.replica.sessions.client import decode_session_id
 from huton.replica.sessions.encoding import (
@@ -41,9 +41,8 @@ class LongEntries:
     """Tracks whether a long entry delays a member's requests, and serves them meanwhile.
 
     Attributes:
-        due_at: when to call ``on_timeout``; None if no long entry is delaying requests.
+        due_at: when to call ``on_timeout``; None if no long work is delaying requests.
         new_forecast: returns the state machine's ``Forecast`` for the commands that follow a state.
-        lookahead: the results that are known early; exposed for checkers.
     """
 
     def __init__(
@@ -51,7 +50,7 @@ class LongEntries:
     ) -> None:
         self.due_at: int | None = None
         self.new_forecast: Callable[[StateReader], Forecast] | None = None
-        self.lookahead: Lookahead | None = None
+        self._lookahead: Lookahead | None = None
         self._config = config
         self._raft = raft
         self._applied = applied
@@ -59,31 +58,35 @@ class LongEntries:
         self._contact = contact
         self._started_at = self._postponed_at = self._checkpoint_deadline = 0
         self._was_current = False
+        requests.patience.listener = self._pause_timeouts
 
     def is_delaying(self, now: int) -> bool:
-        """Return whether requests wait for a long entry, on a member that is in contact with its cluster."""
+        """Return whether long work on any member delays requests, and this member is in contact with its cluster."""
         return self.due_at is not None and self._contact.is_in_contact(now)
 
     def is_only_delay(self, now: int) -> bool:
-        """Like ``is_delaying``, but false for a member that is catching up with old entries."""
-        return self._was_current and self.is_delaying(now)
+        """Like ``is_delaying``, but only for a recent entry that this member applies itself."""
+        return self._requests.is_delayed and self._was_current and self.is_delaying(now)
 
     def on_started(self, now: int, index: Index, entry: Entry) -> None:
         """Record that *entry* is being applied in slices."""
         self._started_at = now
+        if not self._requests.is_delayed:
+            is_recent = self._raft.cluster_time - entry.stamp < self._config.request_timeout_ns
+            self._was_current = is_recent and entry.term == self._raft.current_term
         self._requests.long_index, self._requests.is_delayed = index, True
+        self._pause_timeouts(now)
+
+    def _pause_timeouts(self, now: int) -> None:
         if self.due_at is None:
-            raft = self._raft
             self.due_at, self._postponed_at = now + self._config.raft.heartbeat_interval_ns, now
-            is_recent = raft.cluster_time - entry.stamp < self._config.request_timeout_ns
-            self._was_current = is_recent and entry.term == raft.current_term
 
     def on_finished(self, now: int) -> None:
         """Record that the entry has been applied."""
         deadline = now + CHECKPOINT_FACTOR * (now - self._started_at)
         self._checkpoint_deadline = max(self._checkpoint_deadline, deadline)
 
-    def on_timeout(self, now: int) -> None:
+    def on_timeout(self, now: int, out: list[Effect]) -> None:
         """Postpone the deadlines of the waiting requests, and answer the writes whose results are certain."""
         if self.due_at is None:
             return
@@ -93,38 +96,41 @@ class LongEntries:
             requests.reads.postpone(now, now - self._postponed_at)
         self._postponed_at = now
         if applied.paused is None and not (applied.is_blocked_on_checkpoint and now < self._checkpoint_deadline):
-            self.due_at = None
-            self.lookahead = None
+            self.due_at = now + self._config.raft.heartbeat_interval_ns if requests.patience.is_active(now) else None
+            self._lookahead = None
             requests.is_delayed, requests.writes.queue.committed_bytes = False, 0
         elif now >= self.due_at:
             self.due_at = now + self._config.raft.heartbeat_interval_ns
-            if len(requests.writes) and not self._raft.is_restoring:
+            if now - self._started_at >= self._config.raft.heartbeat_interval_ns:
+                requests.patience.announce(now, out)
+            if requests.has_writes and not self._raft.is_restoring:
                 self._answer_early()
 
     def _answer_early(self) -> None:
         if self.new_forecast is None:
             return
-        raft, applied, lookahead, writes = self._raft, self._applied, self.lookahead, self._requests.writes
-        if lookahead is None or lookahead.applied != applied.index:
+        raft, applied, lookahead, writes = self._raft, self._applied, self._lookahead, self._requests.writes
+        if lookahead is None or lookahead.position != (applied.index, applied.sessions.running_revision):
             forecast = self.new_forecast(applied.overlay)
-            lookahead = self.lookahead = Lookahead(self._config, applied.sessions, forecast, applied.index)
+            lookahead = self._lookahead = Lookahead(self._config, applied.sessions, forecast, applied.index)
         if lookahead.index < raft.commit_index:
             for entry in raft.log.cached_entries(Index(lookahead.index + 1), raft.commit_index, LOOKAHEAD_BYTES) or ():
                 lookahead.add(entry)
         writes.queue.committed_bytes = min(lookahead.size, BACKLOG_BYTES_MAX)
-        writes.finish_early(lookahead.results)
+        self._requests.finish_early(lookahead.results)
 
 
 class Lookahead:
     """Passes the commands after the entry *applied* to *forecast*, and decides which of them *sessions* will execute.
 
     Attributes:
+        position: how far applying had advanced at the start. This object is valid until that changes.
         index, size: the last entry that was added, and the total size of the added entries.
         results: the results that are certain, by session id and sequence number.
     """
 
     def __init__(self, config: ReplicaConfig, sessions: SessionTable, forecast: Forecast, applied: Index) -> None:
-        self.applied: Final = applied
+        self.position: Final = (applied, sessions.running_revision)
         self.index: int = applied
         self.size = 0
         self.results: Final[dict[tuple[int, int], bytes]] = {}
@@ -146,7 +152,10 @@ class Lookahead:
         if entry.data == REGISTER_SESSION:
             self._free_member_slots -= 1
         for id, _, commands in decode_commands(entry.data) or []:
+            session = self._sessions.find(id)
             for sequence, command in commands:
+                if session is not None and sequence <= session.last_sequence:
+                    continue
                 will_run = self._will_run(id, sequence, entry.stamp)
                 if command.startswith(OPEN_CLIENT_SESSION):
                     self._free_client_slots -= 1

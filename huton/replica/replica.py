@@ -37,6 +37,7 @@ from huton.replica.driver_interface import (
     Effect,
     Event,
     Forecast,
+    LongRequest,
     PeerReachable,
     Receive,
     ReplicaConfig,
@@ -54,6 +55,7 @@ from huton.statemachine import StateMachine, StateReader
 from huton.storage.interface import LiveState
 from huton.wire import OutcomeStatus, WriteOutcome
 from huton.wire.census import CensusQuery, CensusReply
+from huton.wire.forwarding import LongWork
 
 __all__ = ["Replica"]
 
@@ -266,6 +268,8 @@ class Replica:
                 self._requests.handle_message(now, event.sender, event.message)
             elif type(event.message) is CensusQuery:
                 self._effects.append(Send(event.sender, self._census.answer(now, event.message)))
+            elif type(event.message) is LongWork:
+                self._requests.patience.on_notice(now)
             elif type(event.message) is CensusReply:
                 self._census.on_reply(now, event.sender, event.message, self._effects)
             else:
@@ -288,6 +292,8 @@ class Replica:
         match event:
             case SubmitReads():
                 self.reads.add(now, event.requests)
+            case LongRequest():
+                self._requests.patience.announce(now, self._effects)
             case ApplySlice():
                 self._apply_slice(now)
             case CheckpointPersisted():
@@ -297,9 +303,9 @@ class Replica:
                 self._step_raft(now, Persisted(event.seq))
             case core_events.Timeout():
                 self.contact.record()
-                self._step_raft(now, event)
+                self._step_raft(now, core_events.Timeout(self._requests.patience.duration_ns(now)))
                 self._broadcast_pre_vote()
-                self.long_entries.on_timeout(now)
+                self.long_entries.on_timeout(now, self._effects)
                 self._requests.expire(now)
                 self._run_maintenance(now)
             case PeerReachable():

@@ -54,6 +54,8 @@ IO_MODULES: Final = (
     *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
     # The simulator uses ``Job`` and ``ending_after``, but not the block and the waits that need trio.
     *("api/queues/job.py", "api/queues/failures.py", "api/queues/child_signals.py"),
+    # The simulator has its own pacer, and uses only ``DirectRunner``, so it needs neither the clock nor the threads.
+    *("base/pacing.py", "eventloop/slices.py"),
     # These modules use ``datetime.timedelta``, which is not a clock.
     "backend/ttl.py",
     "api/arguments.py",

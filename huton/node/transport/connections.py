@@ -24,6 +24,7 @@ from huton.node.error_log import connect_failure_reason, format_error, format_er
 from huton.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.raft.types import Member, NodeId
 from huton.wire import AdminMessage, BootstrapMessage, Frame, FrameReader, Hello, PeerMessage
+from huton.wire.forwarding import LongWork
 
 __all__ = [
     "CLOSE_TIMEOUT_S",
@@ -154,6 +155,8 @@ class PeerTransport:
         """Try to deliver a replica's message to the member *to*; see ``Peers.send``."""
         self._peers.send(to, message)
         self._execute_effects()
+        if type(message) is LongWork:
+            self._flush()  # It must not wait for the work that it announces.
 
     def send_bootstrap(self, to: NodeId, message: BootstrapMessage) -> None:
         """Try to deliver a bootstrap message to the node *to*; see ``Peers.send_bootstrap``."""

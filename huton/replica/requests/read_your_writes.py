@@ -113,6 +113,11 @@ class ReadYourWrites:
             self._acknowledged_index = max(self._acknowledged_index, held.index)
             self.results.append(held.result)
 
+    def release(self, results: set[bytes]) -> None:
+        """Release the held results that are among *results*, without waiting for their entries."""
+        self.results.extend([held.result for held in self.held if held.result.result in results])
+        self.held = deque([held for held in self.held if held.result.result not in results])
+
     def release_all(self) -> None:
         """Release all results, because the node is stopping."""
         self.results.extend([held.result for held in self.held])

@@ -5,7 +5,7 @@ Local requests go to the current leader. On the leader, both local and forwarded
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from huton.raft import Raft
@@ -14,6 +14,7 @@ from huton.raft import events as core_events
 from huton.raft.types import Entry, Index, NodeId, RequestId, Role
 from huton.replica.applier import AppliedState
 from huton.replica.driver_interface import Effect, ReplicaConfig, Send
+from huton.replica.patience import LARGE_ENTRY_BYTES, Patience
 from huton.replica.requests.forwarded import ForwardedRequests, is_forwarded
 from huton.replica.requests.read_your_writes import ReadYourWrites
 from huton.replica.requests.reads import PendingReads
@@ -59,6 +60,7 @@ class RequestRouter:
         forwarded: the requests forwarded by other members.
         is_leader: whether this node is the leader.
         reachable: the connected peers, whether members or not.
+        patience: announces long work, such as a large write.
         is_delayed: whether requests are waiting for a long entry, or for the checkpoint of its changes.
         long_index: the latest long entry, while the leader may still be applying it; otherwise 0.
     """
@@ -85,6 +87,7 @@ class RequestRouter:
         self.is_leader = False
         self._leader: Leadership | None = None
         self.reachable: Final[dict[NodeId, None]] = {}
+        self.patience: Final = Patience(raft, self.reachable)
         # Whether forwarded writes go before local ones the next time there is capacity.
         self._forwarded_first = False
         # The applied index at the last check for writes that this follower has committed itself.
@@ -165,12 +168,14 @@ class RequestRouter:
             return
         reads = self.reads.pop_unsent(now, leader) if self.reads.unsent else ()
         if self.is_leader:
-            self._propose_queued(now, leader)
+            self._propose_queued(now, leader, out)
             if reads:
                 self._step_raft(now, core_events.ReadIndex(reads))
             return
         follower_commit = self._config.follower_commit and len(self.writes) <= FOLLOWER_COMMIT_WRITES_MAX
         for requests in _split_batches(self._pop_proposals(now, leader), self._config.raft.append_bytes_max):
+            if len(requests[0][1]) > LARGE_ENTRY_BYTES:
+                self.patience.announce(now, out)
             message = ForwardWrites(term=leader[1], epoch=self._epoch, requests=requests, shortcut=follower_commit)
             out.append(Send(leader[0], message))
         if reads:
@@ -183,7 +188,7 @@ class RequestRouter:
         # contains the upgrade too.
         return self.writes.pop_proposals(now, leader, batched=self._applied.revisions.is_counted, capacity=capacity)
 
-    def _propose_queued(self, now: int, leader: Leadership) -> None:
+    def _propose_queued(self, now: int, leader: Leadership, out: list[Effect]) -> None:
         """Leader: propose queued local and forwarded writes, as many as the Raft core has capacity for.
 
         When capacity is short, local and forwarded writes take turns going first.
@@ -202,6 +207,9 @@ class RequestRouter:
                 forwarded = self.forwarded.pop_writes(now, capacity - _size(local))
             if not (forwarded or local):
                 return
+            for _, data in (*forwarded, *local):
+                if len(data) > LARGE_ENTRY_BYTES:
+                    self.patience.announce(now, out)
             self._step_raft(
                 now, core_events.Propose((*forwarded, *local), self.forwarded.pop_requesters() if forwarded else ())
             )
@@ -267,6 +275,16 @@ class RequestRouter:
             )
         else:
             self.writes.finish_writes(id, outcomes)
+
+    def finish_early(self, results: Mapping[tuple[int, int], bytes]) -> None:
+        """Answer the writes that this node has applied, and those with *results* by session id and sequence number."""
+        self.writes.finish_early(results, self._applied.sessions.find_outcome)
+        self._read_your_writes.release(set(results.values()))
+
+    @property
+    def has_writes(self) -> bool:
+        """Whether a caller of this node waits for the result of a write."""
+        return bool(len(self.writes) or self._read_your_writes.held)
 
     def finish_write(self, id: RequestId, outcome: WriteOutcome) -> None:
         """Report a proposal of this node that was rejected, or whose outcome is unknown."""

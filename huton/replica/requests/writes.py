@@ -518,11 +518,19 @@ class PendingWrites:
                 return
             self._finish_write(id, write, write.attempt_id, outcome)
 
-    def finish_early(self, results: Mapping[tuple[int, int], bytes]) -> None:
-        """Finish the committed writes whose *results*, by session id and sequence number, are already certain."""
+    def finish_early(self, results: Mapping[tuple[int, int], bytes], find: Callable[[int, int], WriteOutcome]) -> None:
+        """Finish the writes that have predicted *results*, or that have succeeded according to *find*.
+
+        Both identify a write by its session id and sequence number.
+        """
         for id, write in list(self._writes.items()):
-            if write.session is not None and (write.session.id, write.sequence) in results:
-                self._complete(id, results[write.session.id, write.sequence])
+            if write.session is None:
+                continue
+            result = results.get((write.session.id, write.sequence))
+            if result is not None:
+                self._complete(id, result)
+            elif (outcome := find(write.session.id, write.sequence)).status is _DONE:
+                self._finish_write(id, write, write.attempt_id, outcome)
 
     def finish_writes(self, attempt_id: RequestId, outcomes: list[WriteOutcome]) -> None:
         """Process the *outcomes* of an attempt, one for each of its writes."""

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from huton.eventloop.coroutines import CallbackFuture, InTask
+from huton.eventloop.slices import report_long_work
+from huton.replica.patience import LARGE_ENTRY_BYTES
 from huton.server.common.listener import RECEIVE_BYTES, send
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 from huton.server.common.request_budget import get_request_budget
@@ -132,6 +134,8 @@ class StreamTransport:
     async def _receive_large_command(self) -> bytes | bytearray:
         """Reserve memory for the whole of a large command, then receive and return the command's next chunk."""
         await self._reservation.acquire(self._session.partial_command_bytes)
+        if self._session.partial_command_bytes > LARGE_ENTRY_BYTES:
+            report_long_work()
         return await (self._pop_buffered() if self._buffered else self._receive_with_timeout())
 
     async def _pop_buffered(self) -> bytes | bytearray:

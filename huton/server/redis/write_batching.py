@@ -125,7 +125,7 @@ def batch_writes(run: Iterable[tuple[CommandKind | LocalCommand, Command]]) -> S
     return batches
 
 
-TURN_ELEMENTS_MAX: Final = 8_192
+TURN_ELEMENTS_MAX: int = 8_192
 """Pipelined writes that visit stored elements are submitted together only while they may visit at most this many."""
 
 _STORES: Final = frozenset(b"SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE ZINTERSTORE ZRANGESTORE ZUNIONSTORE".split())

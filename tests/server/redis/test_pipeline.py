@@ -257,3 +257,25 @@ def test_keepttl_fails_without_writing_if_the_member_cannot_catch_up() -> None:
 
     assert [reply[:1] for reply in replies] == [b"-", b"-"]
     assert node.submits == 0
+
+
+@pytest.mark.parametrize(
+    ("commands", "turns"),
+    [
+        (["SUNIONSTORE a large"] * 3, 3),
+        (["SUNIONSTORE a large", "SUNIONSTORE b a", "SUNIONSTORE c b"], 3),
+        (["SUNIONSTORE a small"] * 3, 1),
+        (["SADD large x", "SPOP large 1"] * 3, 1),
+    ],
+)
+def test_writes_that_visit_many_elements_are_submitted_in_turns(
+    commands: list[str], turns: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_batching, "TURN_ELEMENTS_MAX", 4)
+    node, connection = connect(10)
+    exchange(node, connection, b"SADD large a b c d e\r\nSADD small a\r\n")
+    before = node.replica.raft.applied
+
+    exchange(node, connection, "".join(f"{command}\r\n" for command in commands).encode())
+
+    assert node.replica.raft.applied - before == turns
