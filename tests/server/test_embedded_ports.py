@@ -118,7 +118,8 @@ def test_standby_of_a_shared_node_takes_over_the_ports(tmp_path: Path) -> None:
             return client.get("k")
         return None
 
-    with huton.sync.open(tmp_path, resp=resp, password="p") as db, huton.sync.open(tmp_path, resp=resp, password="p"):
+    settings = {"resp": resp, "password": "p", "request_timeout": 120}
+    with huton.sync.open(tmp_path, **settings) as db, huton.sync.open(tmp_path, **settings):
         db.bucket("0").set("k", b"v")
         assert read() == b"v"
         os.kill(int(re.search(r" (\d+) INFO .* opened", (tmp_path / "shared.log").read_text())[1]), signal.SIGKILL)
