@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 
 __all__ = ["exit_at_once", "tune_interpreter"]
 
-GC_THRESHOLDS: Final = (50_000, 50, 100)
+GC_THRESHOLDS: Final = (50_000, 5, 1_000)
 """The garbage collector's thresholds, as passed to ``gc.set_threshold``.
 
 The first is the number of allocations between two collections of the youngest generation. The others set how often the
