@@ -15,6 +15,7 @@ QUEUE_BYTES_MAX: int = 16 << 20
 """The size limit of a connection's send queue. Further messages are dropped, and Raft retransmits them.
 
 A leader sends less unacknowledged data than this to each follower, so the queue fills only if the peer stops reading.
+The largest frame does not count, because one large write can exceed the limit by itself.
 """
 
 
@@ -37,6 +38,7 @@ class PeerConnection:
     """
 
     __slots__ = (
+        "_largest_bytes",
         "_queue",
         "_queue_bytes",
         "address",
@@ -67,16 +69,18 @@ class PeerConnection:
         self.frame_handler: Callable[[int, Frame], None] | None = None
         self.dropped_frames = 0
         self._queue: list[bytes] = []
-        self._queue_bytes = 0
+        self._queue_bytes = self._largest_bytes = 0
 
     def write(self, kind: FrameKind, payload: bytes) -> bool:
         """Queue a frame, or drop it if the queue is full; return whether the queue was empty before."""
         frame = encode_frame(kind, payload)
         queue = self._queue
-        if queue and self._queue_bytes + len(frame) > QUEUE_BYTES_MAX:
+        largest = max(self._largest_bytes, len(frame)) if queue else len(frame)
+        if queue and self._queue_bytes + len(frame) - largest > QUEUE_BYTES_MAX:
             self.dropped_frames += 1
             return False
         queue.append(frame)
+        self._largest_bytes = largest
         self._queue_bytes += len(frame)
         return len(queue) == 1
 

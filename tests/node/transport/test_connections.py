@@ -300,6 +300,15 @@ async def test_handshake_reply_from_unexpected_node_is_rejected(caplog: pytest.L
         nursery.cancel_scope.cancel()
 
 
+def test_one_large_frame_fits_among_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "QUEUE_BYTES_MAX", 100)
+    link = connection.PeerConnection("", 0)
+    for size in (1, 200, 1, 200):
+        link.write(FrameKind.MESSAGE, bytes(size))
+
+    assert (len(link.queued_frames), link.dropped_frames) == (3, 1)
+
+
 async def test_full_send_queue_drops_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     """The link keeps working once the peer reads again."""
     monkeypatch.setattr(connection, "QUEUE_BYTES_MAX", 1 << 20)
