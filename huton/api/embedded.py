@@ -69,6 +69,7 @@ async def open_embedded(
             config = attrs.evolve(config, name=storage.identity.name)
         _check_bootstrap_config(config, storage)
         listeners = [] if isinstance(config, DirectoryConfig) and not config.listens else await listen(config, env)
+        identity = DirectoryIdentity(config.data_dir)
         try:
             port = env.network.bound_port(listeners[0]) if listeners else 0
             core = NodeCore(config, env, storage, config.advertise or Address(config.bind.host, port))
@@ -77,7 +78,6 @@ async def open_embedded(
             allow_pickling(backend, config)
             node = Node(backend)
             install_rpc_handler(core, node, backend.warning_log)
-            identity = DirectoryIdentity(config.data_dir)
             is_on_disk = identity.remember(keep_open=False)
             core.check_directory = partial(_check_directory, core.guard, identity)
             prepare(core)
@@ -95,6 +95,11 @@ async def open_embedded(
                     core.start_soon(run_scheduled_backups, backend, config)
                 async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):
                     yield node
+        except ExceptionGroup as group:
+            # Several tasks may notice at once that the directory is gone.
+            if (loss := identity.describe_loss()) and group.split((StorageError, trio.ClosedResourceError))[1] is None:
+                raise StorageError(loss) from None
+            raise
         finally:
             for listener in listeners:
                 await trio.aclose_forcefully(listener)

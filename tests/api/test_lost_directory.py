@@ -95,6 +95,23 @@ def test_idle_embedded_node_ends_its_block(tmp_path: Path) -> None:
         trio.run(main)
 
 
+def test_simultaneous_failures_become_one_error(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with huton.open(tmp_path / "data", shared=False) as node:
+            core = node._backend.core
+
+            async def check() -> None:
+                core.check_directory()
+
+            core.start_soon(check)
+            core.start_soon(check)
+            move(tmp_path / "data")
+            await trio.sleep(DEADLINE_S)
+
+    with reports_loss():
+        trio.run(main)
+
+
 FORKING = """
 import os, huton
 with huton.sync.open("data", timeout=120, request_timeout=120) as node:
