@@ -28,6 +28,7 @@ REFUSALS: Final = {
     "offset": b"maximum allowed size",
     "command's reply": b"a reply is limited",
     "final reply": b"the answer would be over",
+    "Lua string": b"built a string of more than",
     "copy": b"COPY is limited",
     "cursor": b"invalid cursor",
     "TTL": b"invalid expire time in 'expire'",

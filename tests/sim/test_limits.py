@@ -27,6 +27,8 @@ NOT_LOWERED: Final = {
     *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     *("REASON_CHARACTERS_MAX", "PART_MAX", "ID_MAX", "SCRIPT_BYTES_MAX", "REPLY_NESTING_MAX", "MESSAGE_BYTES_MAX"),
     *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
+    # Beyond this backlog, writes wait as they do at ``requests_bytes_max``.
+    "BACKLOG_BYTES_MAX",
     # The cache of compiled scripts belongs to the process, and does not affect results.
     "CACHE_TOKENS_MAX",
     # Limits that change replies, which the models do not predict. tests/kv/redis/test_calls.py checks the refusals.
