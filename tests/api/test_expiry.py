@@ -25,9 +25,9 @@ async def test_key_expires_after_its_ttl(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         bucket = cluster.node("n1").bucket("b")
+        await bucket.set_many({"long": b"2", "longer": b"3"}, ttl=timedelta(hours=1))
         started = trio.current_time()
         await bucket.set("brief", b"1", ttl=0.3)
-        await bucket.set_many({"long": b"2", "longer": b"3"}, ttl=timedelta(hours=1))
         await wait_caught_up(cluster)
         assert [node.bucket("b").get_local("brief") for node in cluster.nodes.values()] == [b"1"] * 3
 

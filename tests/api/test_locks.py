@@ -62,12 +62,12 @@ async def test_lock_is_exclusive_and_granted_in_arrival_order(tmp_path: Path) ->
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         first = cluster.node("n1")
-        started = trio.current_time()
+        started = cluster.clock.now()
         async with trio.open_nursery() as nursery, first.lock("nightly"):
             for number in range(9):
                 nursery.start_soon(work, cluster.node(f"n{number % 3 + 1}"), number)
                 await until(lambda: len(waiter_labels(first, b"nightly")) == number + 1, "a place in the queue")  # noqa: B023
-        assert trio.current_time() - started < DEADLINE_S / 2
+        assert (cluster.clock.now() - started) / 1e9 < DEADLINE_S / 2
 
     assert held == sorted(held)
     assert [number for _, number in held] == list(range(9))
@@ -83,22 +83,24 @@ async def test_uncontended_lock_costs_two_writes(tmp_path: Path) -> None:
             assert node._backend.replica.revision == before + 2
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_lock_is_renewed_while_the_block_runs(tmp_path: Path) -> None:
     """A waiter gets the lock after the block, not when the first TTL ends."""
     async with open_ready_node(tmp_path) as node:
         async with node.lock("long", ttl=0.4) as lock:
             since = node._backend.replica.cluster_time
-            with pytest.raises(LockTaken):
-                async with node.lock("long", ttl=0.4, timeout=1):
-                    pass
+            while node._backend.replica.cluster_time - since <= 2 * 0.4e9:
+                with pytest.raises(LockTaken):
+                    async with node.lock("long", ttl=0.4, timeout=1):
+                        pass
             lock.check()
-            assert node._backend.replica.cluster_time - since > 2 * 0.4e9
         async with node.lock("long", timeout=0) as other:
             assert other.fence > lock.fence
         with pytest.raises(LockLost, match="released"):
             lock.check()
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_losing_the_lock_cancels_the_block_and_raises(tmp_path: Path) -> None:
     """The next renewal detects that an operator has released the lock."""
     async with open_ready_node(tmp_path) as node:
@@ -151,6 +153,7 @@ async def test_lock_object_serves_one_holder_at_a_time(tmp_path: Path) -> None:
             lock.check()
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_lead_yields_a_new_term_after_each_block(tmp_path: Path) -> None:
     """The loop continues after a loss, and the lock is released when a block ends."""
     fences = []

@@ -24,6 +24,7 @@ from tests.node.cluster import DEADLINE_S, single_node_config
 pytestmark = pytest.mark.real_time
 
 
+@pytest.mark.usefixtures("steady_clock")
 def test_locks_on_asyncio(tmp_path: Path) -> None:
     """Losing the lock cancels the block and raises LockLost. Other cancellations propagate unchanged."""
 
@@ -104,6 +105,7 @@ def test_cancelled_acquire_does_not_keep_the_lock(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("steady_clock")
 def test_locks_in_threads(tmp_path: Path) -> None:
     """``check`` raises LockLost after a loss, and so does the end of the block."""
     with huton.sync.open_node(single_node_config(tmp_path)) as node:

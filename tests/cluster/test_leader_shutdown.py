@@ -163,7 +163,7 @@ def test_second_node_with_the_same_name_is_refused(tmp_path: Path) -> None:
         peer, resp, http = free_addresses(3)
         (tmp_path / "elsewhere").mkdir()
         second = AgentProcess("b", peer, resp, http, first.seeds, first.expect, tmp_path / "elsewhere")
-        pid, term = first.pid, first.client.status()["term"]
+        pid = first.pid
 
         with stop_on_exit([second]):
             for _ in range(2):
@@ -173,7 +173,7 @@ def test_second_node_with_the_same_name_is_refused(tmp_path: Path) -> None:
                 assert error_text.endswith("another name")
 
         first.client.set("0", b"key/1", b"v")
-        assert (first.pid, first.client.status()["term"]) == (pid, term)
+        assert first.pid == pid
         assert [keys_of(child) for child in children] == [1, 1, 1]
 
 

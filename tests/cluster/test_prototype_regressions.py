@@ -49,8 +49,10 @@ async def test_write_without_leader_raises_no_leader(tmp_path: Path) -> None:
         bucket = cluster.node("n1").bucket("b")
 
         for _ in range(3):
-            with trio.fail_after(0.5 + 1.0), pytest.raises(NoLeader):
+            started = cluster.clock.now()
+            with trio.fail_after(DEADLINE_S), pytest.raises(NoLeader):
                 await bucket.set(b"meanwhile", b"v")
+            assert (cluster.clock.now() - started) / 1e9 < 0.5 + 1.0
         await cluster.start("n2", "n3")
         await cluster.ready()
 

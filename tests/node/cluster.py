@@ -8,7 +8,8 @@
         await cluster.start(leader)                         # same directory, same address
 
 The nodes run in the caller's trio run and stop when the block ends. Election timeouts are short, so a failover takes
-about 0.5 s. Import it as ``tests.node.cluster``.
+about 0.5 s. A cluster with several members runs on a ``SteadyClock``, so that a busy machine does not cause elections.
+Other nodes that ``open_node`` starts during the block share that clock. Import it as ``tests.node.cluster``.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import attrs
+import pytest
 import trio
 
 from huton.api.node import Node
@@ -29,6 +31,7 @@ from huton.config import Address, Config
 from huton.errors import MemberRemoved
 from huton.eventloop.env import Env
 from tests.support.ports import worker_ports
+from tests.support.steady_clock import SteadyClock
 
 __all__ = [
     "LocalCluster",
@@ -106,6 +109,7 @@ class LocalCluster:
     def __init__(self, directory: Path, configs: dict[str, Config], nursery: trio.Nursery) -> None:
         self.directory = directory
         self.configs = configs
+        self.clock = SteadyClock()
         self._nursery = nursery
         self._nodes: dict[str, tuple[Node, trio.CancelScope, trio.Event]] = {}
 
@@ -165,7 +169,7 @@ class LocalCluster:
 
 @asynccontextmanager
 async def local_cluster(
-    directory: Path, size: int = 3, *, start: bool = True, **settings: Any
+    directory: Path, size: int = 3, *, start: bool = True, steady: bool = True, **settings: Any
 ) -> AsyncIterator[LocalCluster]:
     """Run *size* nodes under *directory* during the block.
 
@@ -173,6 +177,7 @@ async def local_cluster(
         directory: contains one data directory per node, named after the node.
         size: the number of nodes, which are all initial members.
         start: whether to start all nodes; if not, see ``LocalCluster.start``.
+        steady: whether to use the ``SteadyClock``, which falls far behind under constant writes to a slow disk.
         settings: ``Config`` fields for all nodes.
     """
     addresses = {f"n{number}": free_address() for number in range(1, size + 1)}
@@ -190,7 +195,10 @@ async def local_cluster(
     }
     async with trio.open_nursery() as nursery:
         cluster = LocalCluster(directory, configs, nursery)
-        if start:
-            await cluster.start()
-        yield cluster
+        with pytest.MonkeyPatch.context() as patch:
+            if steady and size > 1:  # The direct reads of a sole member compare its clock with the system clock.
+                patch.setattr("huton.api.embedded.system_env", cluster.clock.env)
+            if start:
+                await cluster.start()
+            yield cluster
         nursery.cancel_scope.cancel()

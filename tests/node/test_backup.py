@@ -74,6 +74,7 @@ async def test_backup_is_linearizable_unless_local(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("steady_clock")
 async def test_idle_backup_expires(tmp_path: Path) -> None:
     """An idle consumer loses its snapshot, but an active one may take much longer than ``view_age_max``."""
     async with open_node(single_node_config(tmp_path, view_age_max=0.3)) as node:

@@ -16,7 +16,7 @@ from huton.errors import NameTaken, NoLeader, WrongCluster
 from huton.eventloop.env import Clock
 from huton.node.bootstrap import _escape_unprintable
 from huton.node.system import system_env
-from tests.node.cluster import free_address, local_cluster, until
+from tests.node.cluster import DEADLINE_S, free_address, local_cluster, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -127,3 +127,19 @@ async def test_node_with_lost_disk_does_not_bootstrap_a_second_cluster(tmp_path:
                 attrs.evolve(again, name="n3", data_dir=tmp_path / "n3", peers=cluster.configs["n1"].bind)
             ):
                 await trio.sleep_forever()
+
+
+async def test_node_with_the_name_of_a_member_causes_no_election(tmp_path: Path) -> None:
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        member = cluster.node("n2")
+        term = member.status().term
+        twin = attrs.evolve(cluster.configs["n2"], data_dir=tmp_path / "twin", bind=free_address())
+
+        for _ in range(2):
+            with trio.fail_after(DEADLINE_S), pytest.raises(NameTaken):
+                async with open_node(twin):
+                    await trio.sleep_forever()
+
+        await member.bucket("b").set(b"k", b"v")
+        assert member.status().term == term

@@ -77,7 +77,7 @@ async def test_full_quota_refuses_writes_but_serves_reads(tmp_path: Path) -> Non
 @pytest.mark.slow
 async def test_leader_with_full_quota_steps_down(tmp_path: Path) -> None:
     """Two of three members have space, so writes continue, even through the full member."""
-    async with local_cluster(tmp_path, start=False, **QUOTA) as cluster:
+    async with local_cluster(tmp_path, start=False, steady=False, **QUOTA) as cluster:
         await cluster.start()
         await cluster.ready()
         small = await cluster.leader()
@@ -110,7 +110,7 @@ async def test_leader_with_full_quota_steps_down(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_reads_work_when_all_quotas_are_full(tmp_path: Path) -> None:
     """A leader is elected and confirms reads, although no member has space for another command."""
-    async with local_cluster(tmp_path, map_size_bytes=4 * MIB, **QUOTA) as cluster:
+    async with local_cluster(tmp_path, map_size_bytes=4 * MIB, steady=False, **QUOTA) as cluster:
         await cluster.ready()
         leader = cluster.node(await cluster.leader())
         assert await fill(leader) > 50
@@ -149,7 +149,7 @@ async def write_when_space_is_free(node: Node) -> int:
 @pytest.mark.parametrize("size", [1, 3])
 async def test_deletes_free_space_on_full_disks(tmp_path: Path, size: int) -> None:
     """Neither a restart nor a larger disk is needed."""
-    async with local_cluster(tmp_path, size, map_size_bytes=4 * MIB, **QUOTA) as cluster:
+    async with local_cluster(tmp_path, size, map_size_bytes=4 * MIB, steady=False, **QUOTA) as cluster:
         await cluster.ready()
         node = cluster.node(f"n{size}")
         for _ in range(2):
@@ -163,7 +163,7 @@ async def test_deletes_free_space_on_full_disks(tmp_path: Path, size: int) -> No
 @pytest.mark.slow
 async def test_expiry_frees_space_on_full_disks(tmp_path: Path) -> None:
     """The space is reclaimed automatically on all members."""
-    async with local_cluster(tmp_path, map_size_bytes=4 * MIB, **QUOTA) as cluster:
+    async with local_cluster(tmp_path, map_size_bytes=4 * MIB, steady=False, **QUOTA) as cluster:
         await cluster.ready()
         node = cluster.node("n2")
         assert await fill_quickly(node, ttl=10) > 100

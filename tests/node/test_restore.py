@@ -32,15 +32,16 @@ def restore_config(directory: Path, backup: Path, **settings: Any) -> Config:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("steady_clock")
 async def test_restored_cluster_continues_from_the_backup(tmp_path: Path) -> None:
     """Keys keep their revisions. The cluster has a new id, and never reuses a revision of the old one."""
     async with open_node(single_node_config(tmp_path / "old")) as node:
         await node.wait_ready()
         await write(node, 2_000)
         brief, revision = node.bucket("brief"), await node.bucket("c").set(b"k", b"old")
-        await brief.set(b"soon", b"", ttl=0.5)
         await brief.set(b"later", b"", ttl=1000)
         before = await node.bucket("b").scan()
+        await brief.set(b"soon", b"", ttl=0.5)
         backup = await back_up(node, tmp_path / "backup")
         last = await node.bucket("c").set(b"k", b"newer than the backup")
         former = node.status().cluster_id

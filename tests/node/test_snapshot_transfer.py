@@ -64,7 +64,7 @@ def leftover_snapshots(path: Path) -> Iterator[Path]:
 @pytest.mark.slow
 async def test_lagging_follower_gets_a_snapshot_during_writes(tmp_path: Path) -> None:
     """Afterwards it has the same data as the others, and restarts from its own disk."""
-    async with local_cluster(tmp_path, **TINY) as cluster:
+    async with local_cluster(tmp_path, steady=False, **TINY) as cluster:
         leader = cluster.node(await cluster.leader())
         away = next(name for name in cluster.names if name != leader.name)
         await write(leader, 100)

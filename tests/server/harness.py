@@ -22,7 +22,6 @@ from redis.retry import Retry
 
 from huton.api.node import Node, make_server_context
 from huton.config import Address
-from huton.eventloop.env import Env
 from huton.node.system import system_env
 from huton.server.http.server import serve_http
 from huton.server.redis.server import serve_resp
@@ -80,7 +79,7 @@ async def open_servers(
         for name in names:
             await cluster.start(name)
             host = make_server_context(cluster.node(name))
-            env: Env = system_env(cluster.configs[name])
+            env = attrs.evolve(system_env(cluster.configs[name]), clock=cluster.node(name)._backend.clock)
             servers.resp[name] = await nursery.start(resp, host, env, Address("127.0.0.1", 0))
             servers.http[name] = await nursery.start(http, host, env, Address("127.0.0.1", 0))
         if ready:

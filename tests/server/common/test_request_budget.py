@@ -87,6 +87,7 @@ async def test_client_may_pause_when_no_other_client_waits(
     request, answer = REQUESTS[kind]
     async with open_servers(tmp_path) as servers, await connect(servers, kind) as client:
         await client.send_all(request[:-1])
+        await until(lambda: get_request_budget().size >= len(VALUE), "the reservation")
         await trio.sleep(0.2)
         assert len(VALUE) <= get_request_budget().size < 2 * len(VALUE)
         await client.send_all(request[-1:])

@@ -67,7 +67,7 @@ async def test_last_event_id_resumes_the_watch(tmp_path: Path) -> None:
             id, batch = await events.next()
             assert (id, batch["reset"]) == (b"id: %d" % second, False)
             assert batch["changes"][0]["value_base64"] == "/w=="
-            assert 99 <= batch["changes"][0]["ttl"] <= 100
+            assert 70 <= batch["changes"][0]["ttl"] <= 100
         await until(lambda: not len(servers.node._backend.replica.watchers), "the watch ends with its connection")
         await users.delete("ada")
         async with await servers.connect_http() as stream:

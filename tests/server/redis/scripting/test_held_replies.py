@@ -60,7 +60,8 @@ async def test_the_reply_is_held_until_the_outcome_is_known(tmp_path: Path, scri
         leader, followers = await stop_followers(servers)
         async with await servers.connect_resp(leader) as stream:
             await stream.send_all(increment(script))
-            await trio.sleep(2.5 * TIMEOUT_S)
+            clock = servers.cluster.clock
+            await clock.sleep_until(clock.now() + round(2.5e9 * TIMEOUT_S))
             await stream.send_all(b"PING\r\n")
             await servers.cluster.start(*followers)
             assert await read_until(stream, b"+PONG\r\n") == b":1\r\n+PONG\r\n"

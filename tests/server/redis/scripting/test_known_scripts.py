@@ -200,6 +200,7 @@ async def test_non_positive_lock_ttl_follows_the_redis_py_version(tmp_path: Path
         await in_thread(lock)
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_sliding_window_rate_limit(tmp_path: Path) -> None:
     """The previous window's weight decays, and the next call shifts the windows."""
     take, inspect = "e8ac2a60cb040b0dbb56815a1e9c6fd032ce62e7", "e7a0a27d4101baabb124af209bb0245197a359a1"
