@@ -160,8 +160,8 @@ def _exceeds_limit(error: CommandFailed, meter: WorkMeter) -> bool:
 
 def is_read_only(command: TransactionCommand) -> bool:
     """Return whether *command* consists of read-only calls, so that ``evaluate_reads`` can replace the log."""
-    calls = [operation for operation in command.then if isinstance(operation, Call) and operation.is_read_only]
-    return 0 < len(calls) == len(command.then) and command.continue_on_error and not command.otherwise
+    only_reads = all(isinstance(operation, Call) and operation.is_read_only for operation in command.then)
+    return only_reads and bool(command.then) and command.continue_on_error and not command.otherwise
 
 
 def evaluate_reads(command: TransactionCommand, state: StateReader, now: int) -> TransactionResult:
