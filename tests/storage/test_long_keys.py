@@ -54,6 +54,7 @@ def stored(state: LmdbState) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:Generating overly large repr")
 @settings(max_examples=30, deadline=None)
 @given(
     st.lists(st.lists(st.tuples(KEYS, st.none() | st.binary(max_size=2)), min_size=8), min_size=1, max_size=3),
