@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread  # noqa: TID251  # never runs at the same time as the event loop
-from time import monotonic  # noqa: TID251  # decides when a computation pauses, never its result
+from time import monotonic, thread_time  # noqa: TID251  # decides when a computation pauses, never its result
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 import trio
@@ -42,7 +42,10 @@ DIRECT_S: float = 0.025
 """How long a computation may run directly on the event loop. At most this much work is repeated."""
 
 SLICE_S: float = 0.01
-"""How long a computation runs before the event loop gets a turn."""
+"""The CPU time after which a computation gives the event loop a turn."""
+
+SLICE_ELAPSED_S: Final = 0.15
+"""The elapsed time after which it does so on an overloaded machine, where each turn waits for a free core."""
 
 RUNNING_MAX: Final = 4
 """The most long computations for requests that one event loop runs in turns. Further ones wait in order."""
@@ -81,7 +84,7 @@ class _ThreadComputation(Generic[T]):
         self._errors: list[BaseException] = []
         self._resumed: SimpleQueue[None] = SimpleQueue()
         self._paused: SimpleQueue[None] = SimpleQueue()
-        self._deadline = 0.0
+        self._deadline = self._cpu_deadline = 0.0
         self._is_done = self._is_closed = False
         self._thread = Thread(target=self._run, args=(work,), name="huton-long-command", daemon=True)
         try:
@@ -122,7 +125,7 @@ class _ThreadComputation(Generic[T]):
 
     def _check(self) -> None:
         self._on_check()
-        if monotonic() >= self._deadline:
+        if monotonic() >= self._deadline or thread_time() >= self._cpu_deadline:
             self._paused.put(None)
             self._wait_for_turn()
 
@@ -131,7 +134,7 @@ class _ThreadComputation(Generic[T]):
             self._resumed.get()
         if self._is_closed:
             raise Interrupted
-        self._deadline = monotonic() + SLICE_S
+        self._deadline, self._cpu_deadline = monotonic() + SLICE_ELAPSED_S, thread_time() + SLICE_S
 
 
 def try_directly(work: Callable[[], T]) -> T:

@@ -7,6 +7,7 @@ from functools import partial
 
 from huton.eventloop.env import Clock
 from huton.server.redis.command_spec import BlockingCommand
+from huton.server.redis.commands.transactions import TURN_COMMANDS
 from huton.server.redis.connection import RedisConnection
 from huton.server.redis.fast_path import FastPath
 from huton.server.redis.pipeline import OrderedRunner, execute_run
@@ -38,6 +39,7 @@ async def _command_loop(
     connection: RedisConnection, fast_path: FastPath, clock: Clock, transport: RedisTransport, in_order: OrderedRunner
 ) -> bool:
     session = connection.session
+    queued_before = 0
     while not session.closing:
         if connection.needs_input and not session.messages:
             data = await transport.receive(connection.has_read_deadline)
@@ -63,6 +65,10 @@ async def _command_loop(
             await transport.send(replies)
         # Free the replies, which may be large, before waiting for the next command.
         del replies
+        queued = 0 if session.queue is None else len(session.queue)
+        if queued // TURN_COMMANDS > queued_before // TURN_COMMANDS:
+            await session.server.runner.pause()
+        queued_before = queued
     return True
 
 

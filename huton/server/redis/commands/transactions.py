@@ -65,12 +65,12 @@ from huton.server.redis.script_calls import SCRIPTS_SINCE, submit_script
 from huton.server.redis.session import RedisSession
 from huton.server.redis.write_batching import WriteBatch, batch_writes, submit_one
 
-__all__ = ["queue_command"]
+__all__ = ["TURN_COMMANDS", "queue_command"]
 
 GET: Final = read_key(get_reply)
 
 TURN_COMMANDS: Final = 512
-"""While EXEC prepares its commands or builds their replies, other clients get a turn after this many."""
+"""While the commands of a transaction are queued, prepared or answered, other clients get a turn after this many."""
 
 NULL_ARRAY: Final = EncodedReply(b"*-1\r\n")
 """The RESP2 reply to EXEC after a watched key has changed: a null array.
