@@ -19,16 +19,18 @@ pytestmark = pytest.mark.real_time
 
 TIMEOUT_S: Final = 30.0
 TTL_S: Final = 2.0
-PROGRAM: Final = f"""
+FAILOVER_TTL_S: Final = 4.2
+"""A renewal has two thirds of this time, for an election and any pause of the processes."""
+PROGRAM: Final = """
 import sys, trio, huton
 
-async def main(name, directory, bind, peers):
+async def main(name, directory, bind, peers, ttl):
     config = huton.Config(name=name, data_dir=directory, bind=bind, peers=peers, expect=3, map_size_bytes=1 << 30)
     async with huton.open_node(config) as node:
         await node.wait_ready()
         held = set()
         while True:
-            async with node.lock("job", ttl={TTL_S}) as lock:
+            async with node.lock("job", ttl=float(ttl)) as lock:
                 # The leader releases the lock, so that a follower holds it.
                 while not str(node.status().leader).startswith(name) or lock.fence in held:
                     held.add(lock.fence)
@@ -58,14 +60,23 @@ class Workers:
 
 
 @contextmanager
-def workers(directory: Path) -> Iterator[Workers]:
+def workers(directory: Path, ttl: float = TTL_S) -> Iterator[Workers]:
     found = Workers(directory)
     addresses = list(map(str, free_addresses(3)))
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path[1:])}
     with ExitStack() as stack:
         output, errors = (stack.enter_context(path.open("ab")) for path in (found.output, found.errors))
         for name, address in zip("abc", addresses, strict=True):
-            command = [sys.executable, "-c", PROGRAM, name, str(directory / name), address, ",".join(addresses)]
+            command = [
+                sys.executable,
+                "-c",
+                PROGRAM,
+                name,
+                str(directory / name),
+                address,
+                ",".join(addresses),
+                str(ttl),
+            ]
             process = subprocess.Popen(command, stdout=output, stderr=errors, env=environment)
             stack.callback(process.wait)
             stack.callback(process.kill)
@@ -92,12 +103,15 @@ def test_waiter_acquires_the_lock_of_a_killed_holder(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_holder_keeps_its_lock_while_the_leader_is_killed(tmp_path: Path) -> None:
     """The holder renews the lock through the next leader."""
-    with workers(tmp_path) as found:
+    with workers(tmp_path, FAILOVER_TTL_S) as found:
         holder, fence, leader = found.last()
         assert holder != leader
 
         found.kill(leader)
 
+        # Without a renewal, the holder's block would have been cancelled by now, and would print no more.
+        time.sleep(FAILOVER_TTL_S)
+        lines = found.output.read_text().count("\n")
+        assert wait_for(lambda: found.output.read_text().count("\n") > lines + 1, TIMEOUT_S), found.errors.read_text()
         assert wait_for(lambda: found.last()[2] not in (leader, "N"), TIMEOUT_S), found.errors.read_text()
-        time.sleep(2 * TTL_S)
         assert found.last()[:2] == (holder, fence)

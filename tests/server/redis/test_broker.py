@@ -32,6 +32,7 @@ async def test_delivered_pops_are_confirmed_and_others_return(tmp_path: Path, mo
         assert await clients.ask("RPUSH q a\r\nLPOP q\r\nBLPOP q 0") == ":1 $1 a *2 $1 q $1 a"
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_outage_returns_the_last_element_of_each_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
