@@ -302,8 +302,9 @@ def tick_leader(state: RaftState, now: int, event: Timeout) -> None:
         for progress in state.progress.values():
             progress.active = False
         transfer_if_disk_full(state, now)
-        if not event.patience_ns:
-            transfer_if_disk_slow(state, now)
+        if event.patience_ns:
+            state.durability.write_latency_ns = 0  # The measurements include the long work.
+        transfer_if_disk_slow(state, now)
     if state.transfer is not None and now >= state.transfer.deadline:
         handle_propose(state, now, Propose(tuple(abort_transfer(state, now))))
     expire_change(state, now)
