@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from huton.node.system import system_env
 from huton.replica.requests import router
 from tests.node.cluster import local_cluster
 
@@ -22,7 +21,7 @@ async def test_relayed_member_receives_large_results(tmp_path: Path, monkeypatch
         await cluster.ready()
         await cluster.stop("n1", "n2")
         for name, other in (("n1", "n2"), ("n2", "n1")):
-            env = system_env(cluster.configs[name])
+            env = cluster.clock.env(cluster.configs[name])
 
             async def connect(host, port, *, connect=env.network.connect, blocked=cluster.configs[other].bind.port):
                 if port == blocked:
