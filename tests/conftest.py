@@ -60,6 +60,7 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("keys", "result_bytes", "reply_elements", "receipt_bytes", "work"):
         monkeypatch.setattr(LIMITS, name, getattr(V9_LIMITS, name))
     for module in (
+        "api.arguments",
         "api.collections.arguments",
         "api.queues.arguments",
         "backend.transactions.transaction_buffer",

@@ -279,6 +279,7 @@ def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 @pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize(("kind", "method"), METHODS)
+@pytest.mark.usefixtures("low_limits")
 def test_each_parameter_accepts_or_rejects_each_unusual_value(node: huton.sync.Node, kind: str, method: str) -> None:
     """Any error is a huton error, never a TypeError, and the node serves the next call."""
     for parameter in parameters_of(kind, method):
@@ -296,6 +297,7 @@ def test_each_parameter_accepts_or_rejects_each_unusual_value(node: huton.sync.N
 @pytest.mark.parametrize(
     ("kind", "method"), [each for each in ALL_METHODS if HANDLE.search(each[0]) or each[0] in QUEUES]
 )
+@pytest.mark.usefixtures("low_limits")
 def test_collections_and_queues_accept_or_reject_each_unusual_value(
     node: huton.sync.Node, kind: str, method: str
 ) -> None:
