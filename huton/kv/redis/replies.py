@@ -23,9 +23,10 @@ from typing import Any, Final
 
 import msgspec
 
+from huton.base.pacing import pace
 from huton.errors import CommandFailed, NotAnInteger, ValueTooLarge, WrongType
 from huton.kv.results import NOT_A_NUMBER, VALUE_TOO_LONG
-from huton.kv.work import TOO_MUCH_WORK
+from huton.kv.work import BYTES_PER_UNIT, TOO_MUCH_WORK
 
 __all__ = [
     "INVALID_ARGUMENT",
@@ -116,7 +117,9 @@ _DECODER: Final[msgspec.msgpack.Decoder[Any]] = msgspec.msgpack.Decoder(ext_hook
 
 def encode_reply(reply: Reply) -> bytes:
     """Encode *reply* for a ``CallResult``."""
-    return _ENCODER.encode(reply)
+    data = _ENCODER.encode(reply)
+    pace(len(data) // BYTES_PER_UNIT)  # The caller copies the reply again.
+    return data
 
 
 def decode_reply(data: bytes) -> Any:
