@@ -72,7 +72,7 @@ def python(agent: AgentProcess, size: int) -> None:
                 tx.bucket("0").set(entry.key, b"w")
         assert [entry.value for entry in bucket.get_many(items)] == [b"w"] * size
         assert bucket.delete(*items) == size
-        assert bucket.as_ranking("z").update(dict.fromkeys(items, 1)) == size
+        assert bucket.as_ranking("z").update({name.encode(): 1 for name in items}) == size
 
 
 def http_writes(agent: AgentProcess, size: int) -> None:

@@ -1,5 +1,7 @@
 """Run the bulk operations of six libraries on an agent in broker mode.
 
+Where a library would build a backlog with one request for each job, the check writes that backlog directly.
+
 usage: python -m tests.queues.bulk [--items N] [LIBRARY ...]
 """
 
@@ -34,10 +36,15 @@ def check_celery(url: str, count: int) -> None:
 
 
 def check_rq(url: str, count: int) -> None:
-    """Enqueue jobs in one transaction, release them as dependents, and purge them."""
+    """Release the dependents of a job, purge them, and enqueue jobs in one transaction."""
     queue = rq.Queue(connection=redis.Redis.from_url(url))
     parent = queue.enqueue("os.getpid")
-    queue.enqueue_many([queue.prepare_data("os.getpid", depends_on=parent) for _ in range(count)])
+    with queue.connection.pipeline() as pipeline:
+        for _ in range(count):
+            job = queue.create_job("os.getpid", depends_on=parent, status=rq.job.JobStatus.DEFERRED)
+            job.save(pipeline)
+            job.register_dependency(pipeline)
+        pipeline.execute()
     rq.SimpleWorker([queue], connection=queue.connection).work(burst=True, max_jobs=1, logging_level="ERROR")
     assert queue.count == count
     assert queue.empty() == count
@@ -49,8 +56,10 @@ def check_dramatiq(url: str, count: int) -> None:
     """Fetch all delayed jobs, recover them from the dead worker, and purge them."""
     broker = RedisBroker(url=url)
     actor = dramatiq.actor(lambda: None, actor_name="job", broker=broker)
-    for _ in range(count):
-        actor.send_with_options(delay=3_600_000)
+    first = actor.send_with_options(delay=3_600_000)
+    others = {f"{n:036}": first.copy(options={"redis_message_id": f"{n:036}"}).encode() for n in range(1, count)}
+    broker.client.hset("dramatiq:default.DQ.msgs", mapping=others)
+    broker.client.rpush("dramatiq:default.DQ", *others)
     consumer = broker.consume("default.DQ", prefetch=count)
     assert all(next(consumer) for _ in range(count))
     assert broker.client.llen("dramatiq:default.DQ") == 0
@@ -64,8 +73,7 @@ def check_huey(url: str, count: int) -> None:
     """Take all scheduled jobs when they are due."""
     app = huey.RedisHuey(url=url)
     job = app.task(name="job")(lambda text: None)
-    for _ in range(count):
-        app.add_schedule(job.s("x" * 1_000))
+    app.storage.conn.zadd(app.storage.schedule_key, {app.serialize_task(job.s("x" * 1_000)): 1 for _ in range(count)})
     assert len(app.read_schedule(dt.datetime(2100, 1, 1))) == count
     assert app.scheduled_count() == 0
 
@@ -75,7 +83,8 @@ def check_saq(url: str, count: int) -> None:
 
     async def run() -> None:
         queue = saq.Queue.from_url(url)
-        await asyncio.gather(*[queue.enqueue("job", scheduled=int(time.time()) - 1) for _ in range(count)])
+        job = await queue.enqueue("job", scheduled=int(time.time()) - 1)
+        await queue.redis.zadd(queue.namespace("incomplete"), {f"{job.id}{n}": job.scheduled for n in range(1, count)})
         assert len(await queue.schedule()) == await queue.count("queued") == count
         await queue.disconnect()
 
