@@ -190,7 +190,7 @@ def _pop(call: CallContext, members: ScoredTree, count: int, *, highest: bool) -
         members.pop(start)
     else:
         members.remove_range(start, start + count)
-    return [split_entry(key) for key in keys]
+    return [split_entry(key) for key in paced(keys)]
 
 
 @command(GROUP, b"ZPOPMAX", -2, "Remove and return the members with the highest scores", POP)
