@@ -33,7 +33,7 @@ from huton.base.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
 from huton.errors import NoLeader, Overloaded
 from huton.eventloop.slices import TaskRunner
-from huton.kv.commands import Acquire, Command, encode_command
+from huton.kv.commands import Acquire
 from huton.kv.queries import Query, ReadContext
 from huton.node.admin import MembershipAdmin
 from huton.node.backend import ReactorBackend, TaskBackend
@@ -42,7 +42,7 @@ from huton.node.core import NodeCore
 from huton.node.interface import Core
 from huton.node.lifecycle import run_in_background
 from huton.node.read_snapshots import ReadSnapshot
-from huton.node.request_waiters import Result
+from huton.node.thread_writes import WriteInbox
 from huton.statemachine import StateReader
 
 __all__ = ["InProcessBackend", "LocalBackend"]
@@ -133,6 +133,7 @@ class LocalBackend(InProcessBackend):
     """The backend of *core*, a real (not simulated) node that runs in this process.
 
     Attributes:
+        thread_writer: accepts the writes of other threads.
         warning_log, connection_stats: used by the node's Redis and HTTP servers, if there are any.
     """
 
@@ -140,7 +141,7 @@ class LocalBackend(InProcessBackend):
         super().__init__(core, TaskBackend(core))
         self._runner = TaskRunner()
         self.core: Final = core
-        self._token = trio.lowlevel.current_trio_token()
+        self.thread_writer: Final = WriteInbox(core)
         self.warning_log: Final = RateLimitedLog(log.warning)
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
         self.try_get = core.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
@@ -161,26 +162,6 @@ class LocalBackend(InProcessBackend):
             core.credentials,
             lambda: core.driver is not None and core.driver.is_ready_but_delayed,
         )
-
-    def start_write_from_thread(self, command: Command, on_result: Callable[[Result | None], object]) -> None:
-        """Start to write *command* without a task. Any thread may call this method.
-
-        *on_result* is called exactly once, in any thread. Its argument is the result, the error, or None if the node is
-        not serving and the write has not started.
-        """
-
-        def start() -> None:
-            driver = self.core.driver
-            if driver is not None and driver.is_open and self.guard.is_open:
-                driver.start_write(partial(encode_command, command), on_result)
-            else:
-                on_result(None)
-
-        if self.guard.is_open:  # In a forked child, the token still accepts functions, but no thread runs them.
-            with suppress(trio.RunFinishedError):
-                self._token.run_sync_soon(start)
-                return
-        on_result(None)
 
     async def metrics(self) -> Metrics:
         return await add_storage_metrics(self.core, self.collect_metrics())

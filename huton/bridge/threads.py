@@ -5,34 +5,21 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import partial
-from math import inf
-from threading import Lock as Waiter
 from threading import current_thread
-from typing import Final, ParamSpec, Protocol, TypeVar
+from typing import ParamSpec, Protocol, TypeVar
 
-from huton.api.arguments import Key, Seconds, check_timeout, key_bytes
+from huton.api.arguments import Key, Seconds, check_timeout
 from huton.api.bucket import Bucket
 from huton.api.locks import Lock, LockBlock
-from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
-from huton.errors import RequestError, WrongProcess
+from huton.bridge.single_command import SINGLE_COMMAND_METHODS, run_in_caller
+from huton.bridge.trio_thread import GeneratorProxy, Loop, run_in_task
+from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
-from huton.kv.commands import RevisionResult, Set, check_key, check_value, decode_result
-from huton.kv.limits import V9_KEY_BYTES_MAX
-from huton.replica import Overtaken
 
-__all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "leadership_terms", "set_key"]
+__all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "leadership_terms"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-SIGNAL_POLL_S: Final = 1.0
-"""How often a blocked call wakes up to check for signals.
-
-A signal does not interrupt the wait if it arrives just before the wait begins, or is delivered to another thread.
-"""
-
-CANCEL_NOTES_TIMEOUT_S: Final = 0.1
-"""After cancelling a call that timed out, the caller waits this long for the call to report what it was blocked on."""
 
 
 def call(
@@ -40,65 +27,17 @@ def call(
 ) -> T:
     """Run *function* in the trio thread *loop*, and return its result. A timeout or interrupt cancels *function*.
 
+    The ``SINGLE_COMMAND_METHODS`` run in the calling thread instead.
+
     Raises:
         TimeoutError: *function* did not return within *timeout* seconds.
         InvalidRequest: *timeout* is invalid.
     """
     timeout = check_timeout(timeout)
-    remaining_s = inf if timeout is None else timeout
-    waiter = loop.new_waiter()
-    waiter.acquire()
-    pending = LoopCall(partial(function, *args, **kwargs), waiter.release)
-    try:
-        loop.submit(pending)
-        while not waiter.acquire(timeout=min(remaining_s, SIGNAL_POLL_S)) and remaining_s > SIGNAL_POLL_S:
-            remaining_s -= SIGNAL_POLL_S
-        # Read ``done`` only once, because cancelling the call also sets it.
-        timed_out = not pending.done
-        if timed_out:
-            loop.cancel(pending)
-    except BaseException:
-        loop.cancel(pending)
-        raise
-    if timed_out:
-        waiter.acquire(timeout=CANCEL_NOTES_TIMEOUT_S)
-        reason = pending.cancel_notes or "if this was a write, it may have happened, or may still happen"
-        raise TimeoutError(f"timed out after {timeout:g} s; {reason}")
-    return pending.result()
-
-
-def set_key(loop: Loop, bucket: Bucket, key: Key, value: bytes) -> int:
-    """Run ``bucket.set(key, value)`` in the trio thread *loop*, and wait for the result.
-
-    If the node runs in this process, this function submits the write without starting a trio task, because a task takes
-    about a third of a write's CPU time. If the node is not serving or asks for a retry, the function falls back to
-    running ``bucket.set`` in a task, which waits or raises the appropriate error.
-    """
-    start_write = getattr(bucket._backend, "start_write_from_thread", None)
-    if start_write is None:
-        return call(loop, None, bucket.set, key, value)
-    command = Set(bucket._name, check_key(key_bytes(key)), check_value(value, bucket._backend.value_bytes_max))
-    if len(command.key) > V9_KEY_BYTES_MAX:  # The task checks that all members support long keys.
-        return call(loop, None, bucket.set, key, value)
-    results: list[bytes | RequestError | None] = []
-    waiter = Waiter()
-    waiter.acquire()
-
-    def finish(result: bytes | RequestError | None) -> None:
-        results.append(result)
-        waiter.release()
-
-    start_write(command, finish)
-    while not waiter.acquire(timeout=SIGNAL_POLL_S):
-        pass
-    [result] = results
-    if result is None or isinstance(result, Overtaken):
-        return call(loop, None, bucket.set, key, value)
-    if isinstance(result, RequestError):
-        raise result
-    decoded = decode_result(result)
-    assert isinstance(decoded, RevisionResult)
-    return decoded.revision
+    if getattr(function, "__func__", None) in SINGLE_COMMAND_METHODS:
+        result: T = run_in_caller(loop, timeout, function, args, kwargs)
+        return result
+    return run_in_task(loop, partial(function, *args, **kwargs), timeout, timeout)
 
 
 def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
@@ -169,3 +108,8 @@ def leadership_terms(make_lock: Callable[[], L]) -> Generator[L, None, None]:
             yield lock
         finally:
             lock.release()
+
+
+def set_key(loop: Loop, bucket: Bucket, key: Key, value: bytes) -> int:
+    """Run ``bucket.set(key, value)``. Only needed until ``huton.sync`` is regenerated."""
+    return call(loop, None, bucket.set, key, value)

@@ -29,13 +29,32 @@ from huton.bridge.call_queue import CallQueue
 from huton.errors import HutonError, WrongProcess
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 
-__all__ = ["GeneratorProxy", "Loop", "LoopCall", "ThreadWaiter", "TrioLoop", "enter_block"]
+__all__ = [
+    "SIGNAL_POLL_S",
+    "GeneratorProxy",
+    "Loop",
+    "LoopCall",
+    "ThreadWaiter",
+    "TrioLoop",
+    "enter_block",
+    "run_in_task",
+    "timeout_error",
+]
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 EXIT_GRACE_S: Final = 5.0
 """How long an exiting interpreter waits for open nodes to close."""
+
+SIGNAL_POLL_S: Final = 1.0
+"""How often a blocked call wakes up to check for signals.
+
+A signal does not interrupt the wait if it arrives just before the wait begins, or is delivered to another thread.
+"""
+
+CANCEL_NOTES_TIMEOUT_S: Final = 0.1
+"""After cancelling a call that timed out, the caller waits this long for the call to report what it was blocked on."""
 
 SELECT_BACKENDS: Final = ("epoll", "kqueue")
 """The I/O polling interfaces that trio can use. The ``select`` module must provide at least one of them."""
@@ -326,6 +345,37 @@ class TrioLoop:
 atexit.register(TrioLoop._at_exit)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=TrioLoop._after_fork)
+
+
+def run_in_task(
+    loop: Loop, function: Callable[[], Awaitable[T]], timeout: float | None, remaining_s: float | None
+) -> T:
+    """Run *function* in *loop*, and block for at most *remaining_s*, which is what is left of the caller's *timeout*."""
+    remaining_s = inf if remaining_s is None else remaining_s
+    waiter = loop.new_waiter()
+    waiter.acquire()
+    pending = LoopCall(function, waiter.release)
+    try:
+        loop.submit(pending)
+        while not waiter.acquire(timeout=min(remaining_s, SIGNAL_POLL_S)) and remaining_s > SIGNAL_POLL_S:
+            remaining_s -= SIGNAL_POLL_S
+        # Read ``done`` only once, because cancelling the call also sets it.
+        timed_out = not pending.done
+        if timed_out:
+            loop.cancel(pending)
+    except BaseException:
+        loop.cancel(pending)
+        raise
+    if timed_out:
+        waiter.acquire(timeout=CANCEL_NOTES_TIMEOUT_S)
+        raise timeout_error(timeout, pending.cancel_notes)
+    return pending.result()
+
+
+def timeout_error(timeout: float | None, reason: str = "") -> TimeoutError:
+    """Return the error of a blocking call whose *timeout* has expired."""
+    reason = reason or "if this was a write, it may have happened, or may still happen"
+    return TimeoutError(f"timed out after {timeout:g} s; {reason}")
 
 
 class _Closable(Protocol):

@@ -168,6 +168,12 @@ class Reactor:
         self._iterate(final_action, 0.0)
         self._run_yield_actions()
 
+    def run_now(self, action: Action) -> None:
+        """Run one iteration now, with *action* as if it had been scheduled by ``call_soon``."""
+        self._actions.append(action)
+        self._iterate(None, 0.0)
+        self._run_yield_actions()
+
     def _iterate(self, final_action: Action | None, wait_s: float) -> bool:
         """Wait up to *wait_s* for input, then run one iteration; return whether there was any input."""
         # Actions scheduled during the poll need no wakeup, because they run below.

@@ -28,13 +28,15 @@ from huton.wire.rpc import (
     encode_client_frame,
 )
 
-__all__ = ["BlockingClient", "Connection"]
+__all__ = ["LINK_TIMEOUT_S", "RECEIVE_BYTES", "BlockingClient", "Connection"]
 
 RECEIVE_BYTES: Final = 1 << 16
 
 CONNECT_RETRY_S: Final = 0.005
 """The delay between connection attempts, for example while a new process takes over from a node that has exited."""
 
+LINK_TIMEOUT_S: Final = 1.0
+"""The timeout of ``open_link``. A client that is closing waits for that call."""
 
 PINNED_METHODS: Final = ("look", "leave")
 """The RPC methods that use a view (a snapshot held by the node).
@@ -120,6 +122,11 @@ class BlockingClient:
             lambda request_id: NodeRequest(request_id, method, arguments), min_version, pinned=method in PINNED_METHODS
         )
 
+    def open_link(self) -> Connection | None:
+        """Try once to open a separate connection to the current node; see ``huton.rpc.thread_writes``. Thread-safe."""
+        sock = self._connect()
+        return None if sock is None else self._shake_hands(sock, time.monotonic() + LINK_TIMEOUT_S)
+
     def close(self) -> None:
         """Close the connection. The next request reconnects."""
         if self._fork_marker[0]:
@@ -185,13 +192,13 @@ class BlockingClient:
             raise ConnectionRefusedError
         return self._shake_hands(sock, deadline)
 
-    def _shake_hands(self, sock: socket.socket, deadline: float) -> Connection:
+    def _shake_hands(self, sock: socket.socket, deadline: float, *, updates: bool = False) -> Connection:
         """Run the handshake on *sock*, and close the socket if the handshake fails. Thread-safe."""
         try:
             close_in_children(sock)
             reader = FrameReader(FRAME_BYTES_MAX)
             sock.settimeout(max(deadline - time.monotonic(), CONNECT_RETRY_S))
-            handshake = ClientHandshake(self._token, os.getpid(), identify=self._identify)
+            handshake = ClientHandshake(self._token, os.getpid(), updates=updates, identify=self._identify)
             sock.sendall(handshake.hello)
             while handshake.welcome is None:
                 message = _receive_message(sock, reader, deadline)

@@ -15,7 +15,7 @@ from huton.errors import FrameError, HutonError, NoLeader
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import DirectoryGone, ThreadGuard
 from huton.eventloop.wakeup import TaskWaiter, Wakeup
-from huton.rpc.client_protocol import PendingCalls
+from huton.rpc.client_protocol import Loan, PendingCalls, ResultCallback
 from huton.rpc.handshake import ClientHandshake
 from huton.rpc.send_buffer import SendBuffer
 from huton.wire import FRAME_BYTES_MAX, FrameReader
@@ -29,7 +29,7 @@ from huton.wire.rpc import (
     decode_client_frame,
 )
 
-__all__ = ["RECEIVE_BYTES", "Dial", "RpcClient", "SharedNodeClient"]
+__all__ = ["GRACE_S", "RECEIVE_BYTES", "Dial", "RpcClient", "SharedNodeClient"]
 
 RECEIVE_BYTES: Final = 1 << 18
 
@@ -121,6 +121,11 @@ class RpcClient(ABC):
         """Whether the client is connected, and the node last reported contact with its cluster. Thread-safe."""
         return self.is_connected and self.welcome.in_contact
 
+    @property
+    def connection_token(self) -> object:
+        """An object that identifies the current connection; None if there is none. Thread-safe."""
+        return self._sender
+
     def _flush(self) -> None:
         """Send the frames that the pending calls have queued."""
         if self._sender is not None and (data := self.calls.take_outgoing()):
@@ -176,6 +181,27 @@ class RpcClient(ABC):
             )
             self._call_wakeup.set()
             self._flush()
+
+    def probe(self, callback: ResultCallback) -> None:
+        """Start an empty linearizable read, and pass its result to *callback*."""
+        self.calls.request(self._clock.now(), lambda request_id: QueryRequest(request_id, b""), callback)
+        self._call_wakeup.set()
+        self._flush()
+
+    async def resume_write(self, loan: Loan, command: bytes, sent_at: int, reply: ClientReply | None) -> bytes:
+        """Complete a write that another connection has sent; see ``PendingCalls.resume_write``."""
+
+        def start(waiter: TaskWaiter, _min_version: int) -> int:
+            # The result may be known at once, but only a task that is waiting can be woken.
+            wake = partial(trio.lowlevel.current_trio_token().run_sync_soon, waiter)
+            return self.calls.resume_write(self._clock.now(), loan, command, wake, sent_at=sent_at, reply=reply)
+
+        return await self._call(start, 1)
+
+    def return_session(self, loan: Loan) -> None:
+        """See ``PendingCalls.return_session``."""
+        self.calls.return_session(loan)
+        self._flush()
 
     async def _call(self, start: Callable[[TaskWaiter, int], int], min_version: int) -> bytes:
         await trio.lowlevel.checkpoint_if_cancelled()

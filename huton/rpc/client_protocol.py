@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 import attr
+import attrs
 
 from huton.errors import (
     InvalidRequest,
@@ -41,7 +42,7 @@ from huton.wire.rpc import (
     encode_client_frame,
 )
 
-__all__ = ["NOT_UPGRADED_MESSAGE", "SESSION_IDLE_NS", "PendingCalls"]
+__all__ = ["NOT_UPGRADED_MESSAGE", "SESSION_IDLE_NS", "Loan", "PendingCalls", "Result", "ResultCallback"]
 
 SESSION_IDLE_NS: Final = 600_000_000_000
 """How long a client session lasts without a write; see ``ReplicaConfig.clients_idle_ns``."""
@@ -53,6 +54,8 @@ If the client sent the same write to another node earlier, that attempt may stil
 """
 
 IN_DOUBT_MESSAGE: Final = "the reply to an earlier attempt was lost; the write may have happened"
+
+REPLACED_MESSAGE: Final = "the cluster was replaced by another one; the write may have happened"
 
 NOT_UPGRADED_MESSAGE: Final = (
     "the node runs an older version that does not support this call from another process: upgrade and restart it"
@@ -93,6 +96,19 @@ class _PendingRequest:
     min_version: int = 1
 
 
+@attr.s(auto_attribs=True)
+class Loan:
+    """A session that another connection of the client uses, for one write at a time; see ``huton.rpc.thread_writes``.
+
+    Attributes:
+        session: the borrower updates only its ``last_sequence`` and ``used_at``.
+        revision: the highest revision that the borrower has seen.
+    """
+
+    session: ClientSession
+    revision: int = 0
+
+
 class PendingCalls:
     """The pending calls of one client.
 
@@ -122,6 +138,9 @@ class PendingCalls:
         # The ids of the writes that have no sequence number yet.
         self._unsequenced: deque[int] = deque()
         self._session: ClientSession | None = None
+        self._loan: Loan | None = None
+        # The session id and the sequence number of the latest successful write.
+        self._last_applied = (0, 0)
         # The id and the send time of the pending request for a new session.
         self._session_request: tuple[int, int] | None = None
         self._connected = False
@@ -142,6 +161,9 @@ class PendingCalls:
         has acknowledged a write before applying it locally; ``lag_count`` counts such writes. After the linearizable
         read, the caller must set ``resolved_lag_count`` to the value that ``lag_count`` had before the read.
         """
+        loan = self._loan
+        if loan is not None and loan.revision > self.revision and self.lag_count <= self.resolved_lag_count:
+            return loan.revision
         return self.revision if self.lag_count <= self.resolved_lag_count else None
 
     def pending_write_bytes(self) -> int:
@@ -216,7 +238,7 @@ class PendingCalls:
         before = len(self)
         for id, write in list(self._writes.items()):
             if write.deadline > now:
-                break
+                continue  # A resumed write may be older than those before it.
             self.abort(id)
             if write.send_count:
                 write.callback(OutcomeUnknown(f"{self.describe_target()}; the write may have happened"))
@@ -234,9 +256,55 @@ class PendingCalls:
         """Fail all pending calls, and end the session."""
         self.expire(1 << 63)
         self._unsequenced.clear()
+        if self._loan is not None:
+            self.return_session(self._loan)
         if self._connected and self._session is not None:
             self._send(EndSession(self._session.id))
         self._session = None
+
+    # ------------------------------------------------------------------ lending the session
+
+    def lend_session(self) -> Loan | None:
+        """Give up the session, unless one of its writes may still be applied. The next write opens another one."""
+        session = self._session
+        if session is None or self._loan or self._writes or self._last_applied != (session.id, session.last_sequence):
+            return None
+        self._session, self._loan = None, Loan(session)
+        return self._loan
+
+    def resume_write(
+        self, now: int, loan: Loan, command: bytes, callback: ResultCallback, *, sent_at: int, reply: ClientReply | None
+    ) -> int:
+        """Like ``write``, for the last write that the borrower of *loan* has sent. Without a *reply*, resend it.
+
+        Raises:
+            OutcomeUnknown: the session belongs to a cluster that the client has left.
+        """
+        if loan is not self._loan:
+            raise OutcomeUnknown(REPLACED_MESSAGE)
+        self._last_id += 1
+        id, session = self._last_id, loan.session
+        sequence = session.acked_below = session.last_sequence
+        session.pending[sequence] = None
+        deadline = sent_at + self._timeout_ns
+        self._writes[id] = _PendingWrite(command, callback, deadline, 1, session, sequence, session.used_at, 1)
+        if reply is not None:
+            self.handle_reply(now, attrs.evolve(reply, id=id))
+        elif self._connected:
+            self._send_write(id)
+        return id
+
+    def return_session(self, loan: Loan) -> None:
+        """End *loan*. Use its session again, or end the session if the client has opened another one."""
+        if loan is not self._loan:
+            return
+        self.revision = max(self.revision, loan.revision)
+        self._loan, session = None, loan.session
+        session.acked_below = session.oldest_pending
+        if self._session is None and self._session_request is None:
+            self._session = session
+        elif self._connected:
+            self._send(EndSession(session.id))
 
     # ------------------------------------------------------------------ connections
 
@@ -275,12 +343,12 @@ class PendingCalls:
 
         Pending writes that were already sent fail with ``OutcomeUnknown``.
         """
-        self._session = None
+        self._session = self._loan = None
         self.revision = 0
         for id, write in list(self._writes.items()):
             if write.session is not None:
                 self.abort(id)
-                write.callback(OutcomeUnknown("the cluster was replaced by another one; the write may have happened"))
+                write.callback(OutcomeUnknown(REPLACED_MESSAGE))
 
     def _send(self, message: ClientMessage) -> None:
         self._outgoing.append(encode_client_frame(message))
@@ -373,5 +441,6 @@ class PendingCalls:
             result = OutcomeUnknown(f"{result}; {IN_DOUBT_MESSAGE}")
         if isinstance(result, bytes):
             session.used_at = max(session.used_at, write.first_sent_at)
+            self._last_applied = (session.id, write.sequence)
         self.abort(id)
         write.callback(result)

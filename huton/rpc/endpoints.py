@@ -14,7 +14,7 @@ from huton.config import parse_address
 from huton.errors import ConfigError, HutonError, NoLeader
 from huton.eventloop.env import Clock, Network
 from huton.node.error_log import connect_failure_reason
-from huton.rpc.blocking_client import BlockingClient, Connection
+from huton.rpc.blocking_client import LINK_TIMEOUT_S, BlockingClient, Connection
 from huton.rpc.client import RECEIVE_BYTES, RpcClient
 from huton.rpc.client_config import ClientConfig
 from huton.rpc.dial_race import DialRace
@@ -165,6 +165,13 @@ class BlockingClusterClient(BlockingClient):
         self._tried: list[str] = []
         self._rounds = 0
 
+    def open_link(self) -> Connection | None:
+        # A member without a quorum disconnects the clients that take no updates, which leaves their writes in doubt.
+        connection = self._dial(self._members.current, time.monotonic() + LINK_TIMEOUT_S, [], updates=True)
+        if connection is not None:
+            connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return connection
+
     def _before_request(self, *, pinned: bool) -> None:
         self._tried, self._rounds = [], 0
         current = self._members.current
@@ -204,7 +211,9 @@ class BlockingClusterClient(BlockingClient):
         self._address, connection = winner
         return connection
 
-    def _dial(self, address: str, deadline: float, opened: list[socket.socket | None]) -> Connection | None:
+    def _dial(
+        self, address: str, deadline: float, opened: list[socket.socket | None], *, updates: bool = False
+    ) -> Connection | None:
         """Connect to the member at *address*. If that fails, record the reason and return None. Thread-safe.
 
         Each new socket is added to *opened* at once, so that the caller can close it after an interrupt.
@@ -218,7 +227,7 @@ class BlockingClusterClient(BlockingClient):
             opened.append(sock := socket.create_connection((parsed.host, parsed.port), timeout_s))
             if self._tls is not None:
                 opened.append(sock := self._tls.dial.wrap_socket(sock))
-            connection = self._shake_hands(sock, deadline)
+            connection = self._shake_hands(sock, deadline, updates=updates)
             self._members.check_cluster(address, connection.welcome)
         except (OSError, HutonError) as error:
             if sock is not None:

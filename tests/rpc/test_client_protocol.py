@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from huton.errors import CompareFailed, NoLeader, NotUpgraded, OutcomeUnknown, SessionExpired
-from huton.rpc.client_protocol import SESSION_IDLE_NS, PendingCalls
+from huton.rpc.client_protocol import SESSION_IDLE_NS, Loan, PendingCalls
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import (
     BeginSession,
@@ -236,3 +236,44 @@ def test_calls_are_not_sent_to_a_node_that_is_too_old() -> None:
     assert [type(end) for end in ends] == [OutcomeUnknown]
     with pytest.raises(NotUpgraded, match="upgrade"):
         client.calls.check_version(2)
+
+
+def lending_client() -> tuple[ClientHarness, Loan]:
+    client = ClientHarness()
+    client.calls.on_connected(0)
+    client.write(b"a", b"cancelled")
+    client.grant_session()
+    client.reply(b"a")
+    client.calls.abort(client.call_ids[b"cancelled"])
+    assert client.calls.lend_session() is None, "a write in a new session would not overtake the cancelled one"
+    client.write(b"b")
+    client.reply(b"b")
+    client.sent_messages()
+    return client, client.calls.lend_session()
+
+
+def test_a_returned_session_continues_after_the_borrowers_writes() -> None:
+    client, loan = lending_client()
+    loan.session.last_sequence, loan.revision = 9, 40
+    client.calls.return_session(loan)
+    client.write(b"c")
+    assert write_ids(client.sent_messages()) == [(7, 10, b"c")]
+    assert client.calls.min_read_revision() == 40
+
+
+def test_closing_ends_a_lent_session() -> None:
+    client, _ = lending_client()
+    client.write(b"c")
+    client.grant_session(8)
+    client.calls.close()
+    assert client.sent_messages()[-2:] == [EndSession(7), EndSession(8)]
+
+
+def test_a_lent_session_is_not_used_in_another_cluster() -> None:
+    client, loan = lending_client()
+    loan.revision = 40
+    client.calls.forget_cluster()
+    with pytest.raises(OutcomeUnknown, match="replaced"):
+        client.calls.resume_write(0, loan, b"c", print, sent_at=0, reply=None)
+    client.calls.return_session(loan)
+    assert (client.calls.session, client.calls.min_read_revision(), client.sent_messages()) == (None, 0, [])

@@ -11,7 +11,7 @@ from typing import Any, Generic, Unpack, cast
 
 from huton.api import arguments
 from huton.api import mirror as inner_mirror
-from huton.api.arguments import Key, Seconds, Ttl
+from huton.api.arguments import Key, Seconds
 from huton.api.collections.access import BlockingAccess
 from huton.api.collections.handle import NO_CODEC
 from huton.api.mirror import KeyT
@@ -23,11 +23,10 @@ from huton.base.declined import DECLINED
 from huton.bridge.forks import pin_to_process
 from huton.bridge.lifetime import NodeContext, lazy_client
 from huton.bridge.queue_threads import work_in_threads
-from huton.bridge.threads import call, set_key
+from huton.bridge.threads import call
 from huton.bridge.trio_thread import enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
-from huton.kv.commands import OnlyIf
 from huton.sync import D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Transaction, Ts, V
 
 
@@ -86,20 +85,6 @@ class Bucket:
         if timeout is not None:
             arguments.check_timeout(timeout)
         return default if value is None else value
-
-    def set(
-        self,
-        key: Key,
-        value: bytes,
-        *,
-        ttl: Ttl | None,
-        only_if: OnlyIf | None,
-        holding: FencingToken | None,
-        timeout: Seconds | None,
-    ) -> int:
-        if ttl is None and only_if is None and holding is None and timeout is None:
-            return set_key(self._loop, self._inner, key, value)
-        return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
 
     def mirror(self, *, timeout: Seconds | None, **forwarded: Any) -> Mirror[bytes, bytes]:
         loop = pin_to_process(self._loop)

@@ -29,6 +29,7 @@ from huton.kv.queries import Query, ValueQuery, encode_query
 from huton.node.system import system_clock, system_random
 from huton.replica import CommandSource
 from huton.rpc.client import RpcClient
+from huton.rpc.thread_writes import ThreadWriter
 
 __all__ = ["RpcBackend"]
 
@@ -79,6 +80,11 @@ class RpcBackend:
     @property
     def value_bytes_max(self) -> int:
         return self.connection.client.welcome.value_bytes_max
+
+    @property
+    def thread_writer(self) -> ThreadWriter:
+        """Sends the writes of threads other than the event loop's."""
+        return self.connection.thread_writer
 
     async def wait_for_cluster(self) -> None:
         self.data_version = int(await self.connection.client.query(b""))

@@ -15,6 +15,7 @@ from huton.node.system import system_random
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient
 from huton.rpc.mapped_reader import MappedReader
+from huton.rpc.thread_writes import ThreadWriter
 
 __all__ = ["HANDLES_MIN_VERSION", "RpcConnection"]
 
@@ -32,6 +33,7 @@ class RpcConnection:
         nursery: runs background tasks until the connection is closed.
         mapped_reader: reads the node's files directly. None if the node's data directory is not shared with this
             process, which then cannot make local reads.
+        thread_writer: sends the writes of other threads.
         held_leases: the locks, turns and jobs that this process holds or waits for.
     """
 
@@ -39,6 +41,7 @@ class RpcConnection:
     blocking_client: BlockingClient
     nursery: trio.Nursery
     mapped_reader: MappedReader | None
+    thread_writer: ThreadWriter
     held_leases: HeldLeases = attrs.field(factory=HeldLeases)
 
     @property

@@ -21,6 +21,7 @@ from huton.rpc.client import RpcClient, SharedNodeClient
 from huton.rpc.endpoints import ClientConfig, make_clients
 from huton.rpc.mapped_reader import MappedReader
 from huton.rpc.shared_directory import AGENT_FILE, RELEASE_FILE, SharedDirectory
+from huton.rpc.thread_writes import ThreadWriter
 from huton.storage.markers import DirectoryIdentity
 
 __all__ = ["open_cluster", "open_shared", "release_directory"]
@@ -116,7 +117,8 @@ async def _run_backend(
         async with trio.open_nursery() as nursery:
             try:
                 await nursery.start(client.run)
-                connection = RpcConnection(client, blocking_client, nursery, mapped_reader)
+                thread_writer = ThreadWriter(client, blocking_client.open_link, nursery, system_clock())
+                connection = RpcConnection(client, blocking_client, nursery, mapped_reader, thread_writer)
                 try:
                     yield RpcBackend(connection)
                 finally:

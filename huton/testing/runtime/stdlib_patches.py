@@ -21,7 +21,6 @@ from typing import Any, Final, NoReturn
 
 import trio
 
-from huton.backend.local import LocalBackend
 from huton.bridge.trio_thread import TrioLoop
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current
 from huton.testing.runtime.loops import VirtualTimeLoop, trio_scheduler_rng
@@ -184,7 +183,6 @@ def _refuse_real_node(real: object, *args: object) -> NoReturn:
 _VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     **THREAD_METHODS,
     (random.Random, "seed"): _seed,
-    (LocalBackend, "start_write_from_thread"): _refuse_real_node,
     (TrioLoop, "new_waiter"): _refuse_real_node,
     (TrioLoop, "_schedule"): _refuse_real_node,
 }

@@ -1,7 +1,8 @@
-"""A plain ``set`` from a thread reaches an embedded node without a trio task, and behaves like any other write."""
+"""A single command from a thread reaches an embedded node without a trio task, and behaves like any other write."""
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.real_time
 
 
 def config(path: Path, expect: int = 1) -> huton.Config:
-    return huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=expect)
+    return huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=expect, request_timeout=60)
 
 
 @pytest.fixture
@@ -31,17 +32,45 @@ def node(tmp_path: Path) -> Iterator[huton.sync.Node]:
 
 
 def answer_next_write(node: huton.sync.Node, monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
-    def start_write(_command: object, on_result: Any) -> None:
+    def put(write: Any) -> None:
         monkeypatch.undo()
-        on_result(error)
+        write.finish(error)
 
-    monkeypatch.setattr(node._inner._backend, "start_write_from_thread", start_write)
+    monkeypatch.setattr(node._inner._backend.thread_writer, "put", put)
 
 
-def test_a_plain_set_starts_no_task(node: huton.sync.Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def make_every_call(node: huton.sync.Node) -> None:
+    bucket, queue = node.bucket("all"), node.queue("q")
+    revision = bucket.compare_and_set("k", b"", expected_revision=bucket.set("k", b"", ttl=600, timeout=60))
+    with pytest.raises(huton.CompareFailed):
+        bucket.set("k", b"", only_if="absent")
+    bucket.compare_and_delete("k", expected_revision=revision)
+    assert bucket.set_many({"n": b"1"}) > bucket.set_many({})
+    assert bucket.increment("n", only_if="present") == 2
+    assert (bucket.expire("n", 600), bucket.persist("n"), bucket.delete("n")) == (True, True, 1)
+    bucket.as_deque("d", ttl=600).append(b"")
+    assert bucket.clear() == 1
+    assert [queue.put(b"") + 1] == queue.put_many([b""])
+    assert node.publish("c", b"")
+    assert node.rate_limit("r", 1)
+
+
+def test_a_write_that_times_out_before_it_starts_is_withdrawn(node: huton.sync.Node) -> None:
+    bucket, blocked, resume = node.bucket("b"), threading.Event(), threading.Event()
+    node._loop.call_soon(lambda: (blocked.set(), resume.wait(60)))
+    blocked.wait(60)
+    with pytest.raises(TimeoutError, match=r"after 0\.01 s"):
+        bucket.increment("n", timeout=0.01)
+    resume.set()
+    assert bucket.increment("n") == 1
+
+
+def test_single_commands_start_no_task(node: huton.sync.Node, monkeypatch: pytest.MonkeyPatch) -> None:
     bucket = node.bucket("b")
+    bucket.set("k", b"")
     with monkeypatch.context() as patch:
         patch.delattr(TrioLoop, "submit")
+        make_every_call(node)
         revision = bucket.set("k", b"v")
         for key, value in (("", b"v"), ("k", "text"), ("k", bytes(9 << 20))):
             with pytest.raises(InvalidRequest):

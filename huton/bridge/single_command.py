@@ -1,0 +1,165 @@
+"""Run the methods that only submit a command in the caller's thread, instead of in a trio task.
+
+Such a method awaits nothing but its backend. On a backend whose methods block, its coroutine never suspends, so a
+single ``send`` runs it to its end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from huton.api.bucket import Bucket
+from huton.api.collections.access import AsyncAccess
+from huton.api.node import Node
+from huton.api.queues.queue import Queue
+from huton.backend.interface import NodeBackend
+from huton.bridge.trio_thread import SIGNAL_POLL_S, Loop, ThreadWaiter, run_in_task, timeout_error
+from huton.errors import OutcomeUnknown
+from huton.eventloop.thread_guard import Closed
+from huton.kv.queries import Query
+from huton.node.thread_writes import ThreadWrite, WriteInbox
+from huton.replica import CommandSource, Overtaken
+
+if TYPE_CHECKING:
+    from huton.rpc.thread_writes import ThreadWriter
+
+__all__ = ["SINGLE_COMMAND_METHODS", "run_in_caller"]
+
+T = TypeVar("T")
+
+# Any, throughout this module: the methods have different owners and signatures.
+
+SINGLE_COMMAND_METHODS: Final[dict[object, Callable[[Any, Any], object]]] = {
+    **dict.fromkeys(
+        (
+            Bucket.set,
+            Bucket.set_many,
+            Bucket.compare_and_set,
+            Bucket.compare_and_delete,
+            Bucket.delete,
+            Bucket.clear,
+            Bucket.increment,
+            Bucket.expire,
+            Bucket.persist,
+        ),
+        lambda bucket, backend: Bucket(backend, bucket._name),
+    ),
+    **dict.fromkeys((Node.publish, Node.rate_limit), lambda _node, backend: Node(backend)),
+    **dict.fromkeys((Queue._put, Queue._put_many), lambda queue, backend: Queue(backend, queue._options)),
+    AsyncAccess._write: lambda access, backend: AsyncAccess(access.target, backend),
+}
+"""For each method, the function that copies the method's object with another backend."""
+
+
+def run_in_caller(loop: Loop, timeout: float | None, method: Any, args: Any, kwargs: Any) -> Any:
+    """Run the bound *method*, which is one of the ``SINGLE_COMMAND_METHODS``; see ``huton.bridge.threads.call``."""
+    waiter = loop.new_waiter()  # In a forked child, this also connects.
+    owner, function = method.__self__, method.__func__
+    backend = owner.backend if type(owner) is AsyncAccess else owner._backend
+    writer = getattr(backend, "thread_writer", None)  # A simulated node has none.
+    if writer is None or not backend.guard.thread_id[0]:
+        return run_in_task(loop, partial(method, *args, **kwargs), timeout, timeout)
+    copy = SINGLE_COMMAND_METHODS[function](owner, _BlockingBackend(loop, backend, writer, waiter, timeout))
+    try:
+        function(copy, *args, **kwargs).send(None)
+    except StopIteration as stop:
+        return stop.value
+    raise AssertionError(f"{function.__qualname__} awaits something other than its backend")
+
+
+class _BlockingBackend:
+    """Replaces *backend* during one call. Its async methods block the thread, for at most *timeout* seconds in total."""
+
+    __slots__ = ("_backend", "_deadline", "_loop", "_timeout", "_waiter", "_writer", "data_version", "value_bytes_max")
+
+    try_get: Final = None  # A bucket looks this method up when it is created.
+
+    def __init__(
+        self,
+        loop: Loop,
+        backend: NodeBackend,
+        writer: WriteInbox | ThreadWriter,
+        waiter: ThreadWaiter,
+        timeout: float | None,
+    ) -> None:
+        self.data_version = backend.data_version
+        self.value_bytes_max = backend.value_bytes_max
+        self._loop = loop
+        self._backend = backend
+        self._writer = writer
+        self._waiter = waiter
+        self._timeout = timeout
+        self._deadline = None if timeout is None else monotonic() + timeout
+
+    async def checkpoint(self) -> None:
+        pass
+
+    async def wait_for_cluster(self) -> None:
+        self._in_task(self._backend.wait_for_cluster)
+        self.data_version = self._backend.data_version
+
+    async def query(self, query: Query[T]) -> T:
+        return self._in_task(partial(self._backend.query, query))
+
+    async def submit(self, command: CommandSource) -> bytes:
+        if isinstance(self._writer, WriteInbox):
+            return self._submit_to_inbox(self._writer, command)
+        return self._submit_over_rpc(self._writer, command if isinstance(command, bytes) else command())
+
+    def _submit_to_inbox(self, inbox: WriteInbox, command: CommandSource) -> bytes:
+        waiter = self._waiter
+        waiter.acquire(False)  # after an earlier command of this call, it is locked already
+        write = ThreadWrite(command, waiter.release)
+        try:
+            inbox.put(write)
+            while not waiter.acquire(timeout=self._limit_wait(SIGNAL_POLL_S)):
+                pass
+        except BaseException:
+            write.command = None
+            raise
+        result = write.result
+        if isinstance(result, bytes):
+            return result
+        if result is None or isinstance(result, Overtaken):  # The task retries, or raises the reason.
+            return self._in_task(partial(self._backend.submit, command))
+        raise result
+
+    def _submit_over_rpc(self, writer: ThreadWriter, command: bytes) -> bytes:
+        link, result = writer.link, None
+        if link is not None:
+            try:
+                if link.claim(self):
+                    result = link.write(command, self._limit_wait)
+                    if result is None:
+                        return self._resume(partial(link.resume, command))
+                    link.release()
+            except BaseException:
+                if link.claim(self):
+                    self._loop.call_soon(link.retire)
+                raise
+        if result is None:
+            return self._in_task(partial(writer.write, command))
+        if isinstance(result, bytes):
+            return result
+        raise result
+
+    def _resume(self, resume: Callable[[], Awaitable[bytes]]) -> bytes:
+        try:
+            return self._in_task(resume)
+        except Closed as error:  # This error would promise that the call had no effect.
+            raise OutcomeUnknown(f"{error}; the write may have happened") from None
+
+    def _limit_wait(self, wait_s: float) -> float:
+        """Return *wait_s*, or the rest of the timeout if that is shorter. Raise ``TimeoutError`` if none is left."""
+        if self._deadline is None:
+            return wait_s
+        if (remaining_s := self._deadline - monotonic()) <= 0:
+            raise timeout_error(self._timeout)
+        return min(wait_s, remaining_s)
+
+    def _in_task(self, function: Callable[[], Awaitable[T]]) -> T:
+        remaining_s = None if self._deadline is None else max(self._deadline - monotonic(), 0)
+        return run_in_task(self._loop, function, self._timeout, remaining_s)

@@ -1,0 +1,211 @@
+"""A thread's writes on the direct link take effect exactly once, whatever happens to the link."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import huton
+from huton.bridge.trio_thread import TrioLoop
+from huton.replica.sessions.encoding import encode_close_client_session
+from huton.rpc import thread_writes
+from huton.rpc.thread_writes import DirectLink
+from tests.bridge.interrupts import Injection, Interrupt, interrupt
+from tests.bridge.test_single_command import make_every_call
+from tests.rpc.test_handover import open_directory
+from tests.rpc.test_shared import DEADLINE_S, owner_pid, wait_for
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+
+@pytest.fixture(autouse=True)
+def open_links_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(thread_writes, "OPEN_AFTER_WRITES", 1)
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[huton.sync.Node]:
+    with open_directory(tmp_path, shared=False, bind="127.0.0.1:0", client_token="secret") as node:
+        yield node
+
+
+@pytest.fixture
+def client(server: huton.sync.Node) -> Iterator[huton.sync.Node]:
+    with huton.sync.connect(server.address, token="secret", request_timeout=DEADLINE_S) as node:
+        yield node
+
+
+def open_link(node: huton.sync.Node) -> DirectLink:
+    writer = node._inner._backend.thread_writer
+    wait_for(lambda: node.bucket("warm").set("k", b"") and writer.link is not None and not writer.link._user)
+    return writer.link
+
+
+class LosesReplies:
+    """Replaces the socket of *link*. Each reply is dropped, and *on_reply* decides what the caller sees instead."""
+
+    def __init__(self, link: DirectLink, on_reply: Callable[[], bytes]) -> None:
+        self._link, self._socket, self._on_reply = link, link._socket, on_reply
+        link._socket = self
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._socket, name)
+
+    def recv(self, size: int) -> bytes:
+        self._socket.recv(size)
+        return self._on_reply()
+
+    def close(self) -> None:
+        self._link._socket = self._socket
+        self._socket.close()
+
+
+def silence() -> bytes:
+    raise BlockingIOError
+
+
+def test_writes_start_no_task(client: huton.sync.Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    open_link(client)
+    with monkeypatch.context() as patch:
+        patch.delattr(TrioLoop, "submit")
+        make_every_call(client)
+        revision = client.bucket("b").set("large", bytes(4 << 20))
+    assert client._inner._backend.connection.client.calls.min_read_revision() >= revision
+
+
+@pytest.mark.parametrize("data", [b"", b"garbage"])
+def test_a_write_whose_reply_is_lost_is_applied_once(client: huton.sync.Node, data: bytes) -> None:
+    LosesReplies(open_link(client), lambda: data)
+    assert [client.bucket("b").increment("n") for _ in range(2)] == [1, 2]
+
+
+def test_a_silent_link_is_replaced(client: huton.sync.Node) -> None:
+    link = open_link(client)
+
+    def age() -> bytes:
+        link._progress_at -= link._timeout_ns // 2
+        return silence()
+
+    LosesReplies(link, age)
+    assert client.bucket("b").increment("n") == 1
+    assert open_link(client) is not link
+
+
+def test_a_waiting_write_follows_the_main_connection(client: huton.sync.Node) -> None:
+    link = open_link(client)
+    link._timeout_ns *= 100
+
+    def break_main_connection() -> bytes:
+        with socket.socket(fileno=os.dup(link._main_connection._fileno)) as main:
+            main.shutdown(socket.SHUT_RDWR)
+        return silence()
+
+    LosesReplies(link, break_main_connection)
+    assert client.bucket("b").increment("n", timeout=DEADLINE_S) == 1
+
+
+def test_timeouts(client: huton.sync.Node) -> None:
+    LosesReplies(open_link(client), silence)
+    with pytest.raises(TimeoutError, match=r"after 0\.05 s"):
+        client.bucket("b").set("k", b"", timeout=0.05)
+    LosesReplies(link := open_link(client), silence)
+    link._timeout_ns = 1
+    with pytest.raises(huton.OutcomeUnknown, match="no reply"):
+        client.bucket("b").set("k", b"")
+    assert client.bucket("b").increment("n") == 1
+
+
+def test_closing_leaves_a_sent_write_in_doubt(client: huton.sync.Node) -> None:
+    link = open_link(client)
+    link._wait = lambda _: client.close()
+    link._reader.feed = lambda _: None
+    with pytest.raises(huton.OutcomeUnknown, match="closed"):
+        client.bucket("b").set("k", b"")
+
+
+def test_an_evicted_session_is_replaced(client: huton.sync.Node, server: huton.sync.Node) -> None:
+    command, results = encode_close_client_session(open_link(client).loan.session.id), []
+    server._loop.run_sync(server._inner._backend.core.driver.start_write, command, results.append)
+    wait_for(lambda: results)
+    assert [client.bucket("b").increment("n") for _ in range(2)] == [1, 2]
+
+
+def test_an_idle_link_is_closed(client: huton.sync.Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(thread_writes, "IDLE_S", 0.01)
+    client.bucket("b").set("k", b"")
+    wait_for(lambda: client._inner._backend.thread_writer._writes_left > 0)
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_an_interrupt_at_any_line(client: huton.sync.Node, server: huton.sync.Node, remote: bool) -> None:
+    bucket = (client if remote else server).bucket("b")
+    for number in count():
+        if remote:
+            open_link(client)
+        injection = Injection(number, interrupt, ("bridge/single_command", "rpc/thread_writes", "node/thread_writes"))
+        try:
+            with injection.active():
+                bucket.increment(str(number))
+        except Interrupt:
+            assert bucket.increment(str(number), 10) in (10, 11)
+        else:
+            assert injection.where is None
+            break
+    assert number > 20
+
+
+def test_threads_survive_a_handover_and_a_kill(tmp_path: Path) -> None:
+    def increment_until_moved(pid: int) -> list[int]:
+        values = []
+        while new._inner._backend.connection.client.welcome.process == pid:
+            values.append(new.bucket("b").increment("n"))
+        return values
+
+    with open_directory(tmp_path, max_value_bytes=1000) as old, open_directory(tmp_path, max_value_bytes=3000) as new:
+        seen = []
+        for move in (old.close, lambda: os.kill(owner_pid(tmp_path), signal.SIGKILL)):
+            open_link(new)
+            with ThreadPoolExecutor(3) as pool:
+                results = pool.map(increment_until_moved, [owner_pid(tmp_path)] * 3)
+                move()
+            seen += [value for values in results for value in values]
+        assert sorted(seen) == list(range(1, new.bucket("b").increment("n")))
+
+
+def test_a_deleted_directory_is_reported(tmp_path: Path) -> None:
+    with open_directory(tmp_path / "data") as node:
+        open_link(node)
+        shutil.rmtree(tmp_path / "data", ignore_errors=True)
+        for _ in range(2):
+            with pytest.raises(huton.StorageError, match="deleted, moved or replaced"):
+                node.bucket("b").set("k", b"")
+
+
+FORKING = """
+import os, sys, huton.sync
+node = huton.sync.connect(sys.argv[1], token="secret", request_timeout=60)
+bucket = node.bucket("b")
+while node._inner._backend.thread_writer.link is None:
+    bucket.set("k", b"")
+child = os.fork()
+for _ in range(30):
+    bucket.increment("n")
+if child:
+    assert os.wait()[1] == 0
+"""
+
+
+def test_a_forked_child_has_its_own_session(server: huton.sync.Node) -> None:
+    subprocess.run([sys.executable, "-c", FORKING, str(server.address)], check=True, timeout=4 * DEADLINE_S)
+    assert server.bucket("b").get("n") == b"60"
