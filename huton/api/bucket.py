@@ -486,6 +486,7 @@ class Bucket:
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
+        write_behind: bool = False,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 
@@ -501,6 +502,7 @@ class Bucket:
             key: a function that takes the same arguments, and returns the values that identify the result.
             lease: how long the others wait for a caller that crashed while it was computing.
             timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
+            write_behind: return a computed result at once, and store it in the background.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -513,7 +515,8 @@ class Bucket:
         except InvalidRequest as error:
             raise InvalidRequest(str(error).replace("ttl", "lease", 1)) from None
         expiry_ns, backend = None if ttl is None else ttl_ns(ttl), cast("NodeBackend", self._backend)
-        return Memoizer(ResultStore(backend, self._name, expiry_ns, lease_ns, check_timeout(timeout)), name, key)
+        store = ResultStore(backend, self._name, expiry_ns, lease_ns, check_timeout(timeout))
+        return Memoizer(store, name, key, write_behind=check_flag("write_behind", write_behind))
 
     # ------------------------------------------------------------------ local reads
 

@@ -110,6 +110,10 @@ class _Runner(Protocol):
         """Call *function* in the node's event loop, without waiting."""
         ...
 
+    def finish_at_exit(self) -> None:
+        """Make the process wait for the node's background writes when it exits."""
+        ...
+
 
 class BlockingRunner(_Runner, Protocol):
     """How a plain function reaches the node's event loop."""
@@ -141,6 +145,9 @@ class _TrioRunner:
     def call_soon(self, function: Callable[[], None]) -> None:
         function()
 
+    def finish_at_exit(self) -> None:
+        """Do nothing: a trio program closes its node, which waits."""
+
     async def run(self, function: Callable[[], Awaitable[T]]) -> T:
         return await function()
 
@@ -155,6 +162,7 @@ class Memoizer:
     _key: Callable[..., object] | None
     _coder: Coder[Any, Any] | None = None
     _runners: tuple[BlockingRunner, AsyncRunner] | None = None
+    _write_behind: bool = False
 
     def __attrs_post_init__(self) -> None:
         if self._key is not None and not callable(self._key):
@@ -175,7 +183,7 @@ class Memoizer:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise InvalidRequest("cannot memoize a generator function: return a list instead")
         keys = CallKeys(function, self._name, self._key)
-        results = _Results(self._store, keys, self._coder)
+        results = _Results(self._store, keys, self._coder, self._write_behind)
         if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
             wrapper = _wrap_async(function, results, self._runners[1] if self._runners else _TrioRunner(self._store))
         elif self._runners is not None:
@@ -212,6 +220,10 @@ def _wrap_plain(function: Callable[..., object], results: _Results, runner: Bloc
                 if data is None:
                     data, result = results.round_trip(key, function(*args, **kwargs))
                     if results.is_unchanged(identity):
+                        if results.write_behind:
+                            runner.finish_at_exit()
+                            runner.run(partial(computation.save_behind, data, results.report))
+                            break
                         runner.run(partial(computation.save, data))
                     results.report(computation.refusal)
                     break
@@ -249,6 +261,10 @@ def _wrap_async(function: Callable[..., Awaitable[object]], results: _Results, r
                 if data is None:
                     data, result = results.round_trip(key, await function(*args, **kwargs))
                     if results.is_unchanged(identity):
+                        if results.write_behind:
+                            runner.finish_at_exit()
+                            await runner.run(partial(computation.save_behind, data, results.report))
+                            break
                         await runner.run(partial(computation.save, data))
                     results.report(computation.refusal)
                     break
@@ -276,6 +292,7 @@ class _Results:
     store: ResultStore
     keys: CallKeys
     _coder: Coder[Any, Any] | None
+    write_behind: bool
     skipped_writes: int = 0
     _has_warned: bool = False
 

@@ -12,6 +12,7 @@ Except for ``ResultStore.try_get``, everything in this module runs in the node's
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -27,8 +28,10 @@ from huton.backend.fencing import fencing_condition
 from huton.backend.interface import NodeBackend
 from huton.backend.parts import check_fits, read_value, write_parts
 from huton.backend.submit import put, submit, submit_transaction
+from huton.backend.write_behind import PENDING_MAX, VALUE_BYTES_MAX
 from huton.base.text import quote_bytes
 from huton.errors import (
+    HutonError,
     InvalidRequest,
     LockLost,
     LockTaken,
@@ -134,7 +137,9 @@ class Computation:
         self._backend: Final = store.backend
         self._key: Final = key
         self._marker: Final = key + MARKER_SUFFIX
-        self._caller: Final = caller
+        self._caller = caller
+        self._is_saving_behind = False
+        self._save_error: Exception | None = None
         self._lock_name: Final = b"memoize/%b/%b" % (store.bucket, key)
         self._lock: Lock | None = None
         self._guard: ThreadGuard | None = None
@@ -222,14 +227,42 @@ class Computation:
         unchanged = AtRevision(self._bucket, self._marker, (self._marker_revision,))
         try:
             conditions = (unchanged,) if self._is_unlocked else (fencing_condition(self._lock), unchanged)
-            with suppress(NoLeader, Overloaded, OutcomeUnknown):
-                self._has_result = await self._write(data, conditions)
-                if self._is_unlocked and not self._has_result:
-                    # Another caller has replaced the marker, so the write did not show whether the result fits.
-                    with suppress(NotUpgraded):
-                        await check_fits(self._backend, self._bucket, len(self._key) + len(data))
+            self._has_result = await self._write(data, conditions)
+            if self._is_unlocked and not self._has_result:
+                # Another caller has replaced the marker, so the write did not show whether the result fits.
+                with suppress(NotUpgraded):
+                    await check_fits(self._backend, self._bucket, len(self._key) + len(data))
+        except (NoLeader, Overloaded, OutcomeUnknown) as error:
+            self._save_error = error
         except (InvalidRequest, StorageFull, ValueTooLarge) as error:
             await self._skip(error)
+
+    async def save_behind(self, data: bytes, report: Callable[[Exception | None], None]) -> None:
+        """Like ``save``, but in the background if the limits allow it. *report* receives the error, or None.
+
+        The computation ends only after the write, so the other callers wait for the result as usual.
+        """
+
+        async def save() -> None:
+            try:
+                await self.save(data)
+            except (HutonError, trio.ClosedResourceError) as error:
+                self._save_error = error
+            report(self.refusal or self._save_error)
+
+        async def save_and_end() -> None:
+            try:
+                await save()
+            finally:
+                self._end()
+
+        writes = self._backend.held_leases.write_behind
+        is_over_limit = len(writes.tasks) >= PENDING_MAX or len(data) > VALUE_BYTES_MAX
+        if is_over_limit or self._is_unlocked or self._ended.is_set():
+            await save()
+        else:
+            writes.start_task(self._backend, save_and_end)
+            self._is_saving_behind, self._caller = True, None
 
     async def _write(self, data: bytes, conditions: tuple[Condition, ...]) -> bool:
         """Replace the marker with the result *data* if the *conditions* hold, and return whether they did."""
@@ -250,6 +283,10 @@ class Computation:
 
     def end(self) -> None:
         """Let the next caller proceed. The lock is released in the background."""
+        if not self._is_saving_behind:
+            self._end()
+
+    def _end(self) -> None:
         if self._guard is not None and self._guard.is_forked:
             return
         self._ended.set()

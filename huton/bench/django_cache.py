@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -17,12 +17,15 @@ __all__ = ["format_django_cache", "measure_django_cache"]
 
 PEERS: Final = ("diskcache", "Redis")
 
+WRITE_BEHIND: Final = "set with write_behind"
+
 CASES: Final = (
     ("get", 100, 10_000),
     ("get", 10_000, 1_000),
     ("get", 100_000, 100),
     ("aget", 100, 10_000),
     ("set", 100, 10_000),
+    (WRITE_BEHIND, 100, 10_000),
 )
 """The method, the length of the values, and the number of keys."""
 
@@ -47,7 +50,7 @@ def measure_django_cache(directory: Path, rounds: int, seconds: float) -> dict[s
         from django.core.cache import caches
     except ImportError as error:
         raise BenchError(f"{error.name} is not installed: pip install --group bench") from None
-    from huton.contrib.django import get_node
+    from huton.contrib.django import HutonCache, get_node
 
     (directory / "redis").mkdir()
     # Redis runs without persistence, as is usual for a cache.
@@ -65,8 +68,12 @@ def measure_django_cache(directory: Path, rounds: int, seconds: float) -> dict[s
         )
         with get_node("huton"):
             stores = {name: caches[name] for name in backends}
+            params = {"TIMEOUT": TIMEOUT_S, "OPTIONS": {"write_behind": True}}
+            behind = {**stores, "huton": HutonCache(str(directory / "huton"), params)}
             return {
-                f"{method}, {size:,} bytes": _measure_case(stores, method, size, keys, rounds=rounds, seconds=seconds)
+                f"{method}, {size:,} bytes": _measure_case(
+                    behind if method == WRITE_BEHIND else stores, method, size, keys, rounds=rounds, seconds=seconds
+                )
                 for method, size, keys in CASES
             }
 
@@ -84,8 +91,7 @@ def _measure_case(
     times: dict[str, list[float]] = {name: [] for name in stores}
     for number in range(rounds):
         for name in list(stores)[:: -1 if number % 2 else 1]:
-            call = getattr(stores[name], method)
-            times[name].append(asyncio.run(_time_calls(call, method, keys, value, seconds)))
+            times[name].append(asyncio.run(_time_calls(stores[name], method, keys, value, seconds)))
     return {
         "us": {name: round(median(each), 1) for name, each in times.items()},
         "ratio": {
@@ -95,12 +101,14 @@ def _measure_case(
     }
 
 
-async def _time_calls(call: Callable[..., Any], method: str, keys: list[str], value: object, seconds: float) -> float:
-    """Call *call* with random *keys* for *seconds*, and return the microseconds per call."""
+async def _time_calls(store: Any, method: str, keys: list[str], value: object, seconds: float) -> float:
+    """Call *method* with random *keys* for *seconds*, and return the microseconds per call."""
+    is_write = method in ("set", WRITE_BEHIND)
+    call = store.set if is_write else getattr(store, method)
     choose, calls, elapsed = partial(Random().choices, keys, k=CHUNK_CALLS), 0, 0.0
     while elapsed < seconds:
         chunk, started_at = choose(), perf_counter()
-        if method == "set":
+        if is_write:
             for key in chunk:
                 call(key, value)
         else:
@@ -109,6 +117,10 @@ async def _time_calls(call: Callable[..., Any], method: str, keys: list[str], va
                 raise BenchError(f"reading {chunk[-1]!r} returned a wrong value")
         elapsed += perf_counter() - started_at
         calls += CHUNK_CALLS
+    if method == WRITE_BEHIND:  # The round pays for its pending writes, which ``touch`` waits for.
+        started_at = perf_counter()
+        store.touch(keys[0])
+        elapsed += perf_counter() - started_at
     return 1e6 * elapsed / calls
 
 

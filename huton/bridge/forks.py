@@ -18,6 +18,7 @@ from huton.api.bucket_view import BucketView
 from huton.api.node import Node
 from huton.api.open import open_or_connect
 from huton.api.views import View
+from huton.backend.leases.lock_tasks import HeldLeases
 from huton.bridge.lifecycle import NodeRunner, open_runner
 from huton.bridge.trio_thread import Loop, LoopCall, ThreadWaiter, TrioLoop
 from huton.config import Config
@@ -46,6 +47,9 @@ class Attachment(Protocol):
     @property
     def is_shared(self) -> bool: ...
 
+    @property
+    def held_leases(self) -> HeldLeases: ...
+
     def loop(self) -> TrioLoop: ...
 
     def last_loop(self) -> TrioLoop | None: ...
@@ -73,6 +77,11 @@ class NodeAttachment:
     def __reduce__(self) -> tuple[object, ...]:
         # Pickle only the backend. It arrives as a ``ReceivedBackend``, which is also an ``Attachment``.
         return _identity, (self._backend,)
+
+    @property
+    def held_leases(self) -> HeldLeases:
+        """The leases and background writes of this process."""
+        return self._backend.held_leases
 
     def loop(self) -> TrioLoop:
         """Return the node's event loop. For a shared node in a forked child, first open the child's own connection.
@@ -134,8 +143,11 @@ class NodeLoop:
         return self._loop().new_waiter()
 
     def submit(self, call: LoopCall[T]) -> LoopCall[T]:
-        """See ``TrioLoop.submit``."""
-        return self._loop().submit(call)
+        """See ``TrioLoop.submit``. Every call except ``Bucket.get`` first waits for the node's background sets."""
+        loop, writes = self._loop(), self.attachment.held_leases.write_behind
+        if writes.sets and getattr(getattr(call.function, "func", None), "__func__", None) is not Bucket.get:
+            call.wait_first(writes.wait_for_sets)
+        return loop.submit(call)
 
     def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run *function* in the trio thread, and wait for its result.

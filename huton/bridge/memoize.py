@@ -11,6 +11,7 @@ import attrs
 from huton.api.memoize import AsyncRunner, BlockingRunner
 from huton.bridge import asyncio, threads
 from huton.bridge.trio_thread import Loop
+from huton.bridge.write_behind import finish_at_exit
 
 __all__ = ["runners"]
 
@@ -32,6 +33,9 @@ class _ThreadRunner:
     def call_soon(self, function: Callable[[], None]) -> None:
         self.loop.call_soon(function)
 
+    def finish_at_exit(self) -> None:
+        finish_at_exit(self.loop)
+
     def run(self, function: Callable[[], Awaitable[T]]) -> T:
         return threads.call(self.loop, None, function)
 
@@ -45,6 +49,9 @@ class _TaskRunner:
 
     def call_soon(self, function: Callable[[], None]) -> None:
         self.loop.call_soon(function)
+
+    def finish_at_exit(self) -> None:
+        finish_at_exit(self.loop)
 
     async def run(self, function: Callable[[], Awaitable[T]]) -> T:
         return await asyncio.call(self.loop, function)

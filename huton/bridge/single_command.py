@@ -60,7 +60,7 @@ def run_in_caller(loop: Loop, timeout: float | None, method: Any, args: Any, kwa
     owner, function = method.__self__, method.__func__
     backend = owner.backend if type(owner) is AsyncAccess else owner._backend
     writer = getattr(backend, "thread_writer", None)  # A simulated node has none.
-    if writer is None or not backend.guard.thread_id[0]:
+    if writer is None or not backend.guard.thread_id[0] or backend.held_leases.write_behind.sets:
         return run_in_task(loop, partial(method, *args, **kwargs), timeout, timeout)
     copy = SINGLE_COMMAND_METHODS[function](owner, _BlockingBackend(loop, backend, writer, waiter, timeout))
     try:
@@ -71,7 +71,7 @@ def run_in_caller(loop: Loop, timeout: float | None, method: Any, args: Any, kwa
 
 
 class _BlockingBackend:
-    """Replaces *backend* during one call. Its async methods block the thread, for at most *timeout* seconds in total."""
+    """Replaces *backend* during one call. Its async methods block for at most *timeout* seconds in total."""
 
     __slots__ = ("_backend", "_deadline", "_loop", "_timeout", "_waiter", "_writer", "data_version", "value_bytes_max")
 
@@ -128,16 +128,16 @@ class _BlockingBackend:
         raise result
 
     def _submit_over_rpc(self, writer: ThreadWriter, command: bytes) -> bytes:
-        link, result = writer.link, None
+        link, user, result = writer.link, object(), None
         if link is not None:
             try:
-                if link.claim(self):
+                if link.claim(user):
                     result = link.write(command, self._limit_wait)
                     if result is None:
                         return self._resume(partial(link.resume, command))
                     link.release()
             except BaseException:
-                if link.claim(self):
+                if link.claim(user):
                     self._loop.call_soon(link.retire)
                 raise
         if result is None:

@@ -88,14 +88,14 @@ class LoopCall(Generic[T]):
             for.
     """
 
-    __slots__ = ("_error", "_function", "_result", "_undo", "cancel_notes", "done", "scope", "wake")
+    __slots__ = ("_error", "_result", "_undo", "cancel_notes", "done", "function", "scope", "wake")
 
     def __init__(self, function: Callable[[], Awaitable[T]], wake: Callable[[], object]) -> None:
         self.scope = trio.CancelScope()
         self.done = False
         self.cancel_notes = ""
         self.wake = wake
-        self._function = function
+        self.function = function
         self._result: T
         self._undo: Callable[[], None] | None = None
         # The outcome if the loop stops before the call finishes.
@@ -107,7 +107,7 @@ class LoopCall(Generic[T]):
         try:
             with self.scope:
                 try:
-                    self._result = await self._function()
+                    self._result = await self.function()
                     self._error = None
                 except trio.Cancelled as cancelled:
                     self.cancel_notes = "; ".join(getattr(cancelled, "__notes__", ()))
@@ -120,6 +120,17 @@ class LoopCall(Generic[T]):
             self._error = error
         finally:
             self.finish()
+
+    def wait_first(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Make the call await *wait* before it runs its function."""
+        function = self.function
+
+        async def run() -> T:
+            with suppress(trio.Cancelled):  # A cancelled call still starts its function, which may have to clean up.
+                await wait()
+            return await function()
+
+        self.function = run
 
     def _set_undo(self, undo: Callable[[], None]) -> None:
         self._undo = undo
@@ -350,7 +361,7 @@ if hasattr(os, "register_at_fork"):
 def run_in_task(
     loop: Loop, function: Callable[[], Awaitable[T]], timeout: float | None, remaining_s: float | None
 ) -> T:
-    """Run *function* in *loop*, and block for at most *remaining_s*, which is what is left of the caller's *timeout*."""
+    """Run *function* in *loop*, and block for at most *remaining_s*, the rest of the caller's *timeout*."""
     remaining_s = inf if remaining_s is None else remaining_s
     waiter = loop.new_waiter()
     waiter.acquire()

@@ -9,6 +9,7 @@ import trio
 
 from huton.backend.leases.lock_lease import LockLease
 from huton.backend.submit import WatchBackend
+from huton.backend.write_behind import WriteBehind
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed
 from huton.replica.watchers import Watcher
@@ -34,11 +35,13 @@ class HeldLeases:
         turns: the queues in which conflicting transactions wait (``huton.backend.transactions.turns.Turns``). These
             queues use locks, which are registered here too. None until ``transact`` first needs the queues.
         consumers: the objects that hold the leases of jobs (``huton.api.queues.consumer``), by the name of the queue.
+        write_behind: the cache writes that must finish before the locks are released.
     """
 
     def __init__(self) -> None:
         self.turns: object = None
         self.consumers: dict[bytes, _Consumer] = {}
+        self.write_behind: Final = WriteBehind()
         self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
         self._writes: dict[trio.Event, None] = {}
         self._closing = False
@@ -78,6 +81,7 @@ class HeldLeases:
 
         Stop waiting for the releases after ``RELEASE_TIMEOUT_S``, or if the cluster has no leader.
         """
+        await self.write_behind.finish()
         self._closing = True
         for lease, (cancel_scope, _) in tuple(self._leases.items()):
             cancel_scope.cancel()

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -22,6 +23,7 @@ import huton
 import huton.aio
 import huton.sync
 from huton.bridge.parts import read_value, write_parts
+from huton.bridge.write_behind import BackgroundSets
 from huton.contrib.django.encoding import (
     batches,
     decode_builtin_value,
@@ -65,8 +67,10 @@ class HutonCache(BaseCache):
 
     A value that is too large for one write is stored in parts, unless it is a session.
 
-    Sessions have a bucket of their own, which has no size limit and which ``clear`` does not touch. ``close`` does
-    nothing, because all requests of a process share one node.
+    Sessions have a bucket of their own, which has no size limit and which ``clear`` does not touch. ``close`` keeps the
+    node open, because all requests of a process share it.
+
+    With the option ``write_behind``, ``set`` returns before its write has completed, and errors are only logged.
 
     Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum. If a value is too large or the store is
     full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session.
@@ -92,8 +96,21 @@ class HutonCache(BaseCache):
         return _parse_once(self._location, self._params)
 
     def skipped_writes(self) -> int:
-        """Return how many values this process did not store, because they were too large or the store was full."""
+        """Return how many values this process did not store, because they were too large or the store was full.
+
+        With ``write_behind``, wait for the pending writes, and also count those that failed for any other reason.
+        """
+        self._buckets().background.wait()
         return self._buckets().failures["store"]
+
+    def close(self, **kwargs: Any) -> None:
+        """Wait for the pending writes of ``write_behind``. Django calls this method at the end of each request."""
+        if self._bound is not None and self.options.write_behind:
+            self._bound[1].background.wait()
+
+    async def aclose(self, **kwargs: Any) -> None:
+        if self._bound is not None and self.options.write_behind:
+            await sync_to_async(self.close)()
 
     def validate_key(self, key: str) -> None:
         """Warn about keys that memcached would refuse, as Django's other backends do."""
@@ -105,6 +122,8 @@ class HutonCache(BaseCache):
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         bucket, name = self._buckets().sync[_is_session(key)], self._key(key, version)
+        if self.options.write_behind:
+            self._wait_for_write(name)
         try:
             data = bucket.get(name)
         except huton.WrongType:  # Here and below, this means that the value is stored in parts.
@@ -115,8 +134,11 @@ class HutonCache(BaseCache):
         # Switching threads takes much longer than a hit, so stay in the event loop while no code of the site can run.
         if not self._has_builtin_key(key, version):
             return await super().aget(key, default, version)
+        buckets, name = self._bind(await self.options.nodes.aget()), self._key(key, version)
+        if self.options.write_behind and buckets.background.is_pending(name):
+            return await super().aget(key, default, version)
         try:
-            data = await self._bind(await self.options.nodes.aget()).aio[_is_session(key)].get(self._key(key, version))
+            data = await buckets.aio[_is_session(key)].get(name)
         except huton.WrongType:
             return await super().aget(key, default, version)
         if data is None:
@@ -126,7 +148,7 @@ class HutonCache(BaseCache):
         return await sync_to_async(self._decode)(key, data, default)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        return _exists(self._buckets().sync[_is_session(key)], self._key(key, version))
+        return self._exists(key, self._key(key, version))
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         return bool(await sync_to_async(self.has_key)(key, version))
@@ -155,7 +177,8 @@ class HutonCache(BaseCache):
             self._buckets().sync[_is_session(key)].delete(name)
             return
         try:
-            self._store(key, name, data, ttl)
+            if not (self.options.write_behind and self._store_behind(key, name, data, ttl)):
+                self._store(key, name, data, ttl)
         except DOES_NOT_FIT as error:
             self._skip([key], error)
             self._delete_outdated([name])
@@ -178,7 +201,7 @@ class HutonCache(BaseCache):
         """Store *value* unless *key* exists, and return whether it was stored. Only one concurrent caller succeeds."""
         name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
         if ttl == 0:
-            return not _exists(self._buckets().sync[_is_session(key)], name)
+            return not self._exists(key, name)
         return self._store(key, name, data, ttl, if_absent=True)
 
     def set_many(
@@ -265,6 +288,28 @@ class HutonCache(BaseCache):
         else:
             return True
         return write_parts(bucket, name, data, ttl, if_absent=if_absent)
+
+    def _store_behind(self, key: Any, name: bytes, data: bytes, ttl: float | None) -> bool:
+        """Start to store *data* in the background, or return False if the caller must wait for this write."""
+        # Not even for ``cached_db``: a late write could restore a session after its user has logged out.
+        store = getattr(sys.modules.get(settings.SESSION_ENGINE), "SessionStore", None)
+        if isinstance(key, str) and key.startswith(
+            (SESSION_PREFIX, getattr(store, "cache_key_prefix", SESSION_PREFIX))
+        ):
+            return False
+        buckets = self._buckets()
+        buckets.for_storing(is_session=False)
+        return buckets.background.add(name, data, ttl, partial(buckets.report, "store", key))
+
+    def _wait_for_write(self, name: bytes) -> None:
+        if self._bound is not None and (background := self._bound[1].background).is_pending(name):
+            background.wait()
+
+    def _exists(self, key: Any, name: bytes) -> bool:
+        bucket = self._buckets().sync[_is_session(key)]
+        if self.options.write_behind:
+            self._wait_for_write(name)
+        return name in bucket
 
     def _add_and_get(self, key: Any, value: Any, timeout: Any, version: int | None) -> Any:
         """Store *value* unless another caller was faster, and return the value that *key* then has."""
@@ -369,6 +414,7 @@ class _Buckets:
 
     Attributes:
         sync, aio: the bucket of cached values and the bucket of sessions, in this order, with each API.
+        background: stores cached values for ``write_behind``.
         limit_checked: whether this process has made sure that the bucket of cached values has its size limit.
         failures: how many values this process could not "store", and how many it could not "decode".
     """
@@ -379,6 +425,7 @@ class _Buckets:
         aio_node = huton.aio.Node.from_sync(node)
         self.sync: Final = (node.bucket(options.bucket), node.bucket(options.sessions_bucket))
         self.aio: Final = (aio_node.bucket(options.bucket), aio_node.bucket(options.sessions_bucket))
+        self.background: Final = BackgroundSets(self.sync[False])
         self.limit_checked = False
         self.failures: Final[Counter[str]] = Counter()
         self._size_limit: Final = options.size_limit
@@ -457,13 +504,6 @@ class _Batches:
             if data is not None:
                 for key in self._keys[entry.key]:
                     yield key, data
-
-
-def _exists(bucket: huton.sync.Bucket, name: bytes) -> bool:
-    try:
-        return bucket.get(name) is not None
-    except huton.WrongType:
-        return True
 
 
 def _is_session(key: object) -> bool:

@@ -22,7 +22,7 @@ BUCKET_BYTES_MAX: Final = 64 - len(SESSIONS_SUFFIX)
 IGNORED_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 """Django's options for limiting a cache by its number of keys."""
 
-OWN_OPTIONS: Final = ("bucket", "size_limit", *IGNORED_OPTIONS)
+OWN_OPTIONS: Final = ("bucket", "size_limit", "write_behind", *IGNORED_OPTIONS)
 
 
 @attrs.frozen(eq=False)
@@ -33,11 +33,13 @@ class CacheOptions:
         nodes: provides the node.
         bucket: the name of the bucket for cached values.
         size_limit: that bucket's limit in bytes; None for no limit.
+        write_behind: whether ``set`` returns before its write has completed.
     """
 
     nodes: NodeSource
     bucket: str
     size_limit: int | None
+    write_behind: bool
 
     @property
     def sessions_bucket(self) -> str:
@@ -57,7 +59,9 @@ def parse_options(location: object, params: Mapping[str, object]) -> CacheOption
         raise ImproperlyConfigured(
             f"OPTIONS: size_limit: expected a positive number of bytes or None, got {size_limit!r}"
         )
-    return CacheOptions(parse_nodes(location, params, OWN_OPTIONS), bucket, size_limit)
+    if not isinstance(write_behind := options.get("write_behind", False), bool):
+        raise ImproperlyConfigured(f"OPTIONS: write_behind: expected True or False, got {write_behind!r}")
+    return CacheOptions(parse_nodes(location, params, OWN_OPTIONS), bucket, size_limit, write_behind)
 
 
 def options_of(params: Mapping[str, object]) -> Mapping[str, object]:
