@@ -58,7 +58,7 @@ def run_in_caller(loop: Loop, timeout: float | None, method: Any, args: Any, kwa
     """Run the bound *method*, which is one of the ``SINGLE_COMMAND_METHODS``; see ``huton.bridge.threads.call``."""
     waiter = loop.new_waiter()  # In a forked child, this also connects.
     owner, function = method.__self__, method.__func__
-    backend = owner.backend if type(owner) is AsyncAccess else owner._backend
+    backend: Any = owner.backend if type(owner) is AsyncAccess else owner._backend
     writer = getattr(backend, "thread_writer", None)  # A simulated node has none.
     if writer is None or not backend.guard.thread_id[0] or backend.held_leases.write_behind.sets:
         return run_in_task(loop, partial(method, *args, **kwargs), timeout, timeout)

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from huton.eventloop.wakeup import Wakeup
-from huton.node.request_waiters import Result
 from huton.replica import CommandSource
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # A client of a shared node imports this module too.
     from huton.node.core import NodeCore
+    from huton.node.request_waiters import Result
 
 __all__ = ["ThreadWrite", "WriteInbox"]
 

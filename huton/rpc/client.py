@@ -15,7 +15,7 @@ from huton.errors import FrameError, HutonError, NoLeader
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import DirectoryGone, ThreadGuard
 from huton.eventloop.wakeup import TaskWaiter, Wakeup
-from huton.rpc.client_protocol import Loan, PendingCalls, ResultCallback
+from huton.rpc.client_protocol import Loan, PendingCalls, Result, ResultCallback
 from huton.rpc.handshake import ClientHandshake
 from huton.rpc.send_buffer import SendBuffer
 from huton.wire import FRAME_BYTES_MAX, FrameReader
@@ -192,8 +192,10 @@ class RpcClient(ABC):
         """Complete a write that another connection has sent; see ``PendingCalls.resume_write``."""
 
         def start(waiter: TaskWaiter, _min_version: int) -> int:
-            # The result may be known at once, but only a task that is waiting can be woken.
-            wake = partial(trio.lowlevel.current_trio_token().run_sync_soon, waiter)
+            def wake(result: Result) -> None:
+                # The result may be known at once, but only a task that is waiting can be woken.
+                trio.lowlevel.current_trio_token().run_sync_soon(waiter, result)
+
             return self.calls.resume_write(self._clock.now(), loan, command, wake, sent_at=sent_at, reply=reply)
 
         return await self._call(start, 1)

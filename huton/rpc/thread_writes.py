@@ -165,7 +165,7 @@ class DirectLink:
             self._send(request, limit_wait)
             reply = self._receive(limit_wait)
         except (OSError, FrameError) as failure:
-            # A timeout, or an OSError without a number, comes from the caller or from its signal handler.
+            # An OSError without a number is the caller's timeout, or comes from its signal handler.
             if isinstance(failure, OSError) and failure.errno is None:
                 raise
             return None
@@ -192,7 +192,7 @@ class DirectLink:
                 continue
             if sent == len(data):
                 return
-            data = memoryview(data)[sent:]
+            data, self._progress_at = memoryview(data)[sent:], self._now()
 
     def _receive(self, limit_wait: Callable[[float], float]) -> ClientReply:
         while True:
@@ -210,6 +210,8 @@ class DirectLink:
                     return message
                 if isinstance(message, ClientKeepAlive):
                     self._progress_at = self._now()
+            if self._reader.buffered:
+                self._progress_at = self._now()
 
     def _wait(self, limit_wait: Callable[[float], float]) -> None:
         """Wait until the socket is ready."""
@@ -217,7 +219,8 @@ class DirectLink:
             if self._now() - self._progress_at >= self._timeout_ns:
                 raise OutcomeUnknown(f"{self._client.calls.describe_target()}; the write may have happened")
             # If the node serves the main connection but not this one, a firewall may have dropped this one.
-            is_dropped = self._probed_at - self._progress_at >= self._timeout_ns // 2
+            is_tcp = self._socket.family != socket.AF_UNIX
+            is_dropped = is_tcp and self._probed_at - self._progress_at >= self._timeout_ns // 2
             if is_dropped or self._client.connection_token is not self._main_connection:
                 raise _Unusable
             with suppress(trio.RunFinishedError):

@@ -21,8 +21,10 @@ from huton.bridge.trio_thread import TrioLoop
 from huton.replica.sessions.encoding import encode_close_client_session
 from huton.rpc import thread_writes
 from huton.rpc.thread_writes import DirectLink
+from huton.wire.rpc import ClientKeepAlive, encode_client_frame
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.bridge.test_single_command import make_every_call
+from tests.node.test_tls import make_tls
 from tests.rpc.test_handover import open_directory
 from tests.rpc.test_shared import DEADLINE_S, owner_pid, wait_for
 
@@ -124,6 +126,31 @@ def test_timeouts(client: huton.sync.Node) -> None:
     with pytest.raises(huton.OutcomeUnknown, match="no reply"):
         client.bucket("b").set("k", b"")
     assert client.bucket("b").increment("n") == 1
+
+
+def test_a_keep_alive_restarts_the_timeout(client: huton.sync.Node) -> None:
+    link = open_link(client)
+
+    def keep_alive() -> bytes:
+        link._progress_at -= link._timeout_ns
+        return encode_client_frame(ClientKeepAlive(0))
+
+    LosesReplies(link, keep_alive)
+    with pytest.raises(TimeoutError, match=r"after 0\.5 s"):
+        client.bucket("b").set("k", b"", timeout=0.5)
+
+
+def test_tls(tmp_path: Path) -> None:
+    with (
+        open_directory(
+            tmp_path / "data", name="a", shared=False, bind="127.0.0.1:0", tls=make_tls(tmp_path / "one", "a")
+        ) as server,
+        huton.sync.connect(server.address, tls=make_tls(tmp_path / "web", "web"), request_timeout=DEADLINE_S) as client,
+    ):
+        link, deque = open_link(client), client.bucket("b").as_deque("d")
+        deque.append(bytes(1 << 20))
+        assert deque.pop() == bytes(1 << 20)
+        assert not link._user
 
 
 def test_closing_leaves_a_sent_write_in_doubt(client: huton.sync.Node) -> None:
