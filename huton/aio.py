@@ -1296,6 +1296,7 @@ class Bucket:
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
+        write_behind: bool = False,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 
@@ -1311,6 +1312,7 @@ class Bucket:
             key: a function that takes the same arguments, and returns the values that identify the result.
             lease: how long the others wait for a caller that crashed while it was computing.
             timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
+            write_behind: return a computed result at once, and store it in the background.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -1318,9 +1320,9 @@ class Bucket:
         try:
             from huton.bridge.memoize import runners
 
-            return self._inner.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_runners(
-                runners(self._loop)
-            )
+            return self._inner.memoize(
+                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+            )._with_runners(runners(self._loop))
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -3104,10 +3106,13 @@ class CodedBucket(Generic[V, K]):
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
+        write_behind: bool = False,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:
-            return self._raw.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_coder(self._coder)
+            return self._raw.memoize(
+                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+            )._with_coder(self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -94,7 +94,7 @@ from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.lifetime import Closable, NodeContext, lazy_client
 from huton.bridge.queue_threads import ThreadJobBlock, work_in_threads
-from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms, set_key
+from huton.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import CommandFailed, Conflict, InvalidRequest, WrongProcess, WrongType
@@ -873,8 +873,6 @@ class Bucket:
             NotUpgraded: *ttl* is given, and a member runs an older version.
         """
         try:
-            if ttl is None and only_if is None and (holding is None) and (timeout is None):
-                return set_key(self._loop, self._inner, key, value)
             return call(self._loop, timeout, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
@@ -1370,6 +1368,7 @@ class Bucket:
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
+        write_behind: bool = False,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 
@@ -1385,6 +1384,7 @@ class Bucket:
             key: a function that takes the same arguments, and returns the values that identify the result.
             lease: how long the others wait for a caller that crashed while it was computing.
             timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
+            write_behind: return a computed result at once, and store it in the background.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -1392,9 +1392,9 @@ class Bucket:
         try:
             from huton.bridge.memoize import runners
 
-            return self._inner.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_runners(
-                runners(self._loop)
-            )
+            return self._inner.memoize(
+                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+            )._with_runners(runners(self._loop))
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
@@ -3308,10 +3308,13 @@ class CodedBucket(Generic[V, K]):
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
+        write_behind: bool = False,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:
-            return self._raw.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_coder(self._coder)
+            return self._raw.memoize(
+                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+            )._with_coder(self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise

@@ -405,10 +405,13 @@ class CodedBucket(Generic[V, K]):
         key: Callable[..., object] | None = None,
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
+        write_behind: bool = False,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:
-            return self._raw.memoize(ttl=ttl, name=name, key=key, lease=lease, timeout=timeout)._with_coder(self._coder)
+            return self._raw.memoize(
+                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+            )._with_coder(self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
             raise
