@@ -2,7 +2,12 @@
 
 from typing import Final
 
-__all__ = ["VERSION"]
+__all__ = ["DATA_VERSION", "VERSION"]
 
 VERSION: Final = "0.4.0"
 """A test checks that this equals the version in ``pyproject.toml``."""
+
+DATA_VERSION: Final = 10
+"""The newest data version (format of log and state) that this release can read. A cluster switches to a version once
+all its members can read that version.
+"""

@@ -10,6 +10,8 @@ from typing import Final, NewType, TypeVar
 
 import attrs
 
+from huton.base.version import DATA_VERSION
+
 __all__ = [
     "DATA_VERSION",
     "INTERNAL_REQUEST_ID",
@@ -58,11 +60,6 @@ One id is enough, because at most one such entry is pending. Callers never use t
 
 ZERO_TERM: Final = Term(0)
 ZERO_INDEX: Final = Index(0)
-
-DATA_VERSION: Final = 10
-"""The newest data version (format of log and state) that this release can read. A cluster switches to a version once
-all its members can read that version.
-"""
 
 
 class Role(enum.Enum):

@@ -13,9 +13,9 @@ import attrs
 
 from huton.base.settings_table import SETTINGS, Kind
 from huton.base.tls import Tls, load_tls
+from huton.base.version import DATA_VERSION
 from huton.config import Address, Config, DirectoryConfig
 from huton.errors import ConfigError
-from huton.raft.types import DATA_VERSION
 from huton.rpc.deployments import Deployment
 
 __all__ = [
