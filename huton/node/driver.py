@@ -32,6 +32,7 @@ from huton.node.checkpoint_pacing import is_background_thread, yield_gil
 from huton.node.direct_reads import DirectReads
 from huton.node.disk import DiskDriver
 from huton.node.histogram import LatencyHistogram
+from huton.node.job_handoff import JobHandoff
 from huton.node.refused_messages import RefusedMessages
 from huton.node.request_waiters import ReadBatcher, Result, ResultCallback, TaskWaiter, WriteWaiters
 from huton.node.timers import ReplicaTimers
@@ -150,13 +151,14 @@ class ReplicaDriver:
         self._batch_scheduled = False
         self._last_id = 0
         self._write_waiters = WriteWaiters()
+        self._handoff = JobHandoff(replica)
         self._read_batcher = ReadBatcher()
         # For each read, the start time of the batch that submitted it to the replica.
         self._read_started_at: dict[RequestId, int] = {}
         # Results that have not been delivered to their callbacks yet.
         self._results: list[tuple[ResultCallback, Result]] = []
         self._timers: ReplicaTimers = ReplicaTimers(
-            env, reactor, replica, self._outbox, self._read_batcher, on_deadline=self._on_deadline
+            env, reactor, replica, self._outbox, self._read_batcher, self._handoff, on_deadline=self._on_deadline
         )
         self._stopped = False
         # Any: Callable[[T], None] for each key T, which a mapping type cannot express.
@@ -211,6 +213,8 @@ class ReplicaDriver:
 
         The result is passed to *callback*, unless the node is closed.
         """
+        if self.replica.watchers.wait_queues or self._handoff.held_until is not None:
+            self._handoff.on_write(self._env.clock.now(), command, is_alone=not self._write_waiters.queued)
         self._last_id += 1
         self._write_waiters.add(RequestId(self._last_id), command, callback)
         self._schedule_batch()
@@ -311,7 +315,7 @@ class ReplicaDriver:
         applied = raft.applied
         self._pacer.deadline = 0.0
         events, self._inbox = self._inbox, []
-        if self._write_waiters.queued:
+        if self._write_waiters.queued and not self._handoff.is_holding(now):
             events.append(self._write_waiters.submit_batch(now))
         remaining = len(events)
         for event in events:
@@ -365,7 +369,7 @@ class ReplicaDriver:
         deadline = self._timers.replica_deadline()
         if deadline is not None and deadline <= now:
             self._process_events(Timeout())
-        elif self._read_batcher.queued:
+        elif self._read_batcher.queued or self._write_waiters.queued:
             self._step_batch()
         else:
             self.replica.watchers.dispatch(now, busy=bool(self._write_waiters.submitted))

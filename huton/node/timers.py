@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
 from huton.eventloop.timer import DeadlineTimer
-from huton.node.request_waiters import ReadBatcher
 from huton.raft.types import Role
 from huton.replica import Replica
-from huton.replica.outbox.outbox import Outbox
 
 __all__ = ["STALL_THRESHOLD_NS", "ReplicaTimers"]
 
@@ -33,11 +31,14 @@ One wakeup then serves both.
 """
 
 
+class _HasDeadline(Protocol):
+    def deadline(self) -> int | None: ...
+
+
 class ReplicaTimers:
     """Waits for a node's next deadline, and then calls *on_deadline*.
 
-    Deadlines come from *replica* and its watchers, from delayed outgoing messages (*outbox*), and from queued reads
-    (*read_batcher*).
+    Deadlines come from *replica* and its watchers, and from *delays*, which hold back messages, reads or puts.
 
     Args:
         on_deadline: called in the node's I/O loop whenever a deadline has passed. A disk failure ends these calls.
@@ -48,16 +49,13 @@ class ReplicaTimers:
         env: Env,
         reactor: Reactor,
         replica: Replica,
-        outbox: Outbox,
-        read_batcher: ReadBatcher,
-        *,
+        *delays: _HasDeadline,
         on_deadline: Callable[[], None],
     ) -> None:
         self._env = env
         self._reactor = reactor
         self._replica = replica
-        self._outbox = outbox
-        self._read_batcher = read_batcher
+        self._delays = delays
         self._on_deadline = on_deadline
         self._timer = DeadlineTimer(env.clock)
         self._is_armed = True
@@ -117,11 +115,12 @@ class ReplicaTimers:
             self._timer.move(self._earliest_deadline(deadline))
 
     def _earliest_deadline(self, deadline: int) -> int:
-        """Return the earliest of the replica's *deadline* and the deadlines of the outbox, reads and watchers."""
+        """Return the earliest of the replica's *deadline* and the deadlines of the delays and watchers."""
         raft = self._replica.raft
         if deadline == raft.quorum_deadline and deadline < raft.heartbeat_deadline < deadline + COALESCE_NS:
             deadline = raft.heartbeat_deadline
-        for other in (self._outbox.deadline(), self._read_batcher.deadline(), self._replica.watchers.deadline()):
+        for source in (*self._delays, self._replica.watchers):
+            other = source.deadline()
             if other is not None and other < deadline:
                 deadline = other
         return deadline

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hmac
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -45,7 +46,7 @@ from huton.wire.rpc import (
 if TYPE_CHECKING:
     from huton.node.core import NodeCore
 
-__all__ = ["NodeCallHandler", "authenticate_client", "serve_connection"]
+__all__ = ["NodeCallHandler", "Reply", "authenticate_client", "serve_connection"]
 
 RECEIVE_BYTES: Final = 1 << 18
 """The maximum number of bytes read from a connection at a time."""
@@ -94,6 +95,12 @@ NodeCallHandler = Callable[[str, bytes, bool], Awaitable[bytes]]
 It returns the reply data.
 """
 
+Reply = Callable[[bytes | Exception], None]
+"""Answers one ``NodeRequest``."""
+
+NodeCallStarter = Callable[[str, bytes, Reply], bool]
+"""Starts a ``NodeRequest`` in the reactor, or returns False if the request needs a task."""
+
 
 async def serve_connection(
     core: NodeCore,
@@ -102,6 +109,7 @@ async def serve_connection(
     call_node: NodeCallHandler,
     admitted: tuple[FrameReader, ClientHello] | None = None,
     *,
+    start_call: NodeCallStarter,
     permissions: Permissions = FULL_ACCESS,
 ) -> None:
     """Serve the RPC client on *stream* until the connection ends.
@@ -117,7 +125,7 @@ async def serve_connection(
         BrokenResourceError, ClosedResourceError: the connection broke, or the node is closed.
     """
     with closing(core.reactor.open_stream(stream)) as polled_stream:
-        connection = _ServerConnection(core, polled_stream, get_welcome, call_node, permissions)
+        connection = _ServerConnection(core, polled_stream, get_welcome, call_node, start_call, permissions=permissions)
         async with trio.open_nursery() as nursery:
             connection.start_soon, connection.close = nursery.start_soon, nursery.cancel_scope.cancel
             nursery.start_soon(core.reactor.run_coroutine, connection.send_loop())
@@ -237,6 +245,8 @@ class _ServerConnection:
         polled_stream: PolledStream,
         get_welcome: WelcomeFactory,
         call_node: NodeCallHandler,
+        start_call: NodeCallStarter,
+        *,
         permissions: Permissions,
     ) -> None:
         self.start_soon: Callable[..., object]
@@ -248,6 +258,7 @@ class _ServerConnection:
         self._version = RPC_VERSION
         self._is_remote = self._strings_only = self._hides_parts = False
         self._call_node = call_node
+        self._start_call = start_call
         self._permissions = permissions
         self._handler: RpcRequestHandler | None = None
         self._unsent: list[bytes] = []
@@ -363,13 +374,13 @@ class _ServerConnection:
                 return
             self._long_polls += 1
             self._has_long_polled = True
-            self.start_soon(self._run_long_poll, message)
+            self._start_node_call(message)
             return
         if isinstance(message, NodeRequest):
             while self._node_calls >= NODE_CALLS_MAX:
                 await self._read_wakeup.wait()
             self._node_calls += 1
-            self.start_soon(self._run_node_call, message)
+            self._start_node_call(message)
             return
         if self._core.driver is None and not isinstance(message, EndSession):
             try:
@@ -412,24 +423,36 @@ class _ServerConnection:
         with suppress(RuntimeError):  # The connection has ended while the read waited for the leader.
             self.start_soon(run)
 
-    async def _run_long_poll(self, request: NodeRequest) -> None:
-        await self._execute_and_reply(request)
-        self._long_polls -= 1
+    def _start_node_call(self, request: NodeRequest) -> None:
+        try:
+            is_started = self._start_call(request.what, request.arguments, partial(self._finish_node_call, request))
+        except Exception as error:
+            self._finish_node_call(request, error)
+        else:
+            if not is_started:
+                self.start_soon(self._run_node_call, request)
 
     async def _run_node_call(self, request: NodeRequest) -> None:
-        await self._execute_and_reply(request)
-        self._node_calls -= 1
-        self._read_wakeup.set()
-
-    async def _execute_and_reply(self, request: NodeRequest) -> None:
         try:
             result = await self._call_node(request.what, request.arguments, self._strings_only)
-            reply = ClientReply(request.id, check_reply_size(result, self._version))
-        except HutonError as error:
-            reply = error_reply(request.id, error, 0)
+            check_reply_size(result, self._version)
         except Exception as error:
+            self._finish_node_call(request, error)
+        else:
+            self._finish_node_call(request, result)
+
+    def _finish_node_call(self, request: NodeRequest, result: bytes | Exception) -> None:
+        if request.what in LONG_POLL_METHODS:
+            self._long_polls -= 1
+        else:
+            self._node_calls -= 1
+        if isinstance(result, HutonError):
+            reply = error_reply(request.id, result, 0)
+        elif isinstance(result, Exception):
             # An unexpected error, such as from malformed arguments, fails only this request.
-            reply = error_reply(request.id, RequestError(f"{type(error).__name__}: {error}"), 0)
+            reply = error_reply(request.id, RequestError(f"{type(result).__name__}: {result}"), 0)
+        else:
+            reply = ClientReply(request.id, result)
         if self._hello is not None and self._hello.updates and not self._welcome.in_contact:
             # A watch that opens right after an election must not look out of contact.
             self.announce(self._core.env.clock.now(), self._get_welcome())

@@ -151,6 +151,11 @@ class Consumer:
 
     # ------------------------------------------------------------------ the tasks
 
+    @property
+    def _must_wait(self) -> bool:
+        """Whether to start waiting in the node. A pending command takes jobs too, so its reply decides."""
+        return not self._is_sending and self.ledger.needs_turn and not self.ledger.has_work
+
     def _on_change(self) -> None:
         ledger = self.ledger
         if not self._is_sending:
@@ -162,7 +167,7 @@ class Consumer:
                     self._scope.cancel()
         if self._wait_scope is not None and not ledger.wants_jobs:
             self._wait_scope.cancel()
-        elif self._is_waiter_idle and ledger.needs_turn:
+        elif self._is_waiter_idle and self._must_wait:
             self._needs_turn.set()
         if ledger.deadline < self._timer_at:
             self._timer_scope.cancel()
@@ -239,7 +244,7 @@ class Consumer:
         ledger.on_reply(batch, result)
         self._reply_count += 1
         self._replied.unpark_all()
-        if isinstance(result, TakeResult) and result.jobs:
+        if isinstance(result, TakeResult) and result.jobs and (len(result.jobs) > 1 or ledger.has_work):
             # Let the callers that got a job run first. If they finish at once, the next command serves all of them.
             # This takes two checkpoints, because trio runs the tasks of one batch in random order.
             await trio.lowlevel.checkpoint()
@@ -249,7 +254,7 @@ class Consumer:
         ledger = self.ledger
         while True:
             self._is_waiter_idle = True
-            while not ledger.needs_turn:
+            while not self._must_wait:
                 await self._needs_turn.wait()
             self._is_waiter_idle = False
             try:

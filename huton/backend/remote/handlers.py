@@ -26,7 +26,7 @@ from huton.backend.local import LocalBackend
 from huton.backend.remote.local_clients import serve_http_client, wants_http
 from huton.backend.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
 from huton.backend.remote.subscriptions import MessagePoll, ServedSubscription
-from huton.backend.remote.waiters import ServedWaiter
+from huton.backend.remote.waiters import ServedWaiters
 from huton.backend.restricted import restrict_metrics
 from huton.backend.server_context import NodeAdmin
 from huton.backend.submit import linearizable_state
@@ -48,14 +48,14 @@ from huton.errors import (
 from huton.kv.field_types import BucketName, Keys, LockName, LockToken, RangeBound, Revision
 from huton.kv.queries import ReadContext, decode_query
 from huton.kv.queues.fields import QueueName
-from huton.node.backend import TaskBackend
+from huton.node.backend import ReactorBackend, TaskBackend
 from huton.node.core import NodeCore
 from huton.node.error_log import ErrorLog
 from huton.node.read_snapshots import ReadSnapshot
 from huton.node.system import accept_with_retry, stream_from_socket
 from huton.node.transport.handshake_policy import rpc_clients_max
 from huton.peers.eviction import EVICTION_WARNING_KIND, PendingConnections
-from huton.rpc.server import authenticate_client, serve_connection
+from huton.rpc.server import Reply, authenticate_client, serve_connection
 from huton.rpc.shared_config import describe_settings
 from huton.rpc.shared_directory import SharedDirectory, inspection_socket_location
 from huton.wire import Frame, FrameReader
@@ -190,10 +190,9 @@ class RpcConnectionState:
         self._subscriptions: dict[bytes, ServedSubscription] = {}
         self._snapshots: dict[bytes, ReadSnapshot] = {}
         self._backups: dict[bytes, _BackupState] = {}
-        self._waiters: dict[bytes, ServedWaiter] = {}
+        self._reactor_backend = ReactorBackend(core)
+        self._waiters = ServedWaiters(core, HANDLES_MAX)
         self.handlers: Final = {
-            "element": self._handle_element_wait,
-            "job": self._handle_job_wait,
             "turn": self._handle_lock_wait,
             "changes": self._handle_watch_poll,
             "messages": self._handle_message_poll,
@@ -205,7 +204,8 @@ class RpcConnectionState:
 
     async def close(self) -> None:
         """Close all watches, views and backups that the client left open when it disconnected."""
-        for handle in (*self._watches, *self._subscriptions, *self._snapshots, *self._backups, *self._waiters):
+        self._waiters.close()
+        for handle in (*self._watches, *self._subscriptions, *self._snapshots, *self._backups):
             await self._close_handle(handle)
 
     async def _handle_close(self, arguments: bytes) -> bytes:
@@ -217,8 +217,6 @@ class RpcConnectionState:
 
     async def _close_handle(self, handle: bytes) -> None:
         watch, snapshot, backup = (table.pop(handle, None) for table in (self._watches, self._snapshots, self._backups))
-        if (waiter := self._waiters.pop(handle, None)) is not None:
-            waiter.close()
         if isinstance(watch, _WatchState):
             watch.poll_scope.cancel()
             watch.close()
@@ -250,24 +248,22 @@ class RpcConnectionState:
 
     # ------------------------------------------------------------------ blocking pops and queues
 
-    async def _handle_element_wait(self, arguments: bytes) -> bytes:
-        """Reply with one byte once the client should attempt its pop, or with no byte if its wait time has passed."""
-        handle, bucket, keys, kind, is_expired, wait_ns = _waiter_decoder.decode(arguments)
-        self._permissions.check(rpc_rule("element"), "a blocking pop", bucket)
-        return await self._poll_waiter(handle, partial(Waiter, self._backend, bucket, keys, kind), is_expired, wait_ns)
-
-    async def _handle_job_wait(self, arguments: bytes) -> bytes:
-        """Like ``_handle_element_wait``, for a client that wants to take jobs from a queue."""
-        handle, name, is_expired, wait_ns = _job_waiter_decoder.decode(arguments)
-        self._permissions.check(rpc_rule("job"), "waiting for a job", name)
-        return await self._poll_waiter(handle, partial(JobWaiter, self._backend, name), is_expired, wait_ns)
-
-    async def _poll_waiter(self, handle: bytes, join: Callable[[], Waiter], is_expired: bool, wait_ns: int) -> bytes:
-        if handle not in self._waiters:
-            if len(self._waiters) >= HANDLES_MAX:
-                raise Overloaded(f"this client already has {HANDLES_MAX} blocking pops and queues, which is the limit")
-            self._waiters[handle] = ServedWaiter(self._core, join())
-        return b"1" if await self._waiters[handle].poll(is_expired, wait_ns) else b""
+    def start_waiter_call(self, method: str, arguments: bytes, reply: Reply) -> bool:
+        """Handle a request that polls or closes a waiter. Return False for any other request."""
+        backend = self._reactor_backend
+        if method == "element":
+            handle, bucket, keys, kind, is_expired, wait_ns = _waiter_decoder.decode(arguments)
+            self._permissions.check(rpc_rule("element"), "a blocking pop", bucket)
+            self._waiters.poll(handle, partial(Waiter, backend, bucket, keys, kind), is_expired, wait_ns, reply)
+        elif method == "job":
+            handle, name, is_expired, wait_ns = _job_waiter_decoder.decode(arguments)
+            self._permissions.check(rpc_rule("job"), "waiting for a job", name)
+            self._waiters.poll(handle, partial(JobWaiter, backend, name), is_expired, wait_ns, reply)
+        elif method == "leave" and self._waiters.leave(_handle_decoder.decode(arguments)[0]):
+            reply(b"")
+        else:
+            return False
+        return True
 
     # ------------------------------------------------------------------ watches
 
@@ -369,7 +365,7 @@ INSPECTION_CONNECTIONS_MAX: Final = 64
 READ_ONLY_METHODS: Final = ("report",)
 """The async node methods that change nothing, and whose results any client may see."""
 
-SELF_CHECKED_METHODS: Final = ("changes", "element", "job", "turn")
+SELF_CHECKED_METHODS: Final = ("changes", "turn")
 """The methods whose handlers check the client's permissions themselves, with a bucket or name from the arguments."""
 
 ADMIN_METHODS: Final = ("add_member", "promote_member", "remove_member", "replace_member", "transfer_leadership")
@@ -423,7 +419,13 @@ async def serve_rpc_client(
 
     try:
         await serve_connection(
-            core, stream, partial(_build_welcome, core, admin), dispatch, admitted, permissions=permissions
+            core,
+            stream,
+            partial(_build_welcome, core, admin),
+            dispatch,
+            admitted,
+            start_call=state.start_waiter_call,
+            permissions=permissions,
         )
     finally:
         with trio.CancelScope(shield=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -9,13 +10,16 @@ import msgspec
 import trio
 
 from huton.backend.waiting.waiters import Waiter
+from huton.errors import Overloaded
+from huton.eventloop.coroutines import Coroutine
 from huton.eventloop.thread_guard import Closed
 
 if TYPE_CHECKING:
     from huton.backend.remote.connection import RpcConnection
     from huton.node.core import NodeCore
+    from huton.rpc.server import Reply
 
-__all__ = ["RpcWaiter", "ServedWaiter"]
+__all__ = ["RpcWaiter", "ServedWaiters"]
 
 WAITERS_MIN_VERSION: Final = 3
 
@@ -54,37 +58,88 @@ class RpcWaiter:
             self._connection.close_handle(self._handle)
 
 
-class ServedWaiter:
-    """The node's side. A new poll from the client cancels any earlier poll that is still waiting."""
+class ServedWaiters:
+    """The node's side, for the at most *count_max* waiters of one connection.
 
-    def __init__(self, core: NodeCore, waiter: Waiter) -> None:
+    The reactor runs the polls, so a turn reaches the client without a pass through trio's scheduler. One task ends
+    the polls and claims whose time has passed.
+    """
+
+    def __init__(self, core: NodeCore, count_max: int) -> None:
         self._core = core
-        self._waiter = waiter
-        self._lock = trio.Lock()
-        self._scope = trio.CancelScope()
+        self._clock = core.env.clock
+        self._count_max = count_max
+        self._waiters: dict[bytes, Waiter] = {}
+        self._polls: dict[bytes, tuple[Coroutine[bool], Reply]] = {}
+        # When each poll or claim ends.
+        self._deadlines: dict[bytes, int] = {}
+        self._timer_at: int | None = None
+        self._timer_scope = trio.CancelScope()
 
-    async def poll(self, is_expired: bool, wait_ns: int) -> bool:
-        """Return whether the client has a turn. Wait for at most *wait_ns*, unless the client's timeout has passed."""
-        self._scope.cancel()
-        scope = self._scope = trio.CancelScope()
-        with scope:
-            async with self._lock:
-                if is_expired:
-                    self._waiter.expire()
-                with trio.CancelScope() if is_expired else trio.move_on_after(wait_ns / 1e9):
-                    if await self._waiter.wait_for_turn():
-                        if self._scope is scope:
-                            self._scope = trio.CancelScope()
-                            self._core.start_soon(self._limit_claim, self._scope)
-                        return True
-        return False
+    def poll(self, handle: bytes, join: Callable[[], Waiter], is_expired: bool, wait_ns: int, reply: Reply) -> None:
+        """Reply with one byte once the client has a turn. This ends the previous poll or claim of *handle*.
 
-    async def _limit_claim(self, scope: trio.CancelScope) -> None:
-        with scope:
-            await trio.sleep(CLAIM_S)
-            self._waiter.drop_claim()
+        The reply is empty after *wait_ns*, or, if the client's timeout has passed, once there is certainly no element.
+        """
+        if handle not in self._waiters:
+            if len(self._waiters) >= self._count_max:
+                raise Overloaded(
+                    f"this client already has {self._count_max} blocking pops and queues, which is the limit"
+                )
+            self._waiters[handle] = join()
+        self._end(handle)
+        waiter = self._waiters[handle]
+        if is_expired:
+            waiter.expire()
+        else:
+            self._end_after(handle, wait_ns)
+
+        def finish(outcome: bool | Exception) -> None:
+            del self._polls[handle]
+            if outcome is True:
+                self._end_after(handle, round(CLAIM_S * 1e9))
+            reply(outcome if isinstance(outcome, Exception) else b"1" if outcome else b"")
+
+        coroutine = Coroutine(waiter.wait_for_turn(), finish, finish)
+        self._polls[handle] = coroutine, reply
+        coroutine.resume()
+
+    def leave(self, handle: bytes) -> bool:
+        """Remove the waiter *handle* from its queues, and return whether there was such a waiter."""
+        if handle not in self._waiters:
+            return False
+        self._end(handle)
+        self._waiters.pop(handle).close()
+        return True
 
     def close(self) -> None:
-        """Leave the queue, and end a pending poll."""
-        self._scope.cancel()
-        self._waiter.close()
+        """Remove all waiters."""
+        for handle in list(self._waiters):
+            self.leave(handle)
+        self._timer_scope.cancel()
+
+    def _end(self, handle: bytes) -> None:
+        self._deadlines.pop(handle, None)
+        self._waiters[handle].drop_claim()
+        if handle in self._polls:
+            coroutine, reply = self._polls.pop(handle)
+            coroutine.stop()
+            reply(b"")
+
+    def _end_after(self, handle: bytes, duration_ns: int) -> None:
+        deadline = self._deadlines[handle] = self._clock.now() + duration_ns
+        if self._timer_at is None:
+            self._timer_at = deadline
+            self._core.start_soon(self._run_timer)
+        elif deadline < self._timer_at:
+            self._timer_scope.cancel()
+
+    async def _run_timer(self) -> None:
+        while self._deadlines:
+            self._timer_at = min(self._deadlines.values())
+            with trio.CancelScope() as self._timer_scope:
+                await self._clock.sleep_until(self._timer_at)
+            now = self._clock.now()
+            for handle in [handle for handle, deadline in self._deadlines.items() if deadline <= now]:
+                self._end(handle)
+        self._timer_at = None

@@ -44,6 +44,7 @@ class Waiter:
         is_expired: whether the caller's timeout has passed.
         is_closed: whether the waiter has left its queues.
         is_idle: whether the caller is in ``wait_for_turn``.
+        has_early_turn: whether the waiter may claim an element that a pending write is about to add.
 
     Raises:
         InvalidRequest: a key is invalid, or there are more than ``WAITED_KEYS_MAX``.
@@ -53,7 +54,7 @@ class Waiter:
         if not 1 <= len(keys) <= WAITED_KEYS_MAX:
             raise InvalidRequest(f"expected 1 to {WAITED_KEYS_MAX:,} keys to wait for, got {len(keys):,}")
         checked = dict.fromkeys([check_key(key) for key in keys])
-        self.is_expired = self.is_closed = self.is_idle = False
+        self.is_expired = self.is_closed = self.is_idle = self.has_early_turn = False
         self._backend = backend
         self._bucket = bucket
         self._kind = kind
@@ -97,7 +98,7 @@ class Waiter:
                 await self.sleep()
             return False
         finally:
-            self.is_idle = False
+            self.is_idle = self.has_early_turn = False
             for queue in self._queues:
                 queue.wake_first()
 
@@ -133,7 +134,7 @@ class Waiter:
     def _claim(self) -> bool:
         """Claim an element that no earlier waiter is entitled to, and return whether there was one."""
         for queue in self._queues:
-            if queue.first_idle() is self and self._count(queue.key) > queue.claims:
+            if self.has_early_turn or (queue.first_idle() is self and self._count(queue.key) > queue.claims):
                 queue.claims += 1
                 self._claimed = queue
                 return True
@@ -185,6 +186,15 @@ class _KeyQueue:
     def wake_first(self) -> None:
         if (waiter := self.first_idle()) is not None:
             waiter.wake()
+
+    def give_early_turn(self) -> bool:
+        """Wake a waiter for a pending write, and return whether one was idle. See ``huton.node.job_handoff``."""
+        for each in self._waiters:
+            if each.is_idle and not each.has_early_turn:
+                each.has_early_turn = True
+                each.wake()
+                return True
+        return False
 
     def _on_change(self) -> None:
         self._watcher.reset()
