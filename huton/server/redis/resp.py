@@ -186,9 +186,14 @@ class CommandParser:
         """
         end = len(data)
         arguments = self._arguments
+        split_until = end if self.unauthenticated else -1
         while position < end and not (self.unauthenticated and commands):
             if self._arguments_missing == 0:
-                if data[position] != 0x2A:  # "*"
+                if position > split_until:
+                    # Split each byte at most once, even if the first command already needs the general parser.
+                    split_until = position + SINGLE_COMMAND_BYTES_MAX
+                    after = position + _split_commands(data[position:split_until], commands)
+                elif data[position] != 0x2A:  # "*"
                     after = self._parse_inline(data, position, commands)
                 else:
                     after = self._parse_array_header(data, position)
@@ -285,12 +290,14 @@ class CommandParser:
 
 
 SINGLE_COMMAND_BYTES_MAX: int = 65_536
-"""Maximum size of a command that is parsed with a single ``bytes.split``.
+"""Maximum size of the input that is parsed with a single ``bytes.split``.
 
 A command of this size cannot exceed any limit for authenticated clients.
 """
 
-_BULK_HEADERS: Final = tuple(b"$%d" % length for length in range(COPY_BYTES_MAX + 1))
+_BULK_HEADERS: Final = {length: b"$%d" % length for length in range(COPY_BYTES_MAX + 1)}
+_LINE_COUNTS: Final = {b"*%d" % count: 1 + 2 * count for count in range(1, 257)}
+"""The number of lines of a command, by its first line."""
 
 
 def parse_single_command(data: bytes) -> Command | None:
@@ -305,10 +312,21 @@ def parse_single_command(data: bytes) -> Command | None:
     if pieces.pop() or len(pieces) < 3 or pieces[0] != b"*%d" % (len(pieces) // 2):
         return None
     arguments = pieces[2::2]
-    try:
-        return arguments if pieces[1::2] == [_BULK_HEADERS[len(argument)] for argument in arguments] else None
-    except IndexError:
-        return None
+    return arguments if pieces[1::2] == list(map(_BULK_HEADERS.get, map(len, arguments))) else None
+
+
+def _split_commands(data: bytes, commands: list[Command]) -> int:
+    """Append the leading commands of *data* whose arguments are short and contain no CRLF. Return their total size."""
+    lines = data.split(b"\r\n")
+    lengths = list(map(len, lines))
+    headers = list(map(_BULK_HEADERS.get, lengths))
+    start, complete = 0, len(lines) - 1
+    while True:
+        stop = start + _LINE_COUNTS.get(lines[start], 0)
+        if not start < stop <= complete or lines[start + 1 : stop : 2] != headers[start + 2 : stop : 2]:
+            return sum(lengths[:start]) + 2 * start
+        commands.append(lines[start + 2 : stop : 2])
+        start = stop
 
 
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0b-\x1f\x7f]")
@@ -411,6 +429,10 @@ def encode(reply: Reply, protocol: int) -> list[bytes]:
     """Encode *reply* in RESP version *protocol* (2 or 3). Return a list of pieces, to avoid copying long strings."""
     if isinstance(reply, bytes) and len(reply) <= COPY_BYTES_MAX:
         return [b"$%d\r\n%b\r\n" % (len(reply), reply)]
+    if isinstance(reply, EncodedReply):
+        return [reply.data]
+    if isinstance(reply, int):
+        return [b":%d\r\n" % reply]
     pieces: list[bytes] = []
     _encode_into(pieces, reply, protocol)
     return pieces

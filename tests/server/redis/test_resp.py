@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from itertools import pairwise
+from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from huton.server.redis import resp
 from huton.server.redis.resp import (
     ARGUMENTS_MAX,
     COMMAND_BYTES_MAX,
@@ -58,6 +60,20 @@ def test_a_stream_can_be_cut_at_every_byte() -> None:
     for cut in range(len(data) + 1):
         assert parse(data[:cut], data[cut:]) == (expected, None)
     assert parse(*[bytes([byte]) for byte in data]) == (expected, None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("split_bytes", [0, 40, 65_536])
+def test_a_pipeline_parses_as_it_does_byte_by_byte(split_bytes: int, monkeypatch) -> None:
+    """This holds for arguments that look like the protocol, and for a damaged or incomplete pipeline."""
+    monkeypatch.setattr(resp, "SINGLE_COMMAND_BYTES_MAX", split_bytes)
+    random, words = Random(1), [b"", b"a", b"SET", b"*1", b"$1", b"\r", b"\n", b"\r\n", b"a\r\n$1\r\nb"]
+    for _ in range(400):
+        data = b"".join(packed(random.choices(words, k=random.randrange(4))) for _ in range(5))
+        at = random.randrange(len(data))
+        data = random.choice([data, data[:at], data[:at] + random.choice([b"", b"2", b"$"]) + data[at + 1 :]])
+        whole, bytewise = parse(data), parse(*[bytes([byte]) for byte in data])
+        assert (whole[0], whole[1] is None) == (bytewise[0], bytewise[1] is None), data
 
 
 @given(st.lists(st.binary(max_size=200), max_size=5))

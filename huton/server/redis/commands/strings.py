@@ -98,6 +98,8 @@ def _check_pairs(command: Command) -> None:
 
 
 def _pairs(command: Command) -> Sequence[tuple[bytes, bytes]]:
+    if len(command) == 3:
+        return [(command[1], command[2])]
     _check_pairs(command)
     return list(zip(command[1::2], command[2::2], strict=True))
 
