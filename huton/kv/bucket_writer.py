@@ -155,10 +155,28 @@ class BucketWriter:
                 self.account.check_fits(key, size)
         if replaces and old is not None and record_kind(old):
             release_collection(self._state, old)
+        self._note_collection()
+        self._write(key, old, kind, payload, expiry)
+
+    def record_collection_change(self, key: bytes, old: bytes, summary: bytes) -> bytes:
+        """Tell watchers that the existing collection at *key* now has *summary*. ``store_collection`` must follow.
+
+        *old* and the result are the key's record before and after the change, cut by ``without_root``.
+        """
+        new = next_header(old, self.revision) + old[HEADER.size : old[0]] + summary
+        self._changes.record(self.revision, CHANGED, self.name, key, new=new, old=old)
+        return new
+
+    def store_collection(self, key: bytes, latest: bytes, payload: bytes) -> None:
+        """Store *payload* with the header in *latest*, the last result of ``record_collection_change`` for *key*."""
+        assert self.account is None, "a size account must see every change"
+        self._note_collection()
+        self._state.put(self._prefix + key, latest[: latest[0]] + payload)
+
+    def _note_collection(self) -> None:
         if self._state.get_cached(LAST_NUMBER_KEY) is None:
             # A backup chooses its format by this record, before it has read any key.
             self._state.put(LAST_NUMBER_KEY, bytes(8))
-        self._write(key, old, kind, payload, expiry)
 
     def _write(self, key: bytes, old: bytes | None, kind: int, value: bytes, expiry: int) -> None:
         revision, account = self.revision, self.account

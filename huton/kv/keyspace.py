@@ -345,8 +345,8 @@ def pack_header(
 def next_header(record: bytes, revision: int) -> bytes:
     """Return the new metadata header for a key whose stored *record* is overwritten at *revision*.
 
-    This is twice as fast as ``pack_header``, but works only for a string without a TTL. The record of such a key
-    starts with ``NO_TTL_PREFIX``.
+    This is twice as fast as ``pack_header``, but keeps the header's length and kind, and omits any expiry. It
+    suffices for a string without a TTL, whose record starts with ``NO_TTL_PREFIX``.
     """
     version: int = _unpack_version(record)[0]
     return _pack_next_header(record, revision, version + 1)

@@ -12,6 +12,7 @@ from huton.kv.commands import (
     ENCODED_SWEEP,
     NEWEST_SINCE,
     Command,
+    CommandResult,
     Operation,
     RevisionResult,
     Set,
@@ -24,6 +25,7 @@ from huton.kv.commands import (
 from huton.kv.expiry import next_sweep_time
 from huton.kv.keyspace import KeyValue
 from huton.kv.limits import RAISED_LIMITS_SINCE, limits_at
+from huton.kv.redis.additions import CALL_PREFIX, apply_additions
 from huton.kv.redis.calls import Call
 from huton.kv.results import check_result_size
 from huton.kv.size_limit import has_backlog
@@ -72,7 +74,11 @@ class KeyValueMachine:
             return _encode_result(called)
         if isinstance(decoded, Operation):
             bucket = BucketWriter(context, decoded.bucket, state)
-            outcome = decoded.apply(bucket)
+            if type(decoded) is Set and decoded.only_if is None:
+                bucket.set(decoded.key, decoded.value)
+                outcome: CommandResult = _REVISION_RESULT(bucket.revision)
+            else:
+                outcome = decoded.apply(bucket)
             if bucket.account is not None:
                 bucket.evict()
             bucket.close()
@@ -86,11 +92,13 @@ class KeyValueMachine:
     ) -> list[bytes]:
         """Apply the first few *commands* as one batch, and return their results.
 
-        The batch holds only unconditional ``Set`` commands on a single bucket. It ends before the first command of
-        another kind or for another bucket. See ``BatchApply``.
+        The batch holds either unconditional ``Set`` commands or additions to collections, on a single bucket. It ends
+        before the first command of another kind or for another bucket. See ``BatchApply``.
         """
         if type(self) is not KeyValueMachine:
             return []  # A subclass may override ``apply``.
+        if commands and commands[0].startswith(CALL_PREFIX):
+            return apply_additions(context, commands, state, changes_bytes_max)
         results: list[bytes] = []
         bucket: BucketWriter | None = None
         evictions = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -9,8 +10,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from huton.errors import CorruptRecord
-from huton.kv.commands import Clear, Delete, Set, SetWithOptions, encode_command
+from huton.kv.commands import Clear, Delete, Expire, Set, SetSizeLimit, SetWithOptions, encode_command
+from huton.kv.limits import LIMITS
 from huton.kv.machine import KeyValueMachine
+from huton.kv.redis.calls import Call
+from huton.kv.trees import tree
 from huton.raft.types import DATA_VERSION
 from huton.replica.change_history import ChangeHistory
 from huton.replica.revisions import Revisions
@@ -33,6 +37,7 @@ COMMANDS = st.sampled_from([SETS] * 4 + [OTHERS]).flatmap(lambda kind: kind).map
 # Each command comes with a step for its sequence number; steps of 0 or less simulate retries.
 ENTRIES = st.lists(st.lists(st.tuples(st.sampled_from([1] * 8 + [3, 0, -2]), COMMANDS), min_size=1, max_size=6))
 SET = encode_command(Set(b"a", b"1", b"v"))
+PUSH = encode_command(Call(b"a", (b"LPUSH", b"list", b"v")))
 
 
 class Member:
@@ -84,13 +89,77 @@ def test_batch_gives_the_same_results_state_and_changes(entries, version, recent
         assert together.apply(commands) == apart.apply(commands)
 
 
-def test_consecutive_writes_are_applied_as_a_batch() -> None:
+def random_addition(random: Random) -> Call:
+    element = b"x" * random.choice([0, 0, 120, 600]) + b"%d" % random.randrange(12)
+    score, key = b"%d" % random.randrange(3), random.choice([b"1", b"1", b"2"])
+    choices = [
+        (b"LPUSH", b"l" + key, element),
+        (b"rpush", b"l" + key, element, score),
+        (b"HSET", b"h" + key, element, random.choice([score, element])),
+        (b"SADD", b"s" + key, element),
+        (b"ZADD", b"z" + key, *random.choice([(), (), (b"XX",), (b"INCR",)]), score, element),
+    ]
+    return Call(b"a", random.choice(choices))
+
+
+def random_disturbance(random: Random):
+    """Return a command that fails, ends a batch, or changes the conditions for later additions."""
+    words = random_addition(random).words
+    choices = [
+        Call(b"b", words),
+        Call(b"a", words[:2]),
+        Call(b"a", (b"SADD", random.choice([words[1], b""]), b"m")),
+        Call(b"a", (b"LPUSH", b"l1", b"v" * 900), bytes_max=800),
+        Call(b"a", (b"LPOP", b"l1", b"9")),
+        Set(b"a", b"string", b"v"),
+        Delete(b"a", words[1:2]),
+        Expire(b"a", words[1], 1),
+        Expire(b"a", words[1], 4),
+        random.choice([Clear(b"a"), SetSizeLimit(b"a", 20_000), SetSizeLimit(b"a", None), SetSizeLimit(b"a", None)]),
+    ]
+    return random.choice(choices)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
+def test_batched_additions_equal_separate_ones(seed: int, monkeypatch) -> None:
+    """Results, errors, records and change events are equal, also if some commands exceed a limit."""
+    random = Random(seed)
+    monkeypatch.setattr(tree, "PAGE_ENTRIES_MAX", random.choice([3, 4, 64]))
+    if seed < 3:
+        monkeypatch.setattr(LIMITS, *[("work", -200), ("work", 20_000), ("written_bytes", 900)][seed])
+    recent_bytes = 64_000 if seed % 4 == 3 else 1 << 24
+    together, apart = [Member(machine, DATA_VERSION, recent_bytes) for machine in (KeyValueMachine(), one_by_one())]
+    for first in range(1, 1_000, 40):
+        makers = random.choices([random_addition, random_disturbance], [10, 1], k=random.randint(2, 30))
+        commands = [(sequence, encode_command(make(random))) for sequence, make in enumerate(makers, first)]
+        assert together.apply(commands) == apart.apply(commands)
+
+
+@pytest.mark.parametrize("write", [SET, PUSH])
+def test_consecutive_writes_are_applied_as_a_batch(write: bytes) -> None:
     class RunsOnly:
         apply, apply_batch = pytest.fail, KeyValueMachine().apply_batch
 
     member = Member(RunsOnly())
 
-    assert len({outcome.data for outcome in member.apply([(1, SET), (2, SET), (3, SET)])[0]}) == 3
+    assert len({outcome.data for outcome in member.apply([(1, write), (2, write), (3, write)])[0]}) == 3
+
+
+def test_batches_resume_after_another_command() -> None:
+    machine, separate = KeyValueMachine(), []
+
+    class Counting:
+        apply_batch = machine.apply_batch
+
+        def apply(self, context, command, state):
+            separate.append(command)
+            return machine.apply(context, command, state)
+
+    commands = list(enumerate([encode_command(Delete(b"a", (b"list",))), *[PUSH] * 30, *[SET] * 30], 1))
+
+    assert Member(Counting()).apply(commands) == Member(one_by_one()).apply(commands)
+    assert len(separate) < 10
 
 
 @pytest.mark.parametrize("derives", [True, False])

@@ -86,9 +86,15 @@ class Collection:
         self._metadata = metadata
         self.store.is_changed = True
 
+    def summary(self) -> bytes:
+        """Return the collection's current ``SUMMARY``."""
+        length = size = 0
+        for tree in self.trees:
+            length += len(tree)
+            size += tree.size
+        return SUMMARY.pack(length, size + ELEMENT_OVERHEAD_BYTES * length + len(self._metadata))
+
     def flush(self) -> bytes:
         """Write the changed pages, and return what the key's record must hold after its header."""
         self.store.flush()
-        length = len(self)
-        size = sum([tree.size for tree in self.trees]) + ELEMENT_OVERHEAD_BYTES * length + len(self._metadata)
-        return SUMMARY.pack(length, size) + encode_body(self.store, [tree.root for tree in self.trees], self._metadata)
+        return self.summary() + encode_body(self.store, [tree.root for tree in self.trees], self._metadata)

@@ -185,6 +185,12 @@ RESULT_CACHE_FULL: Final = "answers-full"
 _RESULT_CACHE_FULL_MESSAGE: Final = "too many long answers are on their way to this node's clients; nothing was written"
 """This message is stored in the session record, which is replicated state, so its text must not change."""
 
+BATCH_COMMANDS_MAX: Final = 256
+"""The most commands in one batch. A failed or interrupted batch is applied again, so it must not take long."""
+
+LONG_BATCH_COMMANDS: Final = 16
+"""A batch of this many commands saves more than the next attempt costs."""
+
 _DONE: Final = OutcomeStatus.DONE
 _EXPIRED: Final = WriteOutcome(OutcomeStatus.SESSION_EXPIRED)
 _OVERTAKEN: Final = WriteOutcome(OutcomeStatus.OVERTAKEN)
@@ -326,11 +332,16 @@ class SessionTable:
                 if session is None:
                     outcomes.extend([_EXPIRED] * len(commands))
                     continue
-                if len(commands) > 1:
-                    outcomes += self._apply_batch(session, index, cluster_time, commands, overlay)
-                self._apply_each(
-                    session, index, cluster_time, commands[len(outcomes) - start :], overlay, outcomes=outcomes
-                )
+                rest, singles = commands, 1
+                while len(rest) > 1:
+                    batch = self._apply_batch(session, index, cluster_time, rest[:BATCH_COMMANDS_MAX], overlay)
+                    outcomes += batch
+                    # Back off, so that commands that form no long batches pay for few attempts.
+                    singles = 1 if len(batch) >= LONG_BATCH_COMMANDS else 4 * singles
+                    stop = len(batch) + singles
+                    self._apply_each(session, index, cluster_time, rest[len(batch) : stop], overlay, outcomes=outcomes)
+                    rest = rest[stop:]
+                self._apply_each(session, index, cluster_time, rest, overlay, outcomes=outcomes)
             except Interrupted:
                 self._history.roll_back(self.running_revision)
                 self._revisions.last = self.running_revision - 1
