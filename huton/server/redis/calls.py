@@ -7,12 +7,12 @@ from functools import partial
 from typing import Any, Final
 
 from huton.backend.submit import linearizable_state, require_version, submit
-from huton.errors import InvalidRequest, RequestError
+from huton.errors import InvalidRequest, RemoteError, RequestError
 from huton.kv.commands import COMMAND_SINCE
 from huton.kv.redis.calls import Call, evaluate_call
 from huton.kv.redis.command_table import TABLE
 from huton.kv.redis.replies import decode_reply
-from huton.kv.results import CallResult
+from huton.kv.results import CallResult, decode_result
 from huton.kv.work import BYTES_PER_UNIT, WorkMeter
 from huton.server.common.reply_budget import REPLY_BYTES_MAX, SMALL_MESSAGE_BYTES
 from huton.server.redis.command_spec import COMMANDS, CommandSpec, ReadCall, WriteCommand
@@ -21,6 +21,8 @@ from huton.server.redis.session import RedisSession
 from huton.statemachine import StateReader
 
 __all__ = [
+    "TABLE_WRITE",
+    "decode_call_reply",
     "execute_read_calls",
     "find_cursor",
     "is_callable",
@@ -42,7 +44,7 @@ def register_table() -> None:
     for name, row in TABLE.items():
         if name not in COMMANDS:
             _GENERIC.add(name)
-            action = ReadCall() if row.is_read_only else WriteCommand(submit_call)
+            action = ReadCall() if row.is_read_only else TABLE_WRITE
             COMMANDS[name] = CommandSpec(row.group, action, row.arity, row.summary, row.flags, row.keys, True)
 
 
@@ -81,6 +83,18 @@ async def submit_call(session: RedisSession, command: Command) -> Reply:
     call = make_call(session, command)
     result = await submit(session.backend, call, CallResult)
     return _client_reply(session, call, command, decode_reply(result.reply))
+
+
+TABLE_WRITE: Final = WriteCommand(submit_call)
+"""The implementation of every write that ``register_table`` registers."""
+
+
+def decode_call_reply(result: bytes) -> Any:
+    """Return the reply in the encoded *result* of a ``Call``."""
+    decoded = decode_result(result)
+    if not isinstance(decoded, CallResult):
+        raise RemoteError(f"expected the result of a Call, got {result[:20]!r}")
+    return decode_reply(decoded.reply)
 
 
 async def execute_read_calls(session: RedisSession, commands: Sequence[Command]) -> Sequence[Reply]:

@@ -17,11 +17,11 @@ from huton.eventloop.coroutines import CallbackFuture, call_when_done
 from huton.kv.commands import Set, encode_command_unchecked
 from huton.kv.keyspace import get_value
 from huton.kv.limits import V9_KEY_BYTES_MAX
+from huton.kv.redis.additions import ADDITIONS
 from huton.kv.redis.command_table import TABLE
-from huton.kv.redis.replies import decode_reply
-from huton.kv.results import CallResult, RevisionResult, decode_result, encode_result
+from huton.kv.results import RevisionResult, encode_result
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
-from huton.server.redis.calls import make_call
+from huton.server.redis.calls import decode_call_reply, make_call
 from huton.server.redis.connection import RedisConnection
 from huton.server.redis.resp import SINGLE_COMMAND_BYTES_MAX, encode, parse_single_command
 from huton.server.redis.transport import RedisTransport
@@ -47,13 +47,10 @@ GET_HEADERS_BY_LENGTH: Final = {
 SET_RESULT_PREFIX: Final = encode_result(RevisionResult(0))[:-1]
 """The bytes with which the state machine's encoded result of a ``Set`` command begins."""
 
-ADDITIONS: Final = (b"HSET", b"LPUSH", b"RPUSH", b"SADD", b"ZADD")
-"""The commands of the command table that take the fast path. Each writes to one key and replies with a number."""
-
 ADDITION_HEADS: Final = tuple(
     b"\n$%d\r\n%b\r\n" % (len(name), spelling) for name in ADDITIONS for spelling in (name, name.lower())
 )
-"""What follows the number of arguments in such a command, starting at the line feed."""
+"""What follows the number of arguments in one of the ``ADDITIONS``, starting at the line feed."""
 
 
 class FastPath:
@@ -222,7 +219,7 @@ class FastPath:
             self._fail("write", result)
             return
         try:
-            reply = b"".join(encode(_decode_call_reply(result), self._session.protocol))
+            reply = b"".join(encode(decode_call_reply(result), self._session.protocol))
         except Exception as error:
             self._fail("write", error)
         else:
@@ -253,13 +250,6 @@ class FastPath:
 def _is_addition(data: bytes) -> bool:
     """Return whether *data* seems to start with one of the ``ADDITIONS``, with a one-digit number of words."""
     return data.startswith(ADDITION_HEADS, 3)
-
-
-def _decode_call_reply(result: bytes) -> Any:
-    decoded = decode_result(result)
-    if not isinstance(decoded, CallResult):
-        raise RemoteError(f"expected the result of a Call, got {result[:20]!r}")
-    return decode_reply(decoded.reply)
 
 
 def _noop(_: object = None) -> None:

@@ -12,9 +12,10 @@ from typing import Final
 
 from huton.backend.submit import linearizable_state, read_entries
 from huton.errors import InvalidRequest, RequestError, WrongType
-from huton.kv.commands import check_key, check_keys
+from huton.kv.commands import check_key, check_keys, encode_command
 from huton.kv.keyspace import get_entry
-from huton.server.redis.calls import execute_read_calls
+from huton.raft.types import DATA_VERSION
+from huton.server.redis.calls import TABLE_WRITE, decode_call_reply, execute_read_calls, make_call
 from huton.server.redis.command_spec import CommandHandler, ReadCall, ReadCommand, SetCommand, WriteCommand
 from huton.server.redis.connection import CommandRun
 from huton.server.redis.resp import Command, Reply
@@ -131,6 +132,10 @@ async def _execute_writes(
         except RequestError as error:
             return [session.server.error_reply(error)] * len(run)
     run = run[: writes_in_turn(session, run)]
+    if session.backend.data_version >= DATA_VERSION and all(kind is TABLE_WRITE for kind, _ in run):
+        replies: list[Reply] = [None] * len(run)
+        await in_order([partial(_submit_call, session, command, replies, at) for at, (_, command) in enumerate(run)])
+        return replies
     batches = batch_writes(run)
     if len(batches) == 1 or not session.backend.data_version:
         # Before bootstrap, a node holds writes back without preserving their order, so submit only one.
@@ -146,6 +151,15 @@ async def _execute_writes(
             await batch.submit(session)
         batches = [*batches[:-1], *singles]
     return [batch.reply for batch in batches for _ in batch.commands]
+
+
+async def _submit_call(session: RedisSession, command: Command, replies: list[Reply], index: int) -> None:
+    """Set ``replies[index]`` to the reply of ``TABLE_WRITE``, without its checks for older members."""
+    try:
+        result = await session.backend.submit(partial(encode_command, make_call(session, command)))
+        replies[index] = decode_call_reply(result)
+    except RequestError as error:
+        replies[index] = session.server.error_reply(error)
 
 
 async def _submit_next(session: RedisSession, batches: Sequence[WriteBatch], index: int) -> None:

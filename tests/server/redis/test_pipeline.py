@@ -17,7 +17,7 @@ from huton.kv.commands import VALUE_BYTES_MAX, frees_space
 from huton.kv.machine import KeyValueMachine
 from huton.raft.effects import Persist
 from huton.raft.events import Persisted, Timeout
-from huton.raft.types import NodeId, RaftConfig, RequestId, Role
+from huton.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId, Role
 from huton.replica import Answer, CommandSource, Event, LocalReadReady, Replica, ReplicaConfig, Submit, SubmitReads
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.reply_budget import ReplyBudget
@@ -209,6 +209,16 @@ def test_writes_do_not_wait_for_one_another() -> None:
         b":1\r\n+OK\r\n+OK\r\n:6\r\n:1\r\n:7\r\n"
     )
     assert node.submits == 1
+
+
+def test_pipelined_collection_writes_get_their_own_replies_and_errors() -> None:
+    sent = [b"LPUSH a 1", b"LPUSH a 2 3", b"SADD a 1", b"ZADD z x m", b"RPOP a", b"HSET '' f v", b"ZADD z INCR 2 m"]
+    together, apart = connect(DATA_VERSION), connect(DATA_VERSION)
+
+    replies = exchange(*together, b"\n".join([*sent, b""]))
+
+    assert replies == b"".join(exchange(*apart, command + b"\n") for command in sent)
+    assert together[0].submits == 1
 
 
 class LaggingNode(SingleNode):
