@@ -146,6 +146,13 @@ def test_consecutive_writes_are_applied_as_a_batch(write: bytes) -> None:
     assert len({outcome.data for outcome in member.apply([(1, write), (2, write), (3, write)])[0]}) == 3
 
 
+def test_each_addition_evicts_from_a_bucket_with_a_size_limit() -> None:
+    pushes = [Call(b"a", (b"LPUSH", b"%d" % number, b"v" * 3_000)) for number in range(12)]
+    commands = list(enumerate(map(encode_command, [SetSizeLimit(b"a", 20_000), *pushes]), 1))
+
+    assert Member(KeyValueMachine()).apply(commands) == Member(one_by_one()).apply(commands)
+
+
 def test_batches_resume_after_another_command() -> None:
     machine, separate = KeyValueMachine(), []
 
