@@ -28,7 +28,7 @@ from huton.server.redis.command_spec import CommandKind, LocalCommand, ReadCall,
 from huton.server.redis.command_table import resolve_command
 from huton.server.redis.commands.pubsub import refuse_while_subscribed
 from huton.server.redis.commands.transactions import queue_command
-from huton.server.redis.resp import DISCONNECT, Command, CommandParser, ErrorReply, Reply, encode
+from huton.server.redis.resp import DISCONNECT, OK, Command, CommandParser, ErrorReply, Reply, encode
 from huton.server.redis.session import RedisSession
 
 __all__ = ["CommandRun", "RedisConnection"]
@@ -188,6 +188,10 @@ class RedisConnection:
         """
         stats = self.session.server.stats
         for number, reply in enumerate(replies):
+            if reply is OK:
+                self._out.append(OK.data)
+                self._out_bytes += len(OK.data)
+                continue
             if isinstance(reply, ErrorReply):
                 stats.record_error(reply.message.partition(" ")[0])
                 if reply is DISCONNECT:

@@ -11,7 +11,7 @@ from huton.server.redis.commands.transactions import TURN_COMMANDS
 from huton.server.redis.connection import RedisConnection
 from huton.server.redis.fast_path import FastPath
 from huton.server.redis.pipeline import OrderedRunner, execute_run
-from huton.server.redis.resp import Reply
+from huton.server.redis.resp import OK, Reply
 from huton.server.redis.session import RedisSession
 from huton.server.redis.transport import RedisTransport
 
@@ -76,7 +76,7 @@ async def _queue_replies(connection: RedisConnection, replies: Sequence[Reply]) 
     """Queue *replies*. Encoding an array can take long, so other clients get turns meanwhile."""
     encoded = None
     for reply in replies:
-        if reply is not None and not isinstance(reply, (bytes, int, str)):
+        if reply is not OK and reply is not None and not isinstance(reply, (bytes, int, str)):
             encoded = await connection.session.server.runner.run(partial(connection.encode_replies, replies))
             break
     connection.queue_replies(replies, encoded)

@@ -54,7 +54,7 @@ async def execute_run(session: RedisSession, run: CommandRun, in_order: OrderedR
         return await _execute_writes(
             session,
             in_order,
-            [(action, command) for action, command in run if isinstance(action, SetCommand | WriteCommand)],
+            [(action, command) for action, command in run if isinstance(action, (SetCommand, WriteCommand))],
         )
     if isinstance(action, ReadCall):
         return await execute_read_calls(session, [command for _, command in run])

@@ -301,15 +301,17 @@ _LINE_COUNTS: Final = {b"*%d" % count: 1 + 2 * count for count in range(1, 257)}
 
 
 def parse_single_command(data: bytes) -> Command | None:
-    """Parse *data* if it holds exactly one command, and all of its arguments are short and contain no CRLF.
+    """Parse *data* if it holds exactly one command, whose arguments are few and short and contain no CRLF.
 
     This is the common case for clients that do not pipeline. Return None for all other input, which ``CommandParser``
     handles.
     """
     if len(data) > SINGLE_COMMAND_BYTES_MAX:
         return None
-    pieces = data.split(b"\r\n")
-    if pieces.pop() or len(pieces) < 3 or pieces[0] != b"*%d" % (len(pieces) // 2):
+    # The limit on the split makes it cheap to reject a pipeline.
+    count = _LINE_COUNTS.get(data[:HEADER_BYTES_MAX].partition(b"\r\n")[0], 0)
+    pieces = data.split(b"\r\n", count)
+    if not count or pieces.pop() or len(pieces) != count:
         return None
     arguments = pieces[2::2]
     return arguments if pieces[1::2] == list(map(_BULK_HEADERS.get, map(len, arguments))) else None
