@@ -15,8 +15,8 @@ from typing import Annotated, Final
 import attrs
 import msgspec
 
+from huton.base.version import DATA_VERSION
 from huton.errors import FrameError, InvalidRequest
-from huton.raft.types import DATA_VERSION
 from huton.wire.codec import Codec
 from huton.wire.frames import FRAME_BYTES_MAX, MEMBER_ADDRESSES_MAX, FrameKind, encode_frame
 
