@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import trio
 
-from huton.backend.submit import put, submit
+from huton.backend.submit import WriteBackend, put, submit
 from huton.errors import HutonError, InvalidRequest, StorageFull, ValueTooLarge
+from huton.eventloop.thread_guard import ThreadGuard
 from huton.kv.commands import Delete, DeleteResult
-
-if TYPE_CHECKING:
-    from huton.backend.interface import NodeBackend
 
 __all__ = ["PENDING_MAX", "VALUE_BYTES_MAX", "PendingSet", "WriteBehind"]
 
@@ -28,6 +26,16 @@ CLOSE_TIMEOUT_S: Final = 5.0
 """How long closing a node, or exiting, waits for the pending writes."""
 
 WRITE_ERRORS: Final = (HutonError, trio.ClosedResourceError)
+
+
+class _Backend(WriteBackend, Protocol):
+    """The part of ``NodeBackend`` that background writes use."""
+
+    @property
+    def guard(self) -> ThreadGuard: ...
+
+    @property
+    def start_soon(self) -> Callable[..., None]: ...
 
 
 class PendingSet(NamedTuple):
@@ -62,7 +70,7 @@ class WriteBehind:
         self._finished_count = 0
         self._batch_ended = trio.Event()
 
-    def start_task(self, backend: NodeBackend, write: Callable[[], Awaitable[None]]) -> None:
+    def start_task(self, backend: _Backend, write: Callable[[], Awaitable[None]]) -> None:
         """Run *write* in the background."""
 
         async def run() -> None:
@@ -77,7 +85,7 @@ class WriteBehind:
         backend.start_soon(run)
         self.tasks[done] = None
 
-    def start_sets(self, backend: NodeBackend) -> None:
+    def start_sets(self, backend: _Backend) -> None:
         """Make sure that the pending sets are being written."""
         if self.is_writing or not self.sets:
             return
@@ -102,7 +110,7 @@ class WriteBehind:
             for done in tuple(self.tasks):
                 await done.wait()
 
-    async def _write_sets(self, backend: NodeBackend) -> None:
+    async def _write_sets(self, backend: _Backend) -> None:
         batch = self.sets[:]
         groups: dict[tuple[bytes, int | None], list[PendingSet]] = {}
         for latest in {(pending.bucket, pending.key): pending for pending in batch}.values():
@@ -115,13 +123,13 @@ class WriteBehind:
         self._end_batch(len(batch))
         self.start_sets(backend)
 
-    async def _write_groups(self, backend: NodeBackend, groups: list[list[PendingSet]]) -> None:
+    async def _write_groups(self, backend: _Backend, groups: list[list[PendingSet]]) -> None:
         async with trio.open_nursery() as nursery:
             for group in groups[1:]:
                 nursery.start_soon(self._write_group, backend, group)
             await self._write_group(backend, groups[0])
 
-    async def _write_group(self, backend: NodeBackend, group: list[PendingSet]) -> None:
+    async def _write_group(self, backend: _Backend, group: list[PendingSet]) -> None:
         """Write sets with the same bucket and TTL as one command, or one by one if they do not fit together."""
         first = group[0]
         try:
