@@ -129,7 +129,7 @@ class _BlockingBackend:
 
     def _submit_over_rpc(self, writer: ThreadWriter, command: bytes) -> bytes:
         link, user, result = writer.link, object(), None
-        if link is not None:
+        if link is not None and not writer.crowding:
             try:
                 if link.claim(user):
                     result = link.write(command, self._limit_wait)

@@ -8,8 +8,7 @@ from functools import partial
 from threading import current_thread
 from typing import ParamSpec, Protocol, TypeVar
 
-from huton.api.arguments import Key, Seconds, check_timeout
-from huton.api.bucket import Bucket
+from huton.api.arguments import Seconds, check_timeout
 from huton.api.locks import Lock, LockBlock
 from huton.bridge.single_command import SINGLE_COMMAND_METHODS, run_in_caller
 from huton.bridge.trio_thread import GeneratorProxy, Loop, run_in_task
@@ -108,8 +107,3 @@ def leadership_terms(make_lock: Callable[[], L]) -> Generator[L, None, None]:
             yield lock
         finally:
             lock.release()
-
-
-def set_key(loop: Loop, bucket: Bucket, key: Key, value: bytes) -> int:
-    """Run ``bucket.set(key, value)``. Only needed until ``huton.sync`` is regenerated."""
-    return call(loop, None, bucket.set, key, value)

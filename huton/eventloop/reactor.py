@@ -169,7 +169,13 @@ class Reactor:
         self._run_yield_actions()
 
     def run_now(self, action: Action) -> None:
-        """Run one iteration now, with *action* as if it had been scheduled by ``call_soon``."""
+        """Run one iteration now, with *action* as if it had been scheduled by ``call_soon``.
+
+        After the reactor has stopped, only call *action*.
+        """
+        if self._closed:
+            action()
+            return
         self._actions.append(action)
         self._iterate(None, 0.0)
         self._run_yield_actions()

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from huton.eventloop.wakeup import Wakeup
 from huton.replica import CommandSource
 
 if TYPE_CHECKING:  # A client of a shared node imports this module too.
@@ -58,41 +57,36 @@ class WriteInbox:
         # A signal handler may interrupt and reenter ``SimpleQueue.put``.
         self._queue: Final[SimpleQueue[ThreadWrite]] = SimpleQueue()
         self._batch: Final[list[ThreadWrite]] = []
-        self._wakeup: Final = Wakeup()
-        self._has_task = self._is_awake = False
+        self._is_awake = False
         self._pause = self._pause_left = 0
 
     def put(self, write: ThreadWrite) -> None:
         """Start *write*. Any thread may call this method."""
         self._queue.put(write)
         if not self._is_awake:
-            try:
-                self._token.run_sync_soon(self._wake)
-            except trio.RunFinishedError:
-                self._refuse_queued()
+            self._wake_soon()
+
+    def _wake_soon(self) -> None:
+        try:
+            self._token.run_sync_soon(self._wake)
+        except trio.RunFinishedError:
+            self._refuse_queued()
 
     def _wake(self) -> None:
-        if not self._has_task and self._core.guard.is_open:
-            with suppress(RuntimeError):  # The node's nursery has just closed.
-                self._core.start_soon(self._run)
-                self._has_task = True
-        if self._has_task:
-            self._wakeup.set()
-        else:
+        if not self._core.guard.is_open:
             self._refuse_queued()
-
-    async def _run(self) -> None:
+            return
+        self._is_awake = True
         try:
-            while True:
-                await self._wakeup.wait()
-                self._is_awake = True
-                self._serve()
-                self._is_awake = False
-                if not self._queue.empty():
-                    self._wakeup.set()
-        finally:
-            self._has_task = self._is_awake = False
+            self._serve()
+        except Exception as error:
+            # An error must stop this node. Raising it here would stop all nodes of the event loop.
+            with suppress(RuntimeError):  # The node has stopped already.
+                self._core.start_soon(_raise, error)
             self._refuse_queued()
+        self._is_awake = False
+        if not self._queue.empty():
+            self._wake_soon()
 
     def _serve(self) -> None:
         """Start the queued writes, and those that follow them at once."""
@@ -112,7 +106,7 @@ class WriteInbox:
     def _linger(self) -> bool:
         """Wait briefly for another write if trio has nothing else to do, and return whether one arrived.
 
-        This saves two rounds of trio's event loop per write.
+        This saves a round of trio's event loop per write.
         """
         if self._pause_left:
             self._pause_left -= 1
@@ -123,19 +117,20 @@ class WriteInbox:
         try:
             self._batch.append(self._queue.get(timeout=LINGER_S))
         except Empty:
-            self._pause = self._pause_left = min(2 * self._pause + 1, PAUSE_WRITES_MAX)
-            return False
+            if self._queue.empty():  # Otherwise a write arrived while this thread waited for the GIL.
+                self._pause = self._pause_left = min(2 * self._pause + 1, PAUSE_WRITES_MAX)
+                return False
         self._pause = max(self._pause - 1, 0)
         return True
 
     def _start_batch(self) -> None:
         driver = self._core.driver
-        for write in self._batch:
+        while self._batch:
+            write = self._batch.pop(0)
             if driver is not None and driver.is_open and (command := write.command) is not None:
                 driver.start_write(command, write.finish)
             else:
                 write.finish(None)
-        self._batch.clear()
 
     def _refuse_queued(self) -> None:
         while self._batch:
@@ -143,3 +138,7 @@ class WriteInbox:
         with suppress(Empty):
             while True:
                 self._queue.get_nowait().finish(None)
+
+
+async def _raise(error: Exception) -> None:
+    raise error

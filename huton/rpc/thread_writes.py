@@ -34,6 +34,9 @@ __all__ = ["DirectLink", "ThreadWriter"]
 OPEN_AFTER_WRITES: int = 16
 """A client opens a link after this many writes from threads, so that a short program does not pay for one."""
 
+CROWD_WRITES: Final = 3
+"""With this many writes pending in the event loop, threads avoid the link, whose write would miss their batch."""
+
 IDLE_S: float = 30.0
 """A link is closed if no thread uses it during a whole period of this length."""
 
@@ -52,6 +55,7 @@ class ThreadWriter:
 
     Attributes:
         link: the link, if it is ready for use. Any thread may read this attribute.
+        crowding: while this is positive, threads avoid the link. Each write that finds no crowd lowers it.
     """
 
     def __init__(
@@ -64,11 +68,16 @@ class ThreadWriter:
         self._clock: Final = clock
         self._connected: DirectLink | None = None
         self._writes_left = OPEN_AFTER_WRITES
-        self._failures = 0
+        self.crowding = self._pending = self._failures = 0
 
     async def write(self, command: bytes) -> bytes:
         """Like ``RpcClient.write``, for a thread that cannot use the link."""
-        result = await self._client.write(command)
+        self._pending += 1
+        self.crowding = 2 * CROWD_WRITES if self._pending >= CROWD_WRITES else max(self.crowding - 1, 0)
+        try:
+            result = await self._client.write(command)
+        finally:
+            self._pending -= 1
         self._writes_left -= 1
         if not self._writes_left and self._client.guard.is_open:
             self._nursery.start_soon(self._run_link)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -121,3 +122,16 @@ def test_closing_the_node_ends_every_writer_and_keeps_acknowledged_writes(tmp_pa
         node.wait_ready(timeout=30)
         for key, number in acknowledged.items():
             assert int(node.bucket("b").get(key, b"-1")) in (number, number + 1)
+
+
+@pytest.mark.slow
+def test_an_error_in_the_node_stops_only_that_node(node: huton.sync.Node, tmp_path: Path) -> None:
+    def fail() -> None:
+        raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError), huton.sync.open_node(config(tmp_path / "other")) as other:
+        other.wait_ready(timeout=30)
+        other._inner._backend.thread_writer._start_batch = fail
+        with suppress(huton.HutonError):
+            other.bucket("b").set("k", b"")
+    assert node.bucket("b").increment("n") == 1

@@ -15,9 +15,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 import huton
+from huton.bridge.threads import call
 from huton.bridge.trio_thread import TrioLoop
+from huton.kv.commands import Set, encode_command
 from huton.replica.sessions.encoding import encode_close_client_session
 from huton.rpc import thread_writes
 from huton.rpc.thread_writes import DirectLink
@@ -34,6 +37,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 @pytest.fixture(autouse=True)
 def open_links_early(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(thread_writes, "OPEN_AFTER_WRITES", 1)
+    monkeypatch.setattr(thread_writes, "IDLE_S", 600)
 
 
 @pytest.fixture
@@ -115,6 +119,18 @@ def test_a_waiting_write_follows_the_main_connection(client: huton.sync.Node) ->
 
     LosesReplies(link, break_main_connection)
     assert client.bucket("b").increment("n", timeout=DEADLINE_S) == 1
+
+
+def test_the_link_is_avoided_only_while_many_threads_write(client: huton.sync.Node) -> None:
+    async def write_at_once() -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(client._inner._backend.thread_writer.write, encode_command(Set(b"b", b"k", b"")))
+
+    loan = open_link(client).loan
+    call(client._loop, None, write_at_once)
+    assert client.bucket("b").set("k", b"") > loan.revision
+    wait_for(lambda: client.bucket("b").set("k", b"") <= loan.revision)
 
 
 def test_timeouts(client: huton.sync.Node) -> None:
