@@ -48,6 +48,7 @@ IO_MODULES: Final = (
         "backend/blocking.py",
         "api/coded_bucket.py",
         "backend/leases/lock_tasks.py",
+        "backend/write_behind.py",
         "eventloop/wakeup.py",
         "node/error_log.py",
     ),
