@@ -7,7 +7,8 @@
 (* used at any later moment. A lease may run out at any moment too. Each   *)
 (* job is one slot of a periodic schedule, which any node may put at any   *)
 (* time. This module assumes the log properties that the other             *)
-(* specifications check.                                                   *)
+(* specifications check. It leaves out the settlements that undo an        *)
+(* expiry, which the simulator checks.                                     *)
 (***************************************************************************)
 EXTENDS Integers, Sequences
 

@@ -106,12 +106,14 @@ class ClockOptions:
         skew_ns: the maximum initial offset between clocks.
         drift: the maximum fraction by which a clock runs fast or slow.
         downtime: whether cluster time counts the time without a leader, as it does on real nodes by default.
+        wrong_wall_clock: whether, in most runs, one member's wall clock changes whenever that member is down.
         reboots: whether a restarted member has only its wall clock to tell how long it was down.
     """
 
     skew_ns: int = SECOND
     drift: float = fraction_field(maximum=0.5)
     downtime: bool = False
+    wrong_wall_clock: bool = False
     reboots: bool = False
 
 

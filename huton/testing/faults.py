@@ -14,7 +14,7 @@ from huton.sim.faults import inject
 from huton.sim.faults.generator import draw_faults
 from huton.sim.faults.kinds import Fault
 from huton.sim.faults.scheduler import FaultScheduler
-from huton.sim.options import MS, SECOND, DiskOptions, NetworkOptions, Options, WorkloadOptions
+from huton.sim.options import MS, SECOND, ClockOptions, DiskOptions, NetworkOptions, Options, WorkloadOptions
 from huton.sim.profile import Profile, load_profile
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
@@ -83,6 +83,7 @@ def make_schedule(seed: int, nodes: int) -> Schedule:
         # Deliver in order, like TCP. A request that overtook an earlier one of its program would be rejected.
         network=NetworkOptions(delay_ns=rng.choice((1, 2, 5, 20), "delay") * MS, ordered=True),
         disk=DiskOptions(sync_ns=rng.choice((1, 3, 10), "sync") * MS),
+        clocks=ClockOptions(downtime=True),
         workload=WorkloadOptions(clients=0),
     )
     return Schedule(seed=seed, options=options)

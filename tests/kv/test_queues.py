@@ -101,7 +101,7 @@ class Model:
     """One queue, as a dict that every step searches from end to end."""
 
     def __init__(self):
-        self.jobs, self.mark = {}, None
+        self.jobs, self.mark, self.expired = {}, None, set()
         self.added = self.finished = self.failed = 0
 
     def select(self, state):
@@ -138,6 +138,7 @@ class Model:
             if job.state == "delayed" and job.at <= now:
                 job.state = "ready"
             elif job.state == "leased" and job.until <= now:
+                self.expired.add((job.id, job.fence))
                 job.attempts -= job.reason != LEASE_EXPIRED and job.attempts == job.settings.tries > 1
                 self.fail(job, LEASE_EXPIRED, now, job.at)
 
@@ -222,11 +223,14 @@ class Trial:
         self.last_id += result.count
 
     def settlements(self):
-        choice = self.random.choice
+        """An expired lease is only renewed here; see test_late_settlements.py."""
+        choice, expired = self.random.choice, set().union(*[model.expired for model in self.models.values()])
         actions = ["ack", "ack", "renew", "retry", "retry", "fail", "release"]
         return tuple(
-            Settlement(*choice(self.leases[-12:]), choice(actions), choice("xy"), choice([None, None, 0, 4]))
-            for _ in range(choice([0, 1, 6]))
+            Settlement(
+                *lease, "renew" if lease in expired else choice(actions), choice("xy"), choice([None, None, 0, 4])
+            )
+            for lease in self.random.choices(self.leases[-12:], k=choice([0, 1, 6]))
         )
 
     def take(self, name, model, now):

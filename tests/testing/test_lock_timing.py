@@ -26,6 +26,26 @@ async def reach(held: list[str], count: int) -> None:
 
 
 @pytest.mark.slow
+def test_outage_counts_toward_ttls_and_every_waiter_still_gets_the_lock() -> None:
+    @simulate(seeds=1)
+    async def run(cluster: Cluster) -> None:
+        held: list[str] = []
+        await cluster.bucket("b").set("key", b"", ttl=9)
+        cluster.start(hold, 100, held, on="n1")
+        await reach(held, 1)
+        for name in ("n2", "n3"):
+            cluster.start(hold, 0, held, on=name)
+        await trio.sleep(0.5)
+        cluster.kill("n1")
+        cluster.partition(["n2"], ["n3"], seconds=10)
+        with trio.fail_after(20):
+            await reach(held, 3)
+        assert await cluster.bucket("b").get("key") is None
+
+    run()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [False, True])
 def test_crashed_holders_lock_is_handed_over_after_ttl(leads: bool) -> None:
     """The handover takes at most the TTL plus 0.5 s, even if the holder was also the leader."""

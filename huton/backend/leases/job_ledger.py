@@ -176,8 +176,8 @@ class Lease:
     def lose(self, reason: str) -> None:
         """Stop the holder's work, unless the delivery has ended.
 
-        The cluster may still consider the lease valid, because cluster time can lag after an outage. The job is
-        then released, so the outage costs it no try. But if this process was too blocked to renew in time, the try
+        The job is released as soon as the cluster can be reached. That undoes an expiry in the cluster,
+        so an outage costs the job no try. But if this process was too blocked to renew in time, the try
         counts: a job that blocks the event loop or holds the GIL would otherwise be delivered forever.
         """
         if self.ending is not None:

@@ -32,8 +32,11 @@ from huton.kv.queues.state import (
     DEAD,
     DELAYED,
     LAST_JOB_ID_KEY,
+    LEASE_EXPIRED,
     LEASED,
     READY,
+    WORKER_BLOCKED,
+    ExpiredLease,
     JobRecord,
     QueueState,
     get_queue,
@@ -103,7 +106,10 @@ class JobSettings(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class Settlement(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What a worker does with the delivery *fence* of the job *id*. It has no effect unless that lease is valid.
+    """What a worker does with the delivery *fence* of the job *id*. That lease must be valid.
+
+    From data version 10, a worker can still end a delivery whose lease has expired, until the job is delivered again.
+    After that, an "ack" or a "release" only refunds the try.
 
     Attributes:
         action: "ack" deletes the job. "renew" restarts the lease. "retry" counts a failed try, and delays the job, or
@@ -236,7 +242,7 @@ class TakeJobs(QueueCommand, frozen=True, tag=56):
         return TakeResult(jobs, settled, len(queue.index(READY)), now)
 
     def _prepare(self, context: ApplyContext, queue: QueueState) -> tuple[bool, ...]:
-        """Apply the settlements and move the due jobs. Return whether each settlement's lease was valid."""
+        """Apply the settlements and move the due jobs. Return whether each settlement was applied."""
         settled = tuple([_settle(context, queue, settlement) for settlement in self.settlements])
         queue.move_due(context.cluster_time, max(self.count, TAKE_DUE_JOBS_MAX), context.version)
         return settled
@@ -288,6 +294,8 @@ def _lease(context: ApplyContext, queue: QueueState, ready: Iterable[JobRecord])
             break
         queue.detach(job)
         job.attempts += 1
+        if job.expired is not None:
+            job.expired.is_superseded = True
         job.fence, job.until = context.revision, context.cluster_time + job.lease
         queue.attach(job, LEASED)
         jobs.append(
@@ -299,12 +307,15 @@ def _lease(context: ApplyContext, queue: QueueState, ready: Iterable[JobRecord])
 
 
 def _settle(context: ApplyContext, queue: QueueState, settlement: Settlement) -> bool:
-    """Apply *settlement*, and return whether its lease was valid."""
+    """Apply *settlement*, and return whether that was possible."""
     now = context.cluster_time
     job, action = queue.get_leased(settlement.id, settlement.fence, now), settlement.action
+    if job is not None:
+        queue.detach(job)
+    elif context.version >= FAIR_TRIES_SINCE and action != "renew" and settlement.reason != WORKER_BLOCKED:
+        job = _undo_expiry(queue, settlement)
     if job is None:
         return False
-    queue.detach(job)
     if action == "ack":
         queue.delete(job)
         queue.record.finished += 1
@@ -319,12 +330,48 @@ def _settle(context: ApplyContext, queue: QueueState, settlement: Settlement) ->
         else:
             queue.attach(job, READY)
     elif action == "fail":
+        job.expired = None  # No refund may revive the job.
         queue.fail_try(job, settlement.reason, now, None, context.version)
     else:
         backoff = min(job.backoff_min << min(job.attempts - 1, 62), job.backoff_max)
         delay = backoff if settlement.delay is None else settlement.delay
         queue.fail_try(job, settlement.reason, now, now + delay, context.version)
     return True
+
+
+def _undo_expiry(queue: QueueState, settlement: Settlement) -> JobRecord | None:
+    """Return the detached job as it was before the lease of *settlement* expired, or None if it is too late."""
+    job = queue.get(settlement.id)
+    if job is None:
+        return None
+    if job.state == LEASED and job.fence == settlement.fence:
+        return queue.detach(job)  # No sweep has ended the lease yet.
+    expired, has_failed = job.expired, settlement.action in ("retry", "fail")
+    if expired is None or expired.fence != settlement.fence or (expired.is_superseded and has_failed):
+        return None
+    if job.state == DEAD and (expired.is_superseded or settlement.action == "release"):
+        if job.key and queue.key_owner(job.key):
+            return None  # A newer job with the same deduplication key has replaced this one.
+        if expired.used_try:
+            queue.claim_key(job)
+    queue.detach(job)
+    job.expired = None
+    if expired.is_superseded:
+        _refund_try(queue, job, expired)
+        return None
+    job.attempts, job.at, job.reason = expired.attempts, expired.at, expired.reason
+    if has_failed:
+        queue.record.failed -= 1  # The settlement counts this failure again.
+    return job
+
+
+def _refund_try(queue: QueueState, job: JobRecord, expired: ExpiredLease) -> None:
+    """Give the detached *job* back the try of the lease *expired*. A newer lease stays valid."""
+    if job.reason == LEASE_EXPIRED:
+        job.reason = expired.reason
+    if expired.used_try:
+        job.attempts -= 1
+    queue.attach(job, READY if job.state == DEAD and expired.used_try else job.state)
 
 
 class ReviveJobs(QueueCommand, frozen=True, tag=57):
@@ -396,7 +443,7 @@ def _revive(context: ApplyContext, queue: QueueState, ids: tuple[int, ...]) -> i
         job = queue.get(id)
         if job is not None and job.state == DEAD:
             queue.detach(job)
-            job.attempts, job.at = 0, context.cluster_time
+            job.attempts, job.at, job.expired = 0, context.cluster_time, None
             queue.claim_key(job)
             queue.attach(job, READY)
             count += 1

@@ -27,6 +27,9 @@ A queue with delayed or leased jobs has one entry in ``huton.kv.queues.due_index
 the jobs that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for the
 queue's name whenever jobs become ready.
 
+The cluster cannot tell a dead worker from one that an outage has cut off, so an expired lease uses a try. From data
+version 10, the job remembers its last expiry, and that worker's late settlement undoes it.
+
 Queues belong to no bucket, so clearing buckets and eviction never delete a job. A queue's number is the id of its first
 job. A purge discards all records with that number, and the next put starts a new queue.
 """
@@ -64,6 +67,7 @@ __all__ = [
     "READY",
     "STATE_NAMES",
     "WORKER_BLOCKED",
+    "ExpiredLease",
     "JobRecord",
     "QueueRecord",
     "QueueState",
@@ -129,6 +133,23 @@ _ID: Final = Struct(">Q")
 _KEY_BYTES: Final = (_READY_KEY.size, _READY_KEY.size, _TIMED_KEY.size, _ID.size, _TIMED_KEY.size)
 
 
+class ExpiredLease(msgspec.Struct, array_like=True, gc=False):
+    """What is needed to undo the expiry of the delivery *fence*.
+
+    Attributes:
+        attempts, at, reason: those of the job before the expiry.
+        used_try: whether the expiry counted as a try.
+        is_superseded: whether the job has been delivered again.
+    """
+
+    fence: int
+    attempts: int
+    at: int
+    reason: str
+    used_try: bool = True
+    is_superseded: bool = False
+
+
 class JobRecord(msgspec.Struct, array_like=True, gc=False):
     """The stored state of a job. Times are cluster time, and durations are nanoseconds.
 
@@ -143,6 +164,7 @@ class JobRecord(msgspec.Struct, array_like=True, gc=False):
         fence: the revision of the current delivery, or 0.
         until: when the current lease expires, or 0.
         reason: why the last try failed.
+        expired: the last lease that expired, until its worker settles it. None is not stored.
     """
 
     id: int
@@ -160,6 +182,7 @@ class JobRecord(msgspec.Struct, array_like=True, gc=False):
     fence: int = 0
     until: int = 0
     reason: str = ""
+    expired: ExpiredLease | None = None
 
 
 class QueueRecord(msgspec.Struct, array_like=True):
@@ -338,7 +361,8 @@ class QueueState:
             job.fence = job.until = 0
         key = index_key(job)
         self._index_to_change(job_state, key).put(key)
-        self._state.put(self.prefix + b"j" + _ID.pack(job.id), _encode(job))
+        fields = msgspec.structs.astuple(job)[:-1] if job.expired is None else job
+        self._state.put(self.prefix + b"j" + _ID.pack(job.id), _encode(fields))
         if job_state == READY:
             self._has_new_ready = True
         elif job_state != DEAD:
@@ -373,6 +397,8 @@ class QueueState:
         is_new_suspect = reason in LOST_WORKER_REASONS and job.reason not in LOST_WORKER_REASONS
         if is_new_suspect and ready_at is not None and job.attempts == job.tries > 1 and version >= FAIR_TRIES_SINCE:
             job.attempts -= 1
+            if job.expired is not None and job.expired.fence == job.fence:
+                job.expired.used_try = False
         self.record.failed += 1
         job.reason = reason
         if ready_at is None or job.attempts >= job.tries:
@@ -391,6 +417,8 @@ class QueueState:
             if (key := self.first_key(LEASED)) is None or index_time(key) > now:
                 break
             job = self.detach(self.get_indexed(key))
+            if version >= FAIR_TRIES_SINCE:
+                job.expired = ExpiredLease(job.fence, job.attempts, job.at, job.reason)
             # The job returns to its old position, so that a crashed worker costs it only the lease.
             self.fail_try(job, LEASE_EXPIRED, now, job.at, version)
         keys = chain.from_iterable(self.index(DELAYED).keys(due.start, due.stop) for due in self.due_delays(now))

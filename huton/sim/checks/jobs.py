@@ -90,7 +90,7 @@ class JobsCheck(Check):
             if queue.jobs and context.version >= IDLE_QUEUES_SINCE:
                 self._used_at[name] = context.cluster_time
             if (after := model.queue(name)).finished > queue.finished:
-                self.acknowledged |= {id: job.fence for id, job in queue.jobs.items() if id not in after.jobs}
+                self.acknowledged |= {id: job.last_fence for id, job in queue.jobs.items() if id not in after.jobs}
         for difference in differences(found, model):
             raise self.violation(f"after {command!r} at time {context.cluster_time}, {difference}")
         if (effects := _stored_effects(state)) != self.effects:

@@ -84,14 +84,14 @@ def _crash(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     if member.replica is None:
         return False  # The process is already down, and the fault that crashed it will restart it.
     member.crash(surviving_fraction=fault.amount)
-    if world.options.clocks.downtime:
+    if world.options.clocks.wrong_wall_clock:
         _set_wall_clock(world, member)
     world.schedule_fault_end(fault, lambda: world.restart(member))
     return True
 
 
 def _set_wall_clock(world: BaseWorld, member: SimMember) -> None:
-    """In most runs that count downtime, one member's wall clock changes whenever that member is down."""
+    """In most runs, one member's wall clock changes whenever that member is down."""
     rng = world.rng
     if rng.chance(0.6, "wrong clock") and member.name == rng.choice(world.all_names, "wrong clock", "member"):
         seconds = rng.choice((-1000, 2, 1000), "wrong clock", member.incarnation)

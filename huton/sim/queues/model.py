@@ -31,7 +31,7 @@ from huton.kv.results import (
 from huton.sim.limits import LimitOptions
 from huton.statemachine import ApplyContext
 
-__all__ = ["JobModel", "QueueModel", "QueuesModel"]
+__all__ = ["ExpiryModel", "JobModel", "QueueModel", "QueuesModel"]
 
 TAKEN_BYTES: Final = 4 << 20
 MOVED_BY_TAKE: Final = 64
@@ -40,6 +40,18 @@ MOVED_BY_TAKE: Final = 64
 SKIPPED_IDS: Final = 1 << 40
 
 LOST_WORKER: Final = ("the lease expired", "the lease expired while the worker was blocked or paused")
+
+
+@attrs.frozen
+class ExpiryModel:
+    """A job's last expired lease. The fields are those of ``huton.kv.queues.state.ExpiredLease``."""
+
+    fence: int
+    attempts: int
+    at: int
+    reason: str
+    used_try: bool
+    is_superseded: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -58,6 +70,7 @@ class JobModel:
     fence: int = 0
     until: int = 0
     reason: str = ""
+    expired: ExpiryModel | None = None
 
     @property
     def due_at(self) -> int | None:
@@ -70,6 +83,11 @@ class JobModel:
         if self.reason not in LOST_WORKER:
             return TOGETHER
         return APART if self.attempts < 2 and self.settings.tries - self.attempts > 1 else ALONE
+
+    @property
+    def last_fence(self) -> int:
+        """The fence of the current delivery, or else of the last one that expired, or 0."""
+        return self.fence or (self.expired.fence if self.expired else 0)
 
     def is_due(self, now: int) -> bool:
         return self.due_at is not None and self.due_at <= now
@@ -113,7 +131,12 @@ class QueueModel:
         return QueueCounts(ready, delayed, leased, dead, age, self.added, self.finished, self.failed)
 
     def settle(self, settlement: Settlement, now: int, version: int) -> bool:
-        if not self.is_leased(settlement.id, settlement.fence, now):
+        may_be_late = (
+            version >= FAIR_TRIES_SINCE and settlement.action != "renew" and settlement.reason != LOST_WORKER[1]
+        )
+        if may_be_late:
+            self._undo_expiry(settlement)
+        if not self.is_leased(settlement.id, settlement.fence, -1 if may_be_late else now):
             return False
         job = self.jobs[settlement.id]
         if settlement.action == "ack":
@@ -125,17 +148,45 @@ class QueueModel:
             if settlement.delay and version >= FAIR_TRIES_SINCE:
                 self.jobs[job.id] = attrs.evolve(self.jobs[job.id], state="delayed", at=now + settlement.delay)
         elif settlement.action == "fail":
-            self._fail(job, settlement.reason, now, None, version)
+            self._fail(attrs.evolve(job, expired=None), settlement.reason, now, None, version)
         else:
             backoff = min(job.settings.backoff_min * 2 ** (job.attempts - 1), job.settings.backoff_max)
             delay = backoff if settlement.delay is None else settlement.delay
             self._fail(job, settlement.reason, now, now + delay, version)
         return True
 
+    def _undo_expiry(self, settlement: Settlement) -> None:
+        """If the lease of *settlement* is the last that expired, restore it, or else refund its try."""
+        old = self.jobs.get(settlement.id)
+        if old is None or (expired := old.expired) is None or expired.fence != settlement.fence:
+            return
+        job, has_failed = attrs.evolve(old, expired=None), settlement.action in ("retry", "fail")
+        is_replaced = old.state == "dead" and old.key in self.owners
+        if not expired.is_superseded:
+            if is_replaced and settlement.action == "release":
+                return
+            self.failed -= has_failed
+            job = attrs.evolve(job, attempts=expired.attempts, at=expired.at, reason=expired.reason)
+            job = attrs.evolve(job, state="leased", fence=expired.fence)
+        elif has_failed or is_replaced:
+            return
+        else:
+            reason = expired.reason if job.reason == LOST_WORKER[0] else job.reason
+            job = attrs.evolve(job, attempts=job.attempts - expired.used_try, reason=reason)
+            if job.state == "dead" and job.attempts < job.settings.tries:
+                job = attrs.evolve(job, state="ready")
+        self.jobs[job.id] = job
+        if job.key and old.state == "dead" != job.state:
+            self.owners.setdefault(job.key, job.id)
+
     def end_wait(self, job: JobModel, now: int, version: int) -> None:
         """End the lease or the delay of *job*, which is due."""
         if job.state == "leased":
             self._fail(job, "the lease expired", now, job.at, version)
+            if version >= FAIR_TRIES_SINCE:
+                failed = self.jobs[job.id]
+                expired = ExpiryModel(job.fence, job.attempts, job.at, job.reason, failed.attempts == job.attempts)
+                self.jobs[job.id] = attrs.evolve(failed, expired=expired)
         else:
             self.jobs[job.id] = attrs.evolve(job, state="ready")
 
@@ -167,7 +218,10 @@ class QueueModel:
         deliveries = []
         for job in taken:
             attempt, lease, tries = job.attempts + 1, job.settings.lease, job.settings.tries
-            self.jobs[job.id] = attrs.evolve(job, state="leased", attempts=attempt, fence=revision, until=now + lease)
+            expired = job.expired and attrs.evolve(job.expired, is_superseded=True)
+            self.jobs[job.id] = attrs.evolve(
+                job, state="leased", attempts=attempt, fence=revision, until=now + lease, expired=expired
+            )
             deliveries.append(
                 Delivery(job.id, revision, job.value, attempt, tries, lease, job.priority, job.key, job.created_at)
             )
@@ -180,7 +234,7 @@ class QueueModel:
         count = 0
         for id in ids:
             if id in self.jobs and (job := self.jobs[id]).state == "dead":
-                self.jobs[id] = attrs.evolve(job, state="ready", attempts=0, at=now)
+                self.jobs[id] = attrs.evolve(job, state="ready", attempts=0, at=now, expired=None)
                 if job.key:
                     self.owners.setdefault(job.key, id)
                 count += 1
@@ -236,7 +290,9 @@ class QueuesModel:
         model.last_id += SKIPPED_IDS if model.last_id else 0
         for queue in model.queues.values():
             for job in list(queue.jobs.values()):
-                moved = attrs.evolve(job, created_at=job.created_at - now, at=job.at - now, fence=0, until=0)
+                moved = attrs.evolve(
+                    job, created_at=job.created_at - now, at=job.at - now, fence=0, until=0, expired=None
+                )
                 if job.state == "leased" or job.is_due(now):
                     moved = attrs.evolve(moved, state="ready", attempts=job.attempts - (job.state == "leased"))
                 queue.jobs[job.id] = moved

@@ -6,11 +6,12 @@ from collections.abc import Iterator
 from typing import Any
 
 import attrs
+import msgspec
 
 from huton.kv.keyspace import prefix_end
 from huton.kv.queues.commands import JobSettings
 from huton.kv.queues.state import LAST_JOB_ID_KEY, MARK_PREFIX, QUEUE_PREFIX, STATE_NAMES, decode_job, read_queue
-from huton.sim.queues.model import JobModel, QueueModel, QueuesModel
+from huton.sim.queues.model import ExpiryModel, JobModel, QueueModel, QueuesModel
 from huton.statemachine import StateReader
 
 __all__ = ["differences", "stored_queues"]
@@ -47,6 +48,7 @@ def _stored_queue(state: StateReader, name: bytes) -> QueueModel:
             fence=job.fence,
             until=job.until,
             reason=job.reason,
+            expired=None if job.expired is None else ExpiryModel(*msgspec.structs.astuple(job.expired)),
         )
     owners = {key: int.from_bytes(id, "big") for key, id in _records(state, queue.prefix + b"k")}
     return QueueModel(jobs, owners, queue.record.added, queue.record.finished, queue.record.failed)

@@ -332,6 +332,27 @@ def test_outage_that_outlasts_the_lease_of_a_running_job_uses_no_try(cluster):
     assert attempts == [1, 1]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("tries", "seconds", "runs"), [(1, 60, 2), (2, 60, 2), (1, 3, 1)])
+def test_outage_makes_no_job_dead_and_keeps_its_acknowledgement(cluster, tries, seconds, runs):
+    started = []
+
+    async def handle(node, job):
+        started.append(job.id)
+        await trio.sleep(seconds)
+
+    id = cluster.queue("q", lease=6, tries=tries).put(b"", key="k")
+    for name in ("n1", "n2"):
+        start_workers(cluster, TRIO, handle, on=name)
+    cluster.sleep(0.5)
+    cluster.partition(["n1"], ["n2"], ["n3"], seconds=8)
+    cluster.sleep(13)
+
+    job = cluster.queue("q").get(id)
+    assert started == [id] * runs
+    assert job is None if runs == 1 else (job.state, job.attempts, job.reason) == ("leased", 1, "")
+
+
 # ------------------------------------------------------------------- child processes
 
 

@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from importlib import import_module
 from itertools import pairwise
+from types import SimpleNamespace
 
 import django
 import pytest
@@ -33,6 +34,7 @@ import huton
 from huton.cli.agent_process import free_addresses, wait_for
 from huton.contrib.django import HutonTaskBackend, get_node
 from huton.contrib.django.task_backend.options import parse_task_options
+from huton.contrib.django.task_backend.records import State, keys_of
 from huton.contrib.django.task_backend.worker import WorkerLost
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block
@@ -575,6 +577,17 @@ def test_an_outage_while_a_task_finishes_does_not_repeat_it(shop, start):
 
     assert wait_for(lambda: "succeeded" in worker.log(), TIMEOUT_S)
     assert (until(result, "SUCCESSFUL").errors, jobs()) == ([], 0)
+
+
+def test_a_try_that_is_refunded_after_the_next_take_is_no_error(shop, monkeypatch):
+    """After an outage, another worker can take the job before its first worker has released it."""
+    result, options = shop.echo.enqueue(), task_backends["default"].huton_options
+    running = State(status="READY").started("first", 1, time.time())
+    get_node().bucket(options.bucket).set(keys_of(result.id)[1], running.encode())
+    get_node().queue(options.queue_name("default")).take().retry(0)
+    monkeypatch.setattr(huton.sync.Queue, "get", lambda *_: SimpleNamespace(attempts=1))
+
+    assert (run(result).status, result.errors) == ("SUCCESSFUL", [])
 
 
 def test_a_commit_without_a_reply_counts_as_finished(shop, monkeypatch, caplog):

@@ -35,6 +35,9 @@ T = TypeVar("T")
 TEMPORARY_ERRORS: Final = (huton.NoLeader, huton.Overloaded, huton.StorageFull, huton.OutcomeUnknown)
 RETRY_INTERVAL_S: Final = 0.5
 
+REFUND_WAIT_S: Final = 5.0
+"""How long a task's previous worker has to report back after an outage. It has at most the duration of a lease."""
+
 SIGNAL_POLL_S: Final = 0.5
 """A signal does not interrupt the main thread's wait if it arrives just before the wait, or in another thread."""
 
@@ -142,6 +145,7 @@ class _Delivery:
         self._job: Final = job
         self._id: Final = job.value[:32].decode(errors="replace")
         self._call_key, self._state_key = keys_of(self._id)
+        self._attempt = job.attempt
         self._call: Call | None = None
         self._started: State | None = None
 
@@ -166,8 +170,7 @@ class _Delivery:
         if call.run_after is not None and (early := call.run_after - time.time()) > 0:
             self._job.retry(delay=early)  # This machine's clock is behind the clock that computed the delay.
             return
-        # A job that a worker released during its shutdown has the same attempt number as before.
-        if state.status == "RUNNING" and state.delivery != self._job.attempt:
+        if state.status == "RUNNING" and not self._was_released(state):
             try:
                 raise WorkerLost(f"the worker {state.worker_ids[-1]} stopped renewing the task's lease")
             except WorkerLost as error:
@@ -183,6 +186,19 @@ class _Delivery:
                 log.warning("%s runs again: %r", self, error)
         self._execute(call, state)
 
+    def _was_released(self, state: State) -> bool:
+        """Return whether the worker that stored *state* has released the job, which then repeats its attempt number.
+
+        After an outage, this worker may have taken the job just before that release arrives.
+        """
+        queue = self._node.queue(self._job.queue)
+        deadline = time.monotonic() + min(REFUND_WAIT_S, self._options.lease)
+        while self._attempt == state.delivery + 1 and time.monotonic() < deadline:
+            time.sleep(RETRY_INTERVAL_S)
+            if (stored := self._persist(partial(queue.get, self._job.id))) is not None:
+                self._attempt = stored.attempts
+        return self._attempt <= state.delivery
+
     def abandon(self) -> None:
         """After the job was released, mark its task as ready, unless the task's state has changed since it started."""
         log.warning("%s did not finish within the grace period, and will run again", self)
@@ -195,7 +211,7 @@ class _Delivery:
                     )
 
     def _execute(self, call: Call, before: State) -> None:
-        state = self._started = before.started(self._worker_id, self._job.attempt, time.time())
+        state = self._started = before.started(self._worker_id, self._attempt, time.time())
         # This precedes the task's import, so that an import that kills the process also counts as a try.
         self._store(state)
         log.info("%s started (attempt %d)", self, len(state.worker_ids))
