@@ -325,6 +325,7 @@ class Options:
         """
         workload = self.workload
         others = PIPELINE_MAX * self.redis + self.programs + 4 * self.redis_guarantees + 2 * workload.messengers
+        others += workload.workers
         return (
             self.requests_max <= workload.writes_max + workload.watchers + 3 * workload.apps + workload.traders + others
         )
