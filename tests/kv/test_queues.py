@@ -26,7 +26,7 @@ from huton.kv.commands import (
 from huton.kv.conditions import LeaseHeld
 from huton.kv.coordination.turns import TURN_PREFIX
 from huton.kv.keyspace import get_value
-from huton.kv.limits import TTL_NS_MAX
+from huton.kv.limits import KEYS_MAX, TTL_NS_MAX
 from huton.kv.queries import (
     DeadJobsQuery,
     JobQuery,
@@ -465,7 +465,7 @@ def test_longest_durations_do_not_overflow():
         SettleJobs(Q, (Settlement(1, 1, "fail", "x" * 2_001),)),
         DeleteJobs(Q, (-1,)),
         TransactionCommand((), (TakeJobs(Q),)),
-        TransactionCommand((), (PutJobs(Q, (b"",) * 5_001),) * 2),
+        TransactionCommand((), (PutJobs(Q, (b"",) * (KEYS_MAX // 2 + 1)),) * 2),
     ],
 )
 def test_invalid_command_fails(command):
