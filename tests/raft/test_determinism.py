@@ -20,7 +20,7 @@ REPO_ROOT = Path(__file__).parents[2]
 ALLOWED_IMPORTS = {"__future__", "attr", "attrs", "bisect", "collections", "enum", "huton", "typing"}
 """The modules that the core may import. None of them provides time, randomness or I/O."""
 
-ALLOWED_HUTON_IMPORTS = {"huton.errors", "huton.base.lazy_exports"}
+ALLOWED_HUTON_IMPORTS = {"huton.errors", "huton.base.lazy_exports", "huton.base.version"}
 
 
 @pytest.mark.parametrize("module", sorted(RAFT_DIR.glob("*.py")), ids=lambda path: path.stem)
