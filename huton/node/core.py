@@ -8,7 +8,6 @@ from functools import partial
 from threading import get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
 from typing import Final, NoReturn, cast
 
-import attrs
 import trio
 
 from huton.access.credentials import Credentials
@@ -256,9 +255,8 @@ class NodeCore:
         """
         self._holds_data_version = is_held
         if self.driver is not None:
-            state = self.driver.replica.raft.state
-            readable = state.configuration.version if is_held else DATA_VERSION
-            state.config = attrs.evolve(state.config, data_version=readable)
+            raft = self.driver.replica.raft
+            raft.offer_data_version(raft.log.configurations.newest.version if is_held else DATA_VERSION)
 
     @property
     def has_read_snapshots(self) -> bool:

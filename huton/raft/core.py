@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+import attr
+
 from huton.raft.apply import apply_committed, handle_applied
 from huton.raft.cluster_clock import GAP_NS_MIN, ClusterClock
 from huton.raft.disk_full import defer, handle_disk_space_changed
@@ -261,6 +263,10 @@ class Raft:
     def counts_downtime(self) -> bool:
         """Whether time passes without a leader."""
         return self.state.counts_downtime
+
+    def offer_data_version(self, version: int) -> None:
+        """Report *version* as the newest that this member can read. It must not be below the cluster's version."""
+        self.state.config = attr.evolve(self.state.config, data_version=version)
 
     @property
     def trusted_clock_offset(self) -> int | None:

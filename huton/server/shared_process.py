@@ -347,7 +347,7 @@ class _SharedNodeProcess:
                 self._shutdown.set()
             self._update_hold()
             if self._node is not None and self._core is not None and (driver := self._core.driver) is not None:
-                data_version = driver.replica.raft.state.configuration.version
+                data_version = driver.replica.raft.log.configurations.newest.version
                 await self._programs.update(
                     trio.current_time(), data_version, has_legacy_programs=0 in self._clients.values()
                 )

@@ -35,6 +35,7 @@ class LimitOptions:
     size_limit_step_bytes: int = _limit("STEP_BYTES_MAX", "kv.size_limit")
     eviction_batch_keys: int = _limit("BATCH_KEYS", "kv.size_limit")
     batch_evictions: int = _limit("EVICTIONS_MAX", "kv.machine")
+    batch_commands: int = _limit("BATCH_COMMANDS_MAX", "replica.sessions.table")
     tree_page_entries: int = _limit("PAGE_ENTRIES_MAX", "kv.trees.tree")
     tree_removed_at_once: int = _limit("REMOVED_AT_ONCE_MAX", "kv.trees.tree")
     scan_whole_elements: int = _limit("SCAN_WHOLE_MAX", "kv.values.elements")

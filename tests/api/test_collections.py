@@ -399,6 +399,7 @@ def test_deque_iterator_reports_shifted_elements() -> None:
         result_of(iterator)
 
 
+@pytest.mark.usefixtures("low_limits")
 def test_pages_shrink_for_large_elements(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "PAGE_ELEMENTS", 1000)
     queue, elements = Store(None).bucket.as_deque("k"), [bytes([number]) * 1_000_000 for number in range(20)]

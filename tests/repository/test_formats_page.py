@@ -227,7 +227,7 @@ def test_page_lists_each_message_class_and_field(kind: str) -> None:
     classes = {prefix[0]: cls for cls, prefix in CODECS[kind]._prefixes.items()}
 
     assert documented == {
-        byte: (cls.__name__, {field.name for field in attrs.fields(cls)}) for byte, cls in classes.items()
+        byte: (cls.__name__, {field.name for field in attrs.fields(cls)} or {"none"}) for byte, cls in classes.items()
     }
 
 

@@ -185,7 +185,7 @@ RESULT_CACHE_FULL: Final = "answers-full"
 _RESULT_CACHE_FULL_MESSAGE: Final = "too many long answers are on their way to this node's clients; nothing was written"
 """This message is stored in the session record, which is replicated state, so its text must not change."""
 
-BATCH_COMMANDS_MAX: Final = 256
+BATCH_COMMANDS_MAX: int = 256
 """The most commands in one batch. A failed or interrupted batch is applied again, so it must not take long."""
 
 LONG_BATCH_COMMANDS: Final = 16
