@@ -58,8 +58,8 @@ async def test_invalid_keys_and_values_are_rejected(tmp_path: Path) -> None:
         bucket = node.bucket("b")
         with pytest.raises(InvalidRequest, match="UTF-8"):
             await bucket.get("\ud800")
-        with pytest.raises(InvalidRequest, match="got 402"):
-            bucket.get_local("ü" * 201)
+        with pytest.raises(InvalidRequest, match=r"got 8,?194"):
+            bucket.get_local("ü" * 4097)
         with pytest.raises(InvalidRequest, match="list of keys, got 'ana'"):
             await bucket.get_many("ana")
         with pytest.raises(InvalidRequest, match="twice"):

@@ -173,7 +173,7 @@ class CommandUser(QueueUser):
     # ------------------------------------------------------------------ operators
 
     async def operate(self) -> None:
-        """Revive or delete jobs, purge a queue, or create or delete a mark."""
+        """Revive or delete jobs, purge a queue or delete a mark. Then sometimes create a mark."""
         process, name, kind = self._process, self._pick(*QUEUE_NAMES), self._draw(12)
         ids = tuple([self._recent_id() for _ in range(self._pick(0, 1, 3, 8))])
         after, limit = self._pick(0, 0, self._recent_id()), self._pick(1, 2, 1_000)
@@ -181,12 +181,12 @@ class CommandUser(QueueUser):
             await submit(process, commands.PurgeQueue(name), DeleteResult)
         elif kind == 1:
             await submit(process, commands.DeleteMark(name, self._pick(*SCHEDULES)), ChangeResult)
-        elif kind == 2 and process.data_version >= commands.CreateMark.since:
-            await submit(process, commands.CreateMark(name, self._pick(*SCHEDULES), self._draw(5)), ChangeResult)
         else:
             revivals = (commands.ReviveJobs(name, ids), commands.ReviveDeadJobs(name, after, limit))
             deletions = (commands.DeleteJobs(name, ids), commands.DeleteDeadJobs(name, after, limit))
             await submit(process, self._pick(*revivals, *revivals, *deletions), JobsResult)
+        if kind % 2 and process.data_version >= commands.CreateMark.since:
+            await submit(process, commands.CreateMark(name, self._pick(*SCHEDULES), self._draw(5)), ChangeResult)
 
     async def inspect(self) -> None:
         """Evaluate every query, on the local state or after a linearizable read."""

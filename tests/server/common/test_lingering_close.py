@@ -20,7 +20,7 @@ from tests.server.harness import in_thread, open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
-LONG = bytes(24 << 20)
+LONG = bytes(40 << 20)
 """Larger than any kernel's socket buffers."""
 
 

@@ -84,7 +84,7 @@ async def test_buckets_are_listed_by_prefix_and_bad_queries_are_refused(tmp_path
         for query, expected in {"": [b"a", b"b1", b"b2", b"c"], "prefix=b&start=b2": [b"b2"], "prefix=%FF": []}.items():
             async with open_pages(servers, query) as next_page:
                 assert names(await next_page()) == expected
-        for query in ("bucket=", "bucket=a&key=", f"prefix={'x' * 500}", "limit=1"):
+        for query in ("bucket=", "bucket=a&key=", f"prefix={'x' * 9000}", "limit=1"):
             assert (await get(servers, f"/v1/browse?{query}"))[0] == 400
 
 
