@@ -382,6 +382,14 @@ class Config:
             )
         self._check_backup_schedule()
 
+    def __getstate__(self) -> dict[str, object]:
+        return attrs.asdict(self, recurse=False)
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        """Restore a pickle. Settings that an earlier release lacked get their defaults."""
+        for field in attrs.fields(type(self)):
+            object.__setattr__(self, field.name, state.get(field.name, field.default))
+
     def _check_backup_schedule(self) -> None:
         if self.backup_dir is None:
             for name in ("backup_interval", "backup_keep"):
@@ -435,7 +443,7 @@ class Settings(TypedDict, total=False):
     log_bytes_kept: int
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, getstate_setstate=False)
 class DirectoryConfig(Config):
     """The ``Config`` that ``open`` builds. Settings that the caller omitted come from the data directory.
 
