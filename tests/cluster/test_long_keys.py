@@ -84,13 +84,12 @@ async def test_redis_http_and_command_line(tmp_path: Path) -> None:
 
 
 async def test_recovery_needs_no_branch_record(tmp_path: Path) -> None:
+    file, branch = tmp_path / "state.0" / "data.mdb", ENTRY_HEAD.pack(len(KEYS), 8117)
     async with huton.open_node(single_node_config(tmp_path, **TINY)) as node:
         await node.wait_ready()
         await node.bucket("b").set_many(ITEMS, ttl=3600)
-    file = tmp_path / "state.0" / "data.mdb"
-    data, branch = file.read_bytes(), ENTRY_HEAD.pack(len(KEYS), 8117)
-    assert branch in data
-    file.write_bytes(data.replace(branch, bytes(len(branch))))
+        await until(lambda: branch in file.read_bytes(), "a checkpoint")
+    file.write_bytes(file.read_bytes().replace(branch, bytes(len(branch))))
 
     [remains] = open_salvaged_directories([tmp_path], MAP_SIZE_BYTES)
     assert remains.needs_repair
