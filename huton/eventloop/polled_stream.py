@@ -58,6 +58,12 @@ class PolledStream:
         self._bytes_max = 0
         # Cancels a receive that runs in a task.
         self._receive_scope: trio.CancelScope | None = None
+        self._is_receiving_in_task = False
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a ``receive`` or ``listen`` is waiting for data."""
+        return self._receiver is not None or self._is_receiving_in_task
 
     def receive(self, bytes_max: int) -> Awaitable[bytes | bytearray]:
         """Return an awaitable for the next data received, up to *bytes_max* bytes.
@@ -69,6 +75,7 @@ class PolledStream:
             Closed: the node was closed.
         """
         if self.socket is None and not self._reactor_closed:
+            self._is_receiving_in_task = True
             return InTask(partial(self._receive_in_task, bytes_max))
         self._bytes_max = bytes_max
         return CallbackFuture(self._start_receive)
@@ -116,9 +123,12 @@ class PolledStream:
                 self._fail_receiver(error)
 
     async def _receive_in_task(self, bytes_max: int) -> bytes | bytearray:
-        with trio.CancelScope() as self._receive_scope:
-            return await self.stream.receive_some(bytes_max)
-        return b""
+        try:
+            with trio.CancelScope() as self._receive_scope:
+                return await self.stream.receive_some(bytes_max)
+            return b""
+        finally:
+            self._is_receiving_in_task = False
 
     def wake(self) -> None:
         """Interrupt a pending ``receive``, which then returns b"" in the current iteration of the I/O loop.

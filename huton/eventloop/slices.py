@@ -172,7 +172,7 @@ async def _pause() -> None:
 
 
 def report_long_work() -> None:
-    """Tell the nodes in this event loop that a large request is in progress."""
+    """Tell the nodes and servers in this event loop that a large request is in progress."""
     for listener in _LISTENERS.get():
         listener()
 

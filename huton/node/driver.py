@@ -25,7 +25,7 @@ from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
-from huton.eventloop.slices import ThreadPacer, on_long_work
+from huton.eventloop.slices import ThreadPacer, on_long_work, report_long_work
 from huton.eventloop.wakeup import Wakeup
 from huton.kv.renewals import RenewalForecast
 from huton.node.checkpoint_pacing import is_background_thread, yield_gil
@@ -297,6 +297,7 @@ class ReplicaDriver:
                 self._reactor.run_iteration(self._apply_slice)
 
     def _apply_slice(self) -> None:
+        report_long_work()
         self._process_events(ApplySlice())
 
     def _on_long_request(self) -> None:

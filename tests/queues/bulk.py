@@ -30,7 +30,7 @@ from huton.cli.agent_process import make_agents, stop_on_exit
 
 def check_celery(url: str, count: int) -> None:
     """Enqueue a group, and purge it."""
-    app = celery.Celery(broker=url.partition("?")[0])
+    app = celery.Celery(broker=url)
     celery.group(app.signature("job", (number,)) for number in range(count)).apply_async()
     assert app.control.purge() == count
 
@@ -118,8 +118,7 @@ def main() -> None:
         agent.start()
         agent.wait_ready()
         for database, name in enumerate(options.libraries):
-            # By default, redis-py gives up on a reply after 5 s.
-            checks[name](f"redis://{agent.resp}/{database}?socket_timeout=600", options.items)
+            checks[name](f"redis://{agent.resp}/{database}", options.items)
             sys.stdout.write(f"ok {name}\n")
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -109,6 +110,8 @@ class StreamTransport:
         self._buffered: deque[bytes | bytearray] = deque()
         self._buffered_bytes = 0
         self._reservation = get_request_budget().new_reservation()
+        self._is_sending = False
+        self._keep_alive_sent: trio.Event | None = None
 
     def receive(self, has_read_deadline: bool) -> Awaitable[bytes | bytearray]:
         """Return an awaitable for the next data. It gives ``b""`` on disconnect, on timeout, or after ``wake``."""
@@ -162,12 +165,32 @@ class StreamTransport:
         if self._reservation.size:
             self._reservation.release()
         rest = pieces
-        if (len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))) <= SMALL_MESSAGE_BYTES:
+        size = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
+        if size <= SMALL_MESSAGE_BYTES and self._keep_alive_sent is None:
             left = self._polled_stream.send_now(b"".join(pieces))
             if not left:
                 return
             rest = [bytes(left)]
+        self._is_sending = True
         await InTask(partial(self._send_and_read_ahead, rest))
+        self._is_sending = False
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether a trio task is writing to the connection."""
+        return self._is_sending or self._keep_alive_sent is not None
+
+    def send_keep_alive(self, message: bytes) -> None:
+        """Send *message* ahead of the reply for which the client is waiting. An idle client gets nothing."""
+        if not self.is_sending and not self._polled_stream.is_receiving:
+            self._keep_alive_sent = trio.Event()
+            trio.lowlevel.spawn_system_task(self._send_keep_alive, message, self._keep_alive_sent)
+
+    async def _send_keep_alive(self, message: bytes, sent: trio.Event) -> None:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # The handler detects these too.
+            await self._polled_stream.stream.send_all(message)
+        self._keep_alive_sent = None
+        sent.set()
 
     def reply_and_receive(self, reply: bytes, receiver: Callable[[bytes | Exception], None]) -> bytes | None:
         """Send a small *reply* without blocking, and pass the client's next data to *receiver*.
@@ -176,7 +199,7 @@ class StreamTransport:
         """
         # Cache the flag: with many clients, each additional object accessed here is a CPU cache miss.
         self._admitted = self._admitted or self._slot.admitted
-        if self._buffered_bytes or not self._admitted:
+        if self._buffered_bytes or not self._admitted or self._keep_alive_sent is not None:
             return reply
         rest = self._polled_stream.send_now(reply)
         if rest:
@@ -190,6 +213,8 @@ class StreamTransport:
             with trio.CancelScope() as sending:
                 if self._session.authenticated:
                     nursery.start_soon(self._read_ahead_loop, sending)
+                if self._keep_alive_sent is not None:
+                    await self._keep_alive_sent.wait()
                 try:
                     await send(self._polled_stream.stream, pieces)
                 except trio.BrokenResourceError as error:

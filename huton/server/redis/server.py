@@ -22,13 +22,14 @@ from huton.config import Address
 from huton.eventloop.coroutines import InTask, gather_in_order
 from huton.eventloop.env import Clock, Env
 from huton.eventloop.reactor import Reactor
-from huton.eventloop.slices import ReactorRunner
+from huton.eventloop.slices import ReactorRunner, on_long_work
 from huton.server.common.lingering_close import close_gracefully
 from huton.server.common.listener import AUTH_TIMEOUT_S, ClientSlot, ConnectionStats, listen
 from huton.server.common.reply_budget import ReplyBudget, get_reply_budget
 from huton.server.redis.client_io import PipelineBudget, StreamTransport
 from huton.server.redis.commands.connection import first_client_id
 from huton.server.redis.handler import handle_connection
+from huton.server.redis.keep_alive import KeepAlives
 from huton.server.redis.server_state import ServerState
 from huton.server.redis.session import RedisSession
 
@@ -77,6 +78,7 @@ async def serve_resp(
     )
     client_ids = count(first_client_id(server.random_bits))
     pipeline_budget = PipelineBudget()
+    keep_alives = KeepAlives(env.clock)
 
     async def handle(stream: trio.abc.Stream, slot: ClientSlot) -> None:
         session = RedisSession(server, next(client_ids), slot.warn)
@@ -84,14 +86,15 @@ async def serve_resp(
             slot.closing_on_change(context.credentials, session.get_permissions),
             closing(context.reactor.open_stream(stream)) as polled_stream,
             closing(StreamTransport(session, polled_stream, pipeline_budget, slot)) as transport,
+            keep_alives.serving(session, transport),
         ):
             still_connected = await context.reactor.run_coroutine(
                 handle_connection(session, env.clock, transport, gather_in_order)
             )
-        if still_connected:
+        if still_connected and not transport.is_sending:
             await close_gracefully(stream)
 
-    with closing(timers):
+    with closing(timers), on_long_work(keep_alives.send_if_due):
         await listen(
             env,
             address,

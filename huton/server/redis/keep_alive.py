@@ -1,0 +1,57 @@
+"""Keep redis-py waiting while a node makes progress on a large request.
+
+By default, redis-py 8 resends a command after 5 s of silence, which applies a write twice. It ignores unknown RESP3
+push messages, and each one restarts its timeout. Other clients may mistake such a message for a reply, and get none.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from huton.eventloop.env import Clock
+from huton.server.redis.client_io import StreamTransport
+from huton.server.redis.session import RedisSession
+
+__all__ = ["KeepAlives"]
+
+KEEP_ALIVE: Final = b">1\r\n+busy\r\n"
+
+INTERVAL_NS: int = 2_000_000_000
+"""The time between keep-alives. A client with a shorter timeout still times out."""
+
+
+class KeepAlives:
+    """Sends keep-alives to the waiting clients of one server."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._due = clock.now()
+        self._clients: dict[RedisSession, StreamTransport] = {}
+
+    @contextmanager
+    def serving(self, session: RedisSession, transport: StreamTransport) -> Iterator[None]:
+        """Include a client during the block."""
+        self._clients[session] = transport
+        try:
+            yield
+        finally:
+            del self._clients[session]
+
+    def send_if_due(self) -> None:
+        """Send a round of keep-alives, at most once per interval. Call this method when long work makes progress."""
+        now = self._clock.now()
+        if now >= self._due:
+            self._due = now + INTERVAL_NS
+            for session, transport in self._clients.items():
+                if _accepts_keep_alives(session):
+                    transport.send_keep_alive(KEEP_ALIVE)
+
+
+def _accepts_keep_alives(session: RedisSession) -> bool:
+    if session.protocol != 3 or session.subscriptions is not None or session.closing:
+        return False
+    major = re.match(r"[0-9]{1,4}", session.library["lib-ver"])
+    return session.library["lib-name"].startswith("redis-py") and major is not None and int(major[0]) >= 8

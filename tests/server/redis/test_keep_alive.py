@@ -1,0 +1,59 @@
+"""Keep-alives stop redis-py from resending a write that waits for long work."""
+
+import ssl
+
+import pytest
+import trio
+import trustme
+
+from huton.eventloop import slices
+from huton.server.redis import keep_alive
+from huton.server.redis.keep_alive import KEEP_ALIVE
+from tests.server.harness import open_servers, read_until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+LONG_WRITE = b"""EVAL "for i = 1, 2000 do redis.call('INCR', 'n') end return 7" 0\r\n"""
+SET = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n"
+
+
+@pytest.mark.parametrize("tls", [False, True])
+async def test_only_waiting_redis_py_clients_get_keep_alives(tmp_path, monkeypatch, tls):
+    authority = trustme.CA()
+    server_tls, client_tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context()
+    authority.issue_cert("localhost").configure_cert(server_tls)
+    authority.configure_trust(client_tls)
+
+    async def connect(protocol=3, name="redis-py", version="8.0.0"):
+        stream = await servers.connect_resp()
+        if tls:
+            stream = trio.SSLStream(stream, client_tls, server_hostname="localhost")
+        await stream.send_all(
+            f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n".encode()
+        )
+        await read_until(stream, b"+OK\r\n+OK\r\n")
+        return stream
+
+    async with open_servers(tmp_path, client_tls=server_tls if tls else None) as servers:
+        writer, waiter, idle = [await connect() for _ in range(3)]
+        others = [await connect(protocol=2), await connect(version="7.1.0"), await connect(name="go-redis")]
+        monkeypatch.setattr(keep_alive, "INTERVAL_NS", 0)
+        monkeypatch.setattr(slices, "DIRECT_S", 0)
+        with monkeypatch.context() as unfinished:
+            unfinished.setattr(slices._ThreadComputation, "run_slice", lambda _: False)
+            await writer.send_all(LONG_WRITE)
+            await read_until(writer, KEEP_ALIVE)
+            for stream in (*others, waiter):
+                await stream.send_all(SET)
+            for _ in range(3):
+                await read_until(waiter, KEEP_ALIVE)
+
+        assert (await read_until(writer, b":7\r\n")).replace(KEEP_ALIVE, b"") == b":7\r\n"
+        assert (await read_until(waiter, b"+OK\r\n")).replace(KEEP_ALIVE, b"") == b"+OK\r\n"
+        for stream in others:
+            assert await read_until(stream, b"+OK\r\n") == b"+OK\r\n"
+        for stream in (writer, waiter, idle):
+            await stream.send_all(b"PING\r\n")
+            assert await read_until(stream, b"+PONG\r\n") == b"+PONG\r\n"
+        for stream in (writer, waiter, idle, *others):
+            await trio.aclose_forcefully(stream)
