@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -32,16 +33,20 @@ agent could then no longer listen on that port.
 STOP_TIMEOUT_S: Final = 10.0
 """Seconds to wait for a child process after SIGTERM before sending SIGKILL."""
 
+# The callers that got these ports may not listen on them yet.
+_recent_ports: Final[deque[int]] = deque(maxlen=40)
+
 
 class AgentFailed(HutonError):
     """An agent exited or did not become ready in time. The message includes the end of its log."""
 
 
 def free_addresses(count: int) -> list[Address]:
-    """Return *count* loopback addresses with consecutive ports that are currently free."""
+    """Return *count* loopback addresses with consecutive ports that are free, and were not returned recently."""
     for first in random.sample(PORT_RANGE, k=len(PORT_RANGE)):
         ports = range(first, first + count)
-        if all(_is_port_free(port) for port in ports):
+        if all(port not in _recent_ports and _is_port_free(port) for port in ports):
+            _recent_ports.extend(ports)
             return [Address("127.0.0.1", port) for port in ports]
     raise AgentFailed(f"found no {count} consecutive free ports between {PORT_RANGE.start} and {PORT_RANGE.stop}")
 
