@@ -355,6 +355,8 @@ class MembershipAdmin:
         self._probe_address = probe_address
         # Nodes whose join requests are in progress.
         self._joining: dict[NodeId, None] = {}
+        # The number of ``add`` calls in progress. Join requests are ignored meanwhile.
+        self._additions = 0
         self._error_log = ErrorLog(log)
 
     async def add(self, address: Address | str, *, learner: bool) -> str:
@@ -365,6 +367,14 @@ class MembershipAdmin:
             raise InvalidRequest(str(error)) from None
         if not self._listens:
             raise OrderRefused("this node listens on no port, so it cannot have other members: reopen it with bind=")
+        # The probe prompts the node to send its own join request, which may ask for another role.
+        self._additions += 1
+        try:
+            return await self._probe_and_admit(target, learner=learner)
+        finally:
+            self._additions -= 1
+
+    async def _probe_and_admit(self, target: str, *, learner: bool) -> str:
         hello = await self._probe_address(target)
         if isinstance(hello, str):
             raise OrderRefused(f"no huton node answers at the peer address {target}: {hello}")
@@ -401,7 +411,7 @@ class MembershipAdmin:
 
         If the node repeats its join request while the first request is in progress, the repetition is ignored.
         """
-        if new_member.id in self._joining or len(self._joining) >= CONCURRENT_JOINS_MAX:
+        if self._additions or new_member.id in self._joining or len(self._joining) >= CONCURRENT_JOINS_MAX:
             return  # The joining node will retry.
         self._joining[new_member.id] = None
         refusal: str | None = None

@@ -214,8 +214,15 @@ async def test_removal_that_would_lose_quorum_is_refused(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-async def test_node_can_be_added_by_address(tmp_path: Path) -> None:
-    """The node's own join address is wrong, but the members can reach it."""
+async def test_node_can_be_added_by_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node's own join address is wrong, but the members can reach it. The operator decides whether it votes."""
+    admit = MembershipAdmin.admit
+
+    async def admit_learner_late(self, member):
+        await trio.sleep(1 if member.part is MemberRole.LEARNER else 0)
+        await admit(self, member)
+
+    monkeypatch.setattr(MembershipAdmin, "admit", admit_learner_late)
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         add_joining_node(cluster, "n4", "n1")
@@ -225,7 +232,7 @@ async def test_node_can_be_added_by_address(tmp_path: Path) -> None:
 
         assert await cluster.node("n2").add_member(where, learner=True) == "n4"
         await cluster.node("n4").wait_ready()
-        await until(lambda: member_roles(cluster, "n4")["n4"] == "learner", "to catch up")
+        assert member_roles(cluster, "n4")["n4"] == "learner"
 
         with pytest.raises(OrderRefused, match=r"n4 at .* is already a member"):
             await cluster.node("n2").add_member(str(where))
