@@ -60,7 +60,7 @@ def run_in_caller(loop: Loop, timeout: float | None, method: Any, args: Any, kwa
     owner, function = method.__self__, method.__func__
     backend: Any = owner.backend if type(owner) is AsyncAccess else owner._backend
     writer = getattr(backend, "thread_writer", None)  # A simulated node has none.
-    if writer is None or not backend.guard.thread_id[0] or backend.held_leases.write_behind.sets:
+    if writer is None or not backend.guard.thread_id[0] or backend.held_leases.write_behind.sets or _is_crowded(writer):
         return run_in_task(loop, partial(method, *args, **kwargs), timeout, timeout)
     copy = SINGLE_COMMAND_METHODS[function](owner, _BlockingBackend(loop, backend, writer, waiter, timeout))
     try:
@@ -68,6 +68,14 @@ def run_in_caller(loop: Loop, timeout: float | None, method: Any, args: Any, kwa
     except StopIteration as stop:
         return stop.value
     raise AssertionError(f"{function.__qualname__} awaits something other than its backend")
+
+
+def _is_crowded(writer: WriteInbox | ThreadWriter) -> bool:
+    """Count a call, and return whether so many threads write that their work would hold up the client's event loop."""
+    if isinstance(writer, WriteInbox) or writer.crowding <= 0:
+        return False
+    writer.crowding -= 1
+    return True
 
 
 class _BlockingBackend:
@@ -129,7 +137,7 @@ class _BlockingBackend:
 
     def _submit_over_rpc(self, writer: ThreadWriter, command: bytes) -> bytes:
         link, user, result = writer.link, object(), None
-        if link is not None and not writer.crowding:
+        if link is not None:
             try:
                 if link.claim(user):
                     result = link.write(command, self._limit_wait)

@@ -37,6 +37,9 @@ OPEN_AFTER_WRITES: int = 16
 CROWD_WRITES: Final = 3
 """With this many writes pending in the event loop, threads avoid the link, whose write would miss their batch."""
 
+CROWDED_CALLS: Final = 200
+"""The number of calls for which threads then avoid the link."""
+
 IDLE_S: float = 30.0
 """A link is closed if no thread uses it during a whole period of this length."""
 
@@ -55,7 +58,7 @@ class ThreadWriter:
 
     Attributes:
         link: the link, if it is ready for use. Any thread may read this attribute.
-        crowding: while this is positive, threads avoid the link. Each write that finds no crowd lowers it.
+        crowding: the number of further calls that run entirely in the event loop. Their threads count it down.
     """
 
     def __init__(
@@ -73,7 +76,8 @@ class ThreadWriter:
     async def write(self, command: bytes) -> bytes:
         """Like ``RpcClient.write``, for a thread that cannot use the link."""
         self._pending += 1
-        self.crowding = 2 * CROWD_WRITES if self._pending >= CROWD_WRITES else max(self.crowding - 1, 0)
+        if self._pending >= CROWD_WRITES:
+            self.crowding = CROWDED_CALLS
         try:
             result = await self._client.write(command)
         finally:
