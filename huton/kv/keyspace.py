@@ -368,7 +368,7 @@ def remaining_ns(expiry: int, now: int) -> int:
 
 def is_expired(record: bytes, cluster_time: int) -> bool:
     """Return whether the key with this *record* has expired when the replicated clock reads *cluster_time*."""
-    return record[0] == _EXPIRING_SIZE and record_expiry(record) <= cluster_time
+    return record[0] == _EXPIRING_SIZE and int.from_bytes(record[_HEADER_SIZE:_EXPIRING_SIZE], "big") <= cluster_time
 
 
 def record_revisions(record: bytes) -> tuple[int, int, int]:

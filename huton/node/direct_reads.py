@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from huton.base.boot_clock import boot_clock_ns
 from huton.base.declined import DECLINED, Declined
 from huton.eventloop.thread_guard import ThreadGuard
-from huton.kv.keyspace import NO_TTL_PREFIX, bucket_key, bucket_prefix, is_expired, numbered_prefix, record_value
+from huton.kv.keyspace import NO_TTL_PREFIX, bucket_key, bucket_prefix, numbered_prefix, record_expiry, record_value
 from huton.replica import Replica
 
 if TYPE_CHECKING:
@@ -118,9 +118,9 @@ class DirectReads:
             return DECLINED  # The read may have seen half of a write.
         if record is not None and record[0] == _NO_TTL_HEADER_BYTES and not record[1]:
             return record[_NO_TTL_HEADER_BYTES:]
-        if record is None or is_expired(record, grant.cluster_time):
+        if record is None or 0 < (expiry := record_expiry(record)) <= grant.cluster_time:
             return None
-        if grant.clock_offset and is_expired(record, boot_clock_ns() + grant.clock_offset):
+        if expiry and grant.clock_offset and expiry <= boot_clock_ns() + grant.clock_offset:
             return DECLINED  # The node has yet to record the time, for example after a suspend.
         return record_value(record)
 
