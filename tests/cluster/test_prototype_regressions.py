@@ -92,7 +92,7 @@ async def test_failing_command_changes_nothing(tmp_path: Path) -> None:
                 entry = await node.bucket("b").get_entry(b"word")
                 assert entry is not None
                 assert (entry.mod_revision, entry.version) == (revision, 1)
-            await cluster.ready()
+                assert node.status().leader is not None
 
 
 # ------------------------------------------------------------------ inconsistent configurations
