@@ -187,7 +187,8 @@ class StreamTransport:
             trio.lowlevel.spawn_system_task(self._send_keep_alive, message, self._keep_alive_sent)
 
     async def _send_keep_alive(self, message: bytes, sent: trio.Event) -> None:
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # The handler detects these too.
+        # Any error in a system task would end the event loop. The handler detects a broken connection itself.
+        with suppress(Exception):
             await self._polled_stream.stream.send_all(message)
         self._keep_alive_sent = None
         sent.set()
