@@ -15,6 +15,12 @@ __all__ = ["MessageHistory"]
 
 KEPT_PER_KIND: Final = 3
 
+REPLAYS_MAX: Final = 64
+"""The most old messages that a link delivers until its sender sends a new notable one.
+
+An old request can get two replies, and each reply can bring another old request. Without a limit, they would multiply.
+"""
+
 REPLY_KINDS: Final[dict[type, type]] = {
     PreVote: PreVoteReply,
     RequestVote: RequestVoteReply,
@@ -31,6 +37,7 @@ class MessageHistory:
     def __init__(self) -> None:
         self._kept: dict[type, deque[PeerMessage]] = {}
         self._phases: dict[type, tuple[int, bool]] = {}
+        self._replays = 0
 
     def add(self, message: PeerMessage) -> bool:
         """Remember *message*, and return whether it is notable, that is, not part of steady replication."""
@@ -44,12 +51,14 @@ class MessageHistory:
                 return False
             self._phases[kind] = phase
         kept.append(message)
+        self._replays = 0
         return True
 
     def choose_reply(self, request: PeerMessage, kind_draw: int, message_draw: int) -> PeerMessage | None:
         """Return an old message, if there is one. Half of the time, it is of the kind that answers *request*."""
-        if not self._kept:
+        if not self._kept or self._replays == REPLAYS_MAX:
             return None
+        self._replays += 1
         kept = list(self._kept.values())[kind_draw // 2 % len(self._kept)]
         if kind_draw % 2:
             kept = self._kept.get(REPLY_KINDS.get(type(request), object), kept)

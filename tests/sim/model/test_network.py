@@ -413,3 +413,17 @@ def test_encoding_does_not_affect_delivery() -> None:
         harness.send_many(300)
 
     assert runs[0].arrivals == runs[1].arrivals
+
+
+def test_stale_messages_do_not_multiply_when_each_gets_two_replies() -> None:
+    class Replying(NetworkHarness):
+        def _deliver(self, source, target, message):
+            self.received.append(message)
+            assert len(self.received) < 1000
+            if (source, target) == LINK:
+                self.send(1, (target, source))
+                self.send(2, (target, source))
+
+    harness = Replying(stale=1.0)
+    harness.send_many(1)
+    assert len(harness.received) > 100
