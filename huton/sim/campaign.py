@@ -38,6 +38,9 @@ __all__ = [
     "run_seeds",
 ]
 
+SEEDS_PER_COLLECTION: Final = 32
+"""A finished run is cyclic garbage, which ``reduce_gc_frequency`` would otherwise keep for a thousand runs."""
+
 SEEDS_PER_CHUNK: Final = 8
 """The number of seeds that a worker runs before it returns their reports."""
 
@@ -188,6 +191,8 @@ def run_seeds(seeds: Sequence[int], config: CampaignConfig, *, jobs: int) -> Ite
     if jobs == 1:
         for seed in seeds:
             yield simulate(config.schedule(seed))
+            if (seed + 1) % SEEDS_PER_COLLECTION == 0:
+                gc.collect()
         return
     with create_pool(jobs) as pool:
         chunks = [seeds[first : first + SEEDS_PER_CHUNK] for first in range(0, len(seeds), SEEDS_PER_CHUNK)]
