@@ -379,6 +379,7 @@ define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {gro
 })
 define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('tests')}", {
     "sim": Check(compiled(SIM), release="campaign sim/long.toml"),
+    "mix": Check(compiled(f"{SIM} campaign --mix"), release="--seeds 4000"),
     "traces": Check(compiled(equal_traces), gate="0 1", release="0 1 2 3 4"),
     "pytest": Check(compiled(parallel_pytest), gate=f"{QUICK} {BLACK_BOX}", release=BLACK_BOX),
     "cluster": Check(compiled(pytest), gate="tests/cluster/test_embedded.py tests/cluster/test_recover.py"),
