@@ -13,6 +13,7 @@ from huton.replica import Event
 from huton.sim.app.history import Applied, Failed, Point, Write
 from huton.sim.app.model import BUCKETS, StoreModel, read_store
 from huton.sim.checks.base import Check
+from huton.sim.checks.exemptions import is_result_too_long
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.statemachine import ApplyContext
 from huton.storage.memory import MemoryState
@@ -71,9 +72,7 @@ class AppModelCheck(Check):
             decoded: object = decode_result(result)
         except RemoteError:
             decoded = None
-            # The model does not predict the size of an encoded result.
-            if self.world.options.limits.result_bytes and b"would be over" in result:
-                self.run_state.count_exemption("result_too_long")
+            if is_result_too_long(result):
                 write.expected = Failed(RESULT_TOO_LONG)
                 return False
         unmet = decoded.unmet if isinstance(decoded, TransactionResult) else None

@@ -122,8 +122,11 @@ class ReadYourWritesCheck(Check):
                 f"{member.name} acknowledges the write at index {index} and has applied only up to {state.applied}, "
                 "but does not report that it is lagging"
             )
+        if index <= state.applied:
+            return
+        self.run_state.count_exemption("acknowledged_before_applied")
         # A forward clock jump can make any timeout expire early.
-        if index <= state.applied or exempt or member.clock.jumps:
+        if exempt or member.clock.jumps:
             return
         behind_ns = now - self._committed_at[state.applied]
         if behind_ns < APPLY_TIMEOUT_NS // CLOCK_RATE_MAX:

@@ -7,20 +7,27 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from huton.errors import Overloaded
+from huton.errors import CommandFailed, Overloaded
+from huton.kv.keyspace import EXPIRING_HEADER
+from huton.kv.limits import RESULT_BYTES_MAX
+from huton.kv.machine import KeyValueMachine
+from huton.kv.results import GetResult, TransactionResult, decode_result
+from huton.kv.scratch import ScratchState
 from huton.raft.events import Timeout
 from huton.raft.state import RaftState
 from huton.replica import Receive, Send
 from huton.replica.driver_interface import Answer, LocalReadReady, SubmitReads
 from huton.sim.checks.base import Check
+from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.run_state import RunState
+from huton.statemachine import ApplyContext
 from huton.wire import ForwardReads, OutcomeStatus, PeerMessage, WriteAnswers
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["FailureCauses"]
+__all__ = ["FailureCauses", "ResultSizes", "is_result_too_long"]
 
 
 class FailureCauses(Check):
@@ -83,3 +90,49 @@ class FailureCauses(Check):
         times = [start, *[at for at in self._leader_full_at if at >= start], now]
         longest_gap = max([times[at + 1] - times[at] for at in range(len(times) - 1)])
         return called_at <= start and len(times) > 2 and longest_gap <= 2 * options.election_timeout_ns
+
+
+def is_result_too_long(result: bytes) -> bool:
+    """Return whether a command was refused for the size of its result. ``ResultSizes`` checks every such refusal."""
+    return result.startswith(b"CommandFailed('the answer would be over")
+
+
+class ResultSizes(Check):
+    """A command is refused for the size of its result only if that result exceeds the run's limit.
+
+    The reference models do not predict sizes, so this check applies the command again with the production limit.
+    """
+
+    name = "result-sizes"
+    source = "huton/kv/results.py"
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        self._revision = 0
+
+    def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
+        if context.revision <= self._revision or member.replica is None or not is_result_too_long(result):
+            return
+        self._revision, limit = context.revision, self.world.options.limits.result_bytes or RESULT_BYTES_MAX
+        scratch_context = ApplyContext(context.index, context.cluster_time, context.revision, context.version)
+        try:
+            with lowered_limits(LimitOptions(result_bytes=RESULT_BYTES_MAX)):
+                size = _counted_size(
+                    KeyValueMachine().apply(scratch_context, command, ScratchState(member.replica.state))
+                )
+        except CommandFailed as error:
+            if is_result_too_long(repr(error).encode()):
+                raise self.violation(f"{member.name} refuses {command!r} even with the production limit") from None
+            # A later operation of the transaction fails, so nothing is written with either limit.
+        else:
+            if size <= limit:
+                raise self.violation(f"{member.name} refuses {command!r}, whose result takes {size} of {limit} bytes")
+        self.run_state.count_exemption("result_too_long")
+
+
+def _counted_size(result: bytes) -> int:
+    """Return the most that *result* counts towards the limit. A key that was read counts with its record's header."""
+    decoded = decode_result(result)
+    parts: list[object] = [*decoded.results] if isinstance(decoded, TransactionResult) else [decoded]
+    keys = [found for part in parts if isinstance(part, GetResult) for found in part.found if found is not None]
+    return len(result) + EXPIRING_HEADER.size * len(keys)

@@ -40,7 +40,7 @@ from huton.sim.checks.durability import (
     SingleSnapshotTransfer,
     TermDurable,
 )
-from huton.sim.checks.exemptions import FailureCauses
+from huton.sim.checks.exemptions import FailureCauses, ResultSizes
 from huton.sim.checks.expiry import ExpiredKeysSwept, ExpiryConsistency, SweptUnderLoad
 from huton.sim.checks.follower_commit import FollowerCommitCheck
 from huton.sim.checks.job_leases import JobLeaseCheck
@@ -199,6 +199,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     WritesRequeuedOnDisconnect,
     QueueBounds,
     FailureCauses,
+    ResultSizes,
     CounterAccuracy,
     ConnectionAccounting,
     RestartWouldBeAdmitted,

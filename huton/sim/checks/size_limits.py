@@ -17,6 +17,7 @@ from huton.kv.keyspace import (
 )
 from huton.kv.size_limit import has_backlog, limited_buckets, read_account, scan_backlog
 from huton.sim.checks.base import Check
+from huton.sim.checks.exemptions import is_result_too_long
 from huton.sim.checks.reference_cache import BrokenRule, CachedKey, ReferenceCache
 from huton.sim.run_state import RunState
 from huton.sim.workloads.cache import CACHE_BUCKET
@@ -108,7 +109,7 @@ class SizeLimits(Check):
         if context.revision <= self._revision or member.replica is None:
             return
         self._revision, was_refused = context.revision, result.startswith(b"ValueTooLarge")
-        if self.world.options.limits.result_bytes and result.startswith(b"CommandFailed('the answer would be over"):
+        if is_result_too_long(result):
             return  # The transaction has changed nothing. The model does not know the sizes of results.
         if was_refused and CACHE_BUCKET not in command:
             return  # The limit of another workload's bucket has refused the command.

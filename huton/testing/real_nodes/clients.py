@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -54,6 +55,7 @@ class History:
         recent_keys: the keys of the write that started last.
         expiring_key: the latest key with a TTL.
         expiries: when direct reads must stop returning each such key, unless the given process has ended.
+        exemptions: how often a check has used each exemption.
     """
 
     has_ttls: bool
@@ -64,6 +66,7 @@ class History:
     recent_keys: Sequence[bytes] = HOT_KEYS
     expiring_key: bytes = KEYS[0]
     expiries: dict[bytes, tuple[Process, int]] = attrs.Factory(dict)
+    exemptions: Counter[str] = attrs.Factory(Counter)
 
     @property
     def operations(self) -> list[Operation]:
@@ -237,6 +240,8 @@ class ThreadClient(Client):
         self.process.on_moment("acknowledgement")
         if self._node_process.has_applied_own_writes:
             self.record_read(done.key, done.call, self._bucket.get_local(done.key), done.index)
+        else:
+            self.history.exemptions["acknowledged_before_applied"] += 1
 
     def set_expiring(self) -> None:
         history, ttl_ns = self.history, 50 * MS

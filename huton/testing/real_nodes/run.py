@@ -109,6 +109,7 @@ def simulate(schedule: Schedule, trace: Trace | None) -> RunReport:
             unknown=replies[False],
             happened={},
             mixtures="0",
+            exemptions=dict(cluster.history.exemptions),
         )
 
 
