@@ -191,7 +191,7 @@ MUTANTS: Final = {
 
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_random_calls_catch_mutants_of_the_lmdb_storage(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The simulator never runs the LMDB code, so its mutation tests are here."""
+    """Only the profile ``real-node`` of the simulator runs the LMDB code, so its mutation tests are here."""
     owner, name, original, mutated = MUTANTS[mutant]
     method, namespace = getattr(owner, name), {}
     source = textwrap.dedent(inspect.getsource(method))
