@@ -176,3 +176,15 @@ def test_tls_context_without_verification_is_rejected() -> None:
         Tls(accept=lax, dial=strict)
     lax.verify_mode = ssl.CERT_REQUIRED
     Tls(accept=lax, dial=strict)
+
+
+async def test_a_dialer_that_hangs_up_causes_no_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """TCP health checks do so, and so does a member that no longer needs the connection."""
+    config = Config(name="a", data_dir=tmp_path / "a", bind="127.0.0.1:0", expect=1, tls=make_tls(tmp_path, "a"))
+    async with open_node(config) as node, await trio.open_tcp_stream("127.0.0.1", node.address.port) as stream:
+        await stream.send_eof()
+        with trio.fail_after(DEADLINE_S):
+            while await stream.receive_some():
+                pass
+
+    assert "a peer error" not in caplog.text
