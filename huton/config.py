@@ -480,6 +480,11 @@ class Config:
             )
         if self.autopilot and self.expect is None:
             raise ConfigError("autopilot: set expect to the number of voters to keep, such as 3")
+        if self.autopilot and self.restore is not None and self.expect != 1:
+            raise ConfigError(
+                "autopilot, restore: each node would restore its own cluster: create the data directory of one node "
+                "with 'huton restore', and start all nodes without restore"
+            )
         if self.cluster_id is not None:
             cluster_id = clean_setting(self.cluster_id).lower()
             if not re.fullmatch("[0-9a-f]{32}", cluster_id):

@@ -131,6 +131,7 @@ async def test_a_node_with_an_empty_disk_replaces_the_member_of_its_name(tmp_pat
         ({"insecure": None}, "reachable from other machines"),
         ({"allow_members": "a,b"}, "pass name="),
         ({}, "has no reachable IP address"),
+        ({"restore": "shop.backup"}, "with 'huton restore'"),
     ],
 )
 async def test_unusable_settings_are_refused(tmp_path: Path, settings: dict[str, Any], message: str) -> None:

@@ -158,7 +158,7 @@ def _check_quorum_lost(newest: SalvagedDirectory, config: Config) -> str:
         return (
             (
                 "the cluster still has a quorum and needs no recovery: restart this node with an empty data "
-                "directory and --join"
+                "directory and --join (with autopilot, omit --join)"
             )
             if newest.losses
             else "the cluster still has a quorum and needs no recovery: start the agent as before"

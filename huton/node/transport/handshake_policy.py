@@ -81,7 +81,7 @@ class HandshakePolicy:
                 raise OutdatedCopy(
                     f"cluster {theirs.hex()} lost its quorum, and an operator recovered it as {ours.hex()} "
                     f"without {hello.node}. Start that node with an empty data directory and --join "
-                    f"{self._me.address}"
+                    f"{self._me.address} (with autopilot, omit --join)"
                 )
             raise WrongCluster(f"{hello.node} belongs to cluster {theirs.hex()}, {self._me.id} to cluster {ours.hex()}")
         if (ours == theirs or hello.joins) and hello.data_version < data_version:
