@@ -107,7 +107,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     ),
     "join": Setting(Kind.ADDRESSES, "Join an existing cluster through these members. One reachable member is enough."),
     "learner": Setting(Kind.FLAG, "Join as a non-voting replica, which does not count toward the quorum."),
-    "expect": Setting(Kind.COUNT, "Number of members to bootstrap with.", minimum=1),
+    "expect": Setting(Kind.COUNT, "Number of members to bootstrap with, and of voters for autopilot.", minimum=1),
     "cluster_id": Setting(
         Kind.TEXT,
         "Belong only to the cluster with this id: a new node joins it, and never forms a cluster.",

@@ -62,8 +62,8 @@ def queues() -> None:
     name=LIST_COMMAND,
     short_help="List the queues with their numbers of jobs.",
     epilog="""\b
-'huton queues' without a subcommand does the same. A queue is listed from its first job
-until it is purged. 'oldest' is how long the longest-waiting ready job has been ready.""",
+'huton queues' without a subcommand does the same.
+'oldest' is how long the longest-waiting ready job has been ready.""",
 )
 @json_option
 @client_options

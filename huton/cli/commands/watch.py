@@ -42,9 +42,9 @@ Examples:
 
 \b
 Prints one tab-separated line per change: kind, key and value, escaped as in
-'huton scan'. The kinds are set, ttl (new TTL), deleted, expired and cleared (all
-keys deleted). The output starts with the current contents. A 'reset' line means
-that some changes are no longer available; the current contents follow again.
+'huton scan'. The kinds are set, changed (a collection), ttl (new TTL), deleted, expired
+and cleared (all keys deleted). The output starts with the current contents. A 'reset'
+line means that some changes are no longer available; the current contents follow again.
 
 \b
 Runs until Ctrl-C. If no agent is available, the command says so on standard

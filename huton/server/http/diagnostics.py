@@ -247,13 +247,13 @@ def _diagnose_backups(metrics: Metrics) -> Iterator[Diagnosis]:
         yield Diagnosis(
             False,
             f"The last scheduled backup failed on {backups.error}.",
-            "Fix the backup directory of that member. The member tries again within a minute.",
+            "Fix the backup directory or URL of that member. The member tries again within a minute.",
         )
     if backups.age is not None and backups.age > 2 * backups.interval:
         yield Diagnosis(
             False,
             f"The last good backup is {_format_duration(backups.age)} old, which is more than two intervals.",
-            "Check that a member with a backup directory is running, and read its log.",
+            "Check that a member with a backup directory or URL is running, and read its log.",
         )
 
 

@@ -230,7 +230,10 @@ def _client_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
         [({}, metrics.locks_held)],
     )
     yield MetricFamily(
-        "huton_lock_waiters", "gauge", "Callers in the cluster that wait for those locks.", [({}, metrics.lock_waiters)]
+        "huton_lock_waiters",
+        "gauge",
+        "Callers in the cluster that wait for the locks counted in huton_locks_held.",
+        [({}, metrics.lock_waiters)],
     )
     yield MetricFamily(
         "huton_wrong_secrets_total",
@@ -242,13 +245,16 @@ def _client_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
 
 def _bucket_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     yield MetricFamily(
-        "huton_keys", "gauge", "Number of keys per bucket, for the first 100 buckets.", _per_bucket(metrics.keys)
+        "huton_keys",
+        "gauge",
+        "Number of keys per bucket, for the first 100 buckets.",
+        [({"bucket": name}, count) for name, count in _per_bucket(metrics.keys).items()],
     )
     yield MetricFamily(
         "huton_evicted_keys_total",
         "counter",
         "Unexpired keys that the cluster has evicted, for the first 100 buckets with a size limit.",
-        _per_bucket(metrics.evicted_keys),
+        [({"bucket": name}, count) for name, count in _per_bucket(metrics.evicted_keys).items()],
     )
 
 
@@ -352,13 +358,13 @@ def _backup_metrics(backups: BackupStatus | None) -> Iterator[MetricFamily]:
     )
 
 
-def _per_bucket(counts: Mapping[bytes, int]) -> list[tuple[dict[str, str], int]]:
+def _per_bucket(counts: Mapping[bytes, int]) -> dict[str, int]:
     found: dict[str, int] = {}
     for name, count in counts.items():
         # Bucket names that decode to the same text share one series.
         text = name.decode("utf-8", "backslashreplace")
         found[text] = found.get(text, 0) + count
-    return [({"bucket": name}, count) for name, count in found.items()]
+    return found
 
 
 def _format_histogram(name: str, help: str, histogram: Histogram) -> Iterator[str]:

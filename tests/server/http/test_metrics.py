@@ -156,6 +156,8 @@ async def test_docs_list_all_metrics_and_alerts_use_only_those(tmp_path: Path) -
     # These metrics need scheduled backups or a size limit, and have their own tests.
     reported |= {name for name in documented if name.startswith(("huton_backup_", "huton_evicted_"))}
     assert documented == reported
+    for name, label in re.findall(r"^(huton_\w+)\{(?!le=)(\w+)=", "".join(texts), re.MULTILINE):
+        assert re.search(rf"`{name}` \| \w+ \| `{label}`", table), name
     rows = [line for line in alarms.splitlines() if line.startswith("| ") and not line.startswith("| alert |")]
     assert rows
     for row in rows:
