@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from huton.base import pacing
 from huton.errors import CommandFailed
 from huton.kv.backup import CollectionRecord
 from huton.kv.keyspace import get_entry
@@ -110,6 +111,16 @@ def test_counters_stop_at_the_largest_integer() -> None:
     assert run(harness, "XPENDING s g - + 1") == [[b"1-0", b"ada", 0, INTEGER_MAX]]
     assert run(harness, f"XPENDING s g IDLE {INTEGER_MAX} - + 1") == []
     assert run(harness, "XINFO GROUPS s")[0][b"entries-read"] == INTEGER_MAX
+
+
+@pytest.mark.parametrize("command", ["XDEL s", "XCLAIM s g bob 0"])
+def test_parsing_many_ids_gives_the_node_turns(monkeypatch: pytest.MonkeyPatch, command: str) -> None:
+    harness, turns = with_pending(1), []
+    monkeypatch.setattr(pacing.CURRENT, "check", lambda: turns.append(None))
+    with pytest.raises(CommandFailed):
+        run(harness, f"{command}{' 1' * 3_000} invalid")
+
+    assert len(turns) >= 5
 
 
 @pytest.mark.slow

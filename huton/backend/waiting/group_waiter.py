@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from huton.backend.submit import WatchBackend
-from huton.backend.waiting.waiters import Waiter
+from huton.backend.waiting.waiters import WAITED_KEYS_MAX, Waiter
 from huton.kv.keyspace import get_record, record_kind
 from huton.kv.limits import INTEGER_MAX, check_key
 from huton.kv.trees.bulk import open_collection
@@ -38,6 +38,8 @@ class GroupWaiter(Waiter):
 
 def needs_write(backend: WatchBackend, bucket: bytes, request: ReadRequest) -> bool:
     """Return whether, on the local copy, the XREADGROUP *request* would reply at once or must record its consumer."""
+    if len(request.keys) > WAITED_KEYS_MAX:
+        return True  # It cannot wait, and only the write runs in slices.
     for key, id in zip(request.keys, request.ids, strict=True):
         found = _find_group(backend, bucket, check_key(key), request.group)
         if found is None or id != b">" or _undelivered(*found):

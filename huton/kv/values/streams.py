@@ -13,6 +13,7 @@ from typing import Final
 import attrs
 import msgspec
 
+from huton.base.pacing import pace
 from huton.kv.limits import INTEGER_MAX
 from huton.kv.redis.arguments import SYNTAX_ERROR, parse_integer
 from huton.kv.redis.call_context import CallContext
@@ -78,6 +79,7 @@ def decode_fields(value: bytes) -> list[bytes]:
 
 def parse_id(text: bytes, default_sequence: int = 0) -> int:
     """Parse ``milliseconds[-sequence]``, or raise ``CommandFailed``."""
+    pace(3)
     match = _ID.fullmatch(text)
     parts = (-1, -1) if match is None else (int(match[1]), int(match[2] or default_sequence))
     if not all(0 <= part <= PART_MAX for part in parts):

@@ -13,12 +13,12 @@ from huton.kv.keyspace import get_record
 from huton.kv.limits import check_key
 from huton.kv.redis.calls import evaluate_call
 from huton.kv.redis.command_table import TABLE
-from huton.kv.redis.replies import NULL_ARRAY
+from huton.kv.redis.replies import NULL_ARRAY, KeyedReply
 from huton.kv.values.stream_groups import parse_subcommand
 from huton.kv.values.streams import GROUPS_SINCE, ReadRequest, last_id, parse_read
 from huton.replica.watchers import Watcher
 from huton.server.redis.blocked import BlockedClient
-from huton.server.redis.calls import TABLE_WRITE, make_call, submit_call
+from huton.server.redis.calls import TABLE_WRITE, execute_read_calls, make_call, submit_call
 from huton.server.redis.command_spec import (
     COMMANDS,
     BlockingCommand,
@@ -40,22 +40,33 @@ _ROW = TABLE[b"XREAD"]
 async def read_streams(session: RedisSession, command: Command) -> Reply:
     """Handle ``XREAD`` outside MULTI: with BLOCK, wait until one of the streams has an entry after its id."""
     request, backend = parse_read(command), session.server.backend
+    if request.timeout_ms is None or len(request.keys) > WAITED_KEYS_MAX:
+        (reply,) = await execute_read_calls(session, [command])
+        if reply == NULL_ARRAY and request.timeout_ms is not None:
+            raise InvalidRequest(f"expected at most {WAITED_KEYS_MAX:,} keys to wait for, got {len(request.keys):,}")
+        return reply
     await require_version(backend, _ROW.since)
     state = await linearizable_state(backend)
-    reply: Reply = evaluate_call(make_call(session, command), state, backend.cluster_time)
-    if reply != NULL_ARRAY or request.timeout_ms is None:
+    # The wait cannot run in slices, so it reads only the first entry of each stream.
+    probe, ids = [b"XREAD", b"COUNT", b"1", b"STREAMS", *request.keys], request.ids
+    reply = evaluate_call(make_call(session, [*probe, *ids]), state)
+    if reply == NULL_ARRAY:
+        # From here on, "$" means the last id at the start of the wait.
+        ids = [
+            last_id(get_record(state, session.bucket, key)) if id == b"$" else id
+            for key, id in zip(request.keys, ids, strict=True)
+        ]
+        wait = _StreamWait(backend, session.bucket, request)
+        work = _read_when_changed(session, wait, [*probe, *ids])
+        reply = await BlockedClient(session, wait).run(work, request.timeout_ms * 1_000_000)
+    else:
         await session.server.reply_budget.wait_turn()
-        return reply
-    if len(request.keys) > WAITED_KEYS_MAX:
-        raise InvalidRequest(f"expected at most {WAITED_KEYS_MAX:,} keys to wait for, got {len(request.keys):,}")
-    # From here on, "$" means the last id at the start of the wait.
-    ids = [
-        last_id(get_record(state, session.bucket, key)) if id == b"$" else id
-        for key, id in zip(request.keys, request.ids, strict=True)
-    ]
-    wait = _StreamWait(backend, session.bucket, request)
-    work = _read_when_changed(session, wait, [*command[: -len(ids)], *ids])
-    return await BlockedClient(session, wait).run(work, request.timeout_ms * 1_000_000)
+    if isinstance(reply, KeyedReply) and request.count != 1:
+        read = partial(evaluate_call, make_call(session, [*command[: -len(ids)], *ids]))
+        with suppress(WrongType):  # If the entries are gone by now, the reply keeps those that ended the wait.
+            if (entries := await session.server.runner.read(backend.state, read)) != NULL_ARRAY:
+                reply = entries
+    return reply
 
 
 class _StreamWait:

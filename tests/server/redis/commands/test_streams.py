@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -15,6 +16,7 @@ import trio
 
 from huton.backend.waiting import group_waiter
 from huton.cli.agent_process import wait_for
+from huton.eventloop import slices
 from tests.server.harness import in_thread, open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -68,6 +70,44 @@ async def test_one_entry_wakes_all_blocked_readers_on_another_node(tmp_path: Pat
                     assert await read_until(reader, b"\r\n") == b"*-1\r\n"
                     await reader.aclose()
             assert (await servers.cluster.node("n2").metrics()).watches == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [b"STREAMS old", b"BLOCK 0 STREAMS old", b"BLOCK 0 STREAMS new"])
+async def test_long_read_runs_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: bytes) -> None:
+    read_in_slices, sliced = slices.read_in_slices, []
+    monkeypatch.setattr(slices, "read_in_slices", lambda *args: sliced.append(args) or read_in_slices(*args))
+    async with open_servers(tmp_path) as servers, await servers.connect_resp() as reader:
+        with servers.redis() as client:
+            for fields in ({"first": ""}, dict.fromkeys(range(2_000), ""), {"last": "!"}):
+                await in_thread(partial(client.xadd, "old", fields))
+            monkeypatch.setattr(slices, "DIRECT_S", 0)
+            await reader.send_all(b"XREAD %b 0\r\n" % options)
+            if options.endswith(b"new"):
+                assert await in_thread(lambda: wait_for(lambda: client.info()["blocked_clients"] == 1, 30))
+                await in_thread(lambda: client.rename("old", "new"))
+            assert b"first" in await read_until(reader, b"!\r\n")
+    assert sliced
+
+
+@pytest.mark.slow
+async def test_read_of_too_many_keys_replies_but_does_not_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def use(client: redis.Redis) -> None:
+        options = ["BLOCK", 0, "STREAMS", *["s"] * 1_025]
+        commands = [("XREAD", *options, *[0] * 1_025), ("XREADGROUP", "GROUP", "g", "ada", *options, *[">"] * 1_025)]
+        client.xgroup_create("s", "g", mkstream=True)
+        for command in commands:
+            with pytest.raises(redis.ResponseError, match="1,024 keys to wait for"):
+                client.execute_command(*command)
+        client.xadd("s", {"f": "v"})
+        assert all(client.execute_command(*command) for command in commands)
+
+    lookups = []  # These would hold up the event loop.
+    monkeypatch.setattr(group_waiter, "_find_group", lambda *args: lookups.append(args))
+    async with open_servers(tmp_path) as servers:
+        with servers.redis() as client:
+            await in_thread(lambda: use(client))
+    assert not lookups
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
