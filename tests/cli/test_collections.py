@@ -84,6 +84,20 @@ def test_export_and_import_round_trip(agent: AgentProcess, tmp_path: Path, db: i
     ]
 
 
+def test_export_warns_of_the_consumer_groups_that_it_leaves_out(agent: AgentProcess) -> None:
+    source = connect(agent, 12)
+    for key in ("jobs", "log"):
+        source.xadd(key, {"a": "b"}, id="1-1")
+    source.xgroup_create("jobs", "workers")
+
+    result = run(agent, "export", "--bucket", 12)
+
+    assert (result.exit_code, result.stdout.count("1-1")) == (1, 2)
+    assert "the key 'jobs' has consumer groups" in result.stderr
+    assert "the export of 1 key is incomplete" in result.stderr
+    assert run(agent, "get", "jobs", "--elements", "--bucket", 12).stderr == ""
+
+
 def test_the_rows_of_a_collection_need_not_be_adjacent(agent: AgentProcess, tmp_path: Path) -> None:
     result = import_text(agent, tmp_path, "Key,Value,Type,Member\ns,,Set,a\nl,x,list,1\nk,v\ns,,set\nl,y,list,0\n")
     assert "the order of the rows decides" in result.stderr

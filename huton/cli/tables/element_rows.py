@@ -71,8 +71,12 @@ def request_line(row: KeyValuePair) -> dict[str, object]:
     return line
 
 
-def read_element_rows(client: NodeClient, bucket: str, key: bytes, warn: Callable[[str], None]) -> Iterator[ElementRow]:
+def read_element_rows(
+    client: NodeClient, bucket: str, key: bytes, warn: Callable[[str], None], *, is_export: bool = False
+) -> Iterator[ElementRow]:
     """Yield the elements of the collection at *key*, page by page. Call *warn* if the collection changes meanwhile.
+
+    If *is_export*, also warn if the key has consumer groups, which rows cannot hold. *warn* is called at most once.
 
     Raises:
         WrongType: the key holds a type that is not in ``ELEMENT_TYPES``.
@@ -97,8 +101,11 @@ def read_element_rows(client: NodeClient, bucket: str, key: bytes, warn: Callabl
         if page is not None and page["type"] != first["type"]:
             page = None
         has_changed = has_changed or page is None or page["mod_revision"] != first["mod_revision"]
-    if has_changed:
-        warn(f"the key {quote_bytes(key)} changed while it was read, so elements may be missing or repeated")
+    problems = ["changed while it was read, so elements may be missing or repeated"] if has_changed else []
+    if is_export and first is not None and first.get("groups"):
+        problems.append("has consumer groups, which were left out: use 'huton backup', or export to a Redis URL")
+    if problems:
+        warn(f"the key {quote_bytes(key)} {'; it also '.join(problems)}")
 
 
 def _to_row(key: bytes, ttl: float | None, type: str, element: dict[str, Any]) -> ElementRow:
@@ -123,7 +130,7 @@ def expand_collections(
             warn(f"the key {quote_bytes(pair.key)} was left out, because only 'huton backup' can save a {pair.type}")
         else:
             with suppress(WrongType):  # The key was overwritten during the export.
-                yield from read_element_rows(client, bucket, pair.key, warn)
+                yield from read_element_rows(client, bucket, pair.key, warn, is_export=True)
 
 
 class CollectionTracker:

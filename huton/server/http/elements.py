@@ -31,6 +31,7 @@ from huton.kv.declarations import Operation
 from huton.kv.keyspace import TYPE_NAMES, get_record, record_kind, to_key_value
 from huton.kv.redis.calls import Call
 from huton.kv.trees.bulk import open_collection
+from huton.kv.trees.groups import Groups
 from huton.kv.trees.pages import INLINE_BYTES_MAX
 from huton.kv.values.scores import split_entry
 from huton.kv.values.streams import decode_fields, format_id, last_id
@@ -137,6 +138,7 @@ async def list_elements(context: ServerContext, request: Request) -> Response:
     content = entry_json(state, bucket, to_key_value(key, record, backend.cluster_time))
     if content["type"] == "stream":
         content["last_id"] = last_id(record).decode()
+        content["groups"] = len(Groups(open_collection(state, record).trees[1]))
     return json_response(200, {**content, "elements": list(map(_element_json, elements)), "cursor": following})
 
 
