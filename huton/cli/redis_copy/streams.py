@@ -18,10 +18,12 @@ SEQUENCES: Final = 1 << 64
 
 def stream_commands(store: Store, info: KeyInfo, key: bytes, *, idle_times: bool = True) -> Iterator[Command]:
     """Yield the commands that create a copy of the stream *info* at *key*, which must not exist."""
-    # A stream's last id, which is read second, is then at least that of any delivered entry.
+    # The stream's last id is read last, so it covers every delivered entry, unless XSETID has lowered it.
     groups = [to_dict(group) for group in store.call(b"XINFO", b"GROUPS", info.key)]
+    names = [group[b"name"] for group in groups]
+    last_pending = {name: store.call(b"XPENDING", info.key, name)[2] or b"0-0" for name in names}
     stream = to_dict(store.call(b"XINFO", b"STREAM", info.key))
-    last_id, names = stream[b"last-generated-id"], [group[b"name"] for group in groups]
+    last_id = stream[b"last-generated-id"]
     # Only MKSTREAM creates a stream without using up an id.
     yield b"XGROUP", b"CREATE", key, b"copy", b"0", b"MKSTREAM"
     yield b"XGROUP", b"DESTROY", key, b"copy"
@@ -32,7 +34,7 @@ def stream_commands(store: Store, info: KeyInfo, key: bytes, *, idle_times: bool
 
     rows = merge(
         _read_rows(store, info.key, None, last_id, info.page_length),
-        *(_read_rows(store, info.key, name, last_id, max(PAGE_ITEMS // len(names), 10)) for name in names),
+        *(_read_rows(store, info.key, name, last_pending[name], max(PAGE_ITEMS // len(names), 10)) for name in names),
         key=itemgetter(0),
     )
     is_empty = True

@@ -24,6 +24,7 @@ from click.testing import CliRunner, Result
 import huton
 from huton.cli import main
 from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
+from huton.cli.client.http_client import NodeClient
 from huton.cli.redis_copy import values
 from huton.cli.redis_copy.copier import Copier
 from huton.cli.redis_copy.stores import BucketStore, RedisStore
@@ -203,6 +204,26 @@ def test_streams_keep_ids_groups_and_pending_entries(ends: Ends) -> None:
     assert ends.copy() == ({"copied": 5, "replaced": 1, "equal": 5}, {})
     for key in ("trimmed", "deleted", "new", "drained", "full"):
         assert describe_stream(ends.target, key) == describe_stream(ends.source, key)
+
+
+def test_pending_entries_above_the_last_id_are_copied_or_named(ends: Ends) -> None:
+    for key in ("empty", "refilled"):
+        send(ends.source, f"XADD {key} 5 f v; XGROUP CREATE {key} g 0; XREADGROUP GROUP g ada STREAMS {key} >")
+        send(ends.source, f"XTRIM {key} MAXLEN 0; XSETID {key} 1")
+    send(ends.source, "XADD refilled 2 f v")
+
+    assert list(ends.copy()[1]) == ["refilled"]
+    assert describe_stream(ends.target, "empty") == describe_stream(ends.source, "empty")
+
+
+def test_a_dry_run_names_the_streams_that_need_an_upgrade(inward: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
+    status = NodeClient.status
+    monkeypatch.setattr(NodeClient, "status", lambda self: status(self) | {"data_version": 9})
+    send(inward.source, "XADD s 1 f v; SET k v")
+
+    totals, problems = inward.copy("--dry-run")
+
+    assert (totals["copied"], "upgrade" in problems["s"]) == (1, True)
 
 
 @pytest.mark.parametrize("options", [(), ("--dry-run",)])
