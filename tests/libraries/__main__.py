@@ -133,6 +133,7 @@ def run_with_leader_kills(
     for step in before.steps:
         for after in KILL_AFTER_COMMANDS if step.outcome == "works" else ():
             variables = {**cluster.addresses(), "STRUCK": step.name, "AFTER": str(after)}
+            click.echo(f"{expectation.program}: killing the leader in {step.name!r} after send {after}")
             seen = run(expectation, environment, directory, variables)
             yield from (
                 f"leader killed in {step.name} after send {after}: {problem}"
