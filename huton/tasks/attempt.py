@@ -34,6 +34,7 @@ class Attempt:
     Attributes:
         is_over: whether the function must do nothing more.
         is_lost: whether the run was cancelled, or the lease has ended.
+        was_delayed: whether a request had to be repeated because huton was unavailable or full.
         wait: the kind and name of the step that the function must wait for, and for how many seconds at most.
         failures: the steps that have failed. They are saved only if the function carries on regardless.
         final_errors: the errors that every try would raise again, each with the saved step that causes it, if any.
@@ -46,6 +47,7 @@ class Attempt:
     logger: logging.Logger = log
     is_over: bool = False
     is_lost: bool = False
+    was_delayed: bool = False
     wait: tuple[StepKind, str, float | None] | None = None
     failures: list[Step] = attrs.Factory(list)
     final_errors: list[tuple[BaseException, Step | None]] = attrs.Factory(list)
@@ -69,6 +71,7 @@ class Attempt:
                 if type(error) is not last_kind:
                     self.logger.warning("%s is waiting for huton: %s", self, error)
                 last_kind = type(error)
+                self.was_delayed |= not isinstance(error, huton.Conflict)
             await runtime.sleep(RETRY_INTERVAL_S)
 
     async def commit(self, runtime: Runtime, change: Callable[[RunStore], T]) -> T:

@@ -23,7 +23,7 @@ from huton.runs.store import RunStore
 from huton.tasks.attempt import Attempt, current_attempt, log
 from huton.tasks.connection import Connection, worker_name
 from huton.tasks.context import AsyncContext, Context
-from huton.tasks.errors import EventTimeout, StepFailed, WorkerLost
+from huton.tasks.errors import EventTimeout, StepFailed, TaskTimeout, WorkerLost
 from huton.tasks.runtimes import ASYNCIO, BLOCKING, TRIO, Runtime, call_within, complete, current_runtime
 from huton.tasks.task import Task, derive_id
 from huton.tasks.values import dump, load
@@ -203,6 +203,7 @@ class _Execution:
         context = [await self._context(task, state)] if task.is_workflow else []
         log.info("%s started (attempt %d)", attempt, self._delivery.attempt)
         value = failure = None
+        attempt.was_delayed = False  # The time limit starts now.
         outer = current_attempt.get()
         current_attempt.set(attempt)
         try:
@@ -304,15 +305,18 @@ class _Execution:
         if isinstance(error, StepFailed) and error.__cause__ is not None:
             error.__cause__.add_note(f"In {error.args[0]}.")
             error = error.__cause__
-        if delivery.tries > 1 and all(map(_is_refusal, _leaves(error))):
-            await attempt.commit(self._runtime, self.make_ready)
-            return Outcome("postpone", _summary(error))
+        kinds = (*REFUSALS, huton.OutcomeUnknown) if is_last else REFUSALS
+
+        def is_excused() -> bool:
+            # A parent that has killed its child learns of a delay only when its own commit is refused.
+            is_late = isinstance(error, TaskTimeout) and attempt.was_delayed
+            return delivery.tries > 1 and (is_late or all(_is_caused_by(each, kinds) for each in _leaves(error)))
 
         def change(store: RunStore) -> None:
             state = attempt.own(store.state(self._id))
             attempt.name = state.name
-            if not is_last:
-                store.save(self._id, state, state.with_error(error).ready())
+            if is_excused() or not is_last:
+                store.save(self._id, state, (state if is_excused() else state.with_error(error)).ready())
                 return
             for step in filter(None, causes):  # After ``Run.retry``, the workflow waits for these again.
                 store.delete_step(self._id, step)
@@ -322,6 +326,8 @@ class _Execution:
             await attempt.commit(self._runtime, change)
         except huton.LeaseLost:
             is_last = False  # The run may be unfinished, so a dead job must stay until ``upkeep`` has seen it.
+        if is_excused():
+            return Outcome("postpone", _summary(error))
         log.error("%s failed in attempt %d of %d", attempt, delivery.attempt, delivery.tries, exc_info=error)
         return Outcome("fail" if is_last else "retry", _summary(error))
 
@@ -344,8 +350,8 @@ def _interrupts_worker(runtime: Runtime, error: BaseException) -> bool:
     return isinstance(error, KeyboardInterrupt | GeneratorExit | trio.Cancelled)
 
 
-def _is_refusal(error: BaseException) -> bool:
-    return isinstance(error, REFUSALS) or isinstance(error.__cause__, REFUSALS)
+def _is_caused_by(error: BaseException, kinds: tuple[type[Exception], ...]) -> bool:
+    return isinstance(error, kinds) or isinstance(error.__cause__, kinds)
 
 
 def _summary(error: BaseException) -> str:

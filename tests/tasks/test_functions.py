@@ -170,6 +170,49 @@ def test_a_refusal_by_huton_uses_no_try(tasks):
 
 
 @simulated
+def test_an_unknown_outcome_uses_any_try_but_the_last(tasks):
+    errors = [huton.OutcomeUnknown("no reply")] * 3
+
+    @tasks.task(tries=2)
+    def write():
+        if errors:
+            raise errors.pop()
+
+    start_worker(tasks)
+    run = write.enqueue()
+
+    assert (run.result(), len(run.info().errors)) == (None, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("full_s", "tries", "errors"), [(3, 2, 0), (8, 2, 0), (8, 1, 1)])
+def test_a_full_disk_does_not_use_a_try_through_the_time_limit(full_s, tries, errors):
+    tasks, calls = Tasks("unused"), []
+
+    @tasks.task(tries=tries, timeout=7)
+    def report():
+        calls.append(None)
+        time.sleep(3)
+        tasks.progress(1)  # This write makes the node notice the full disk.
+        tasks.progress(2)
+        time.sleep(3.5)
+
+    def call():
+        run = report.enqueue()
+        time.sleep(25)
+        assert (run.info().status, len(run.info().errors)) == ("failed" if errors else "successful", errors)
+
+    with huton.testing.open_cluster(nodes=1) as cluster:
+        cluster.start_main(tasks.work)
+        caller = cluster.start_main(call)
+        cluster.sleep(1)
+        cluster.fill_disk("n1", full_s)
+        caller.wait()
+
+    assert len(calls) == tries
+
+
+@simulated
 def test_a_cancelled_task_ends_at_its_next_report(tasks):
     reached = []
 
