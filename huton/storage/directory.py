@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -110,7 +109,7 @@ class DataDirectory:
     def prepare_replacement(self) -> Path:
         """Create and return an empty directory in which the caller builds a replacement for this one."""
         path = self.path / TEMP_REPLACEMENT_DIRECTORY
-        shutil.rmtree(path, ignore_errors=True)
+        files.discard_tree(path)
         path.mkdir(mode=0o700)
         inherit_access(path)
         return path
@@ -189,7 +188,7 @@ class DataDirectory:
         # After this sync, a crash leaves the directory marked as incomplete.
         sync_directory(self.path, self._fd)
         for directory in data:
-            shutil.rmtree(directory, ignore_errors=True)
+            files.discard_tree(directory)
         populate()
         for directory in data:
             sync_directory(directory)

@@ -7,7 +7,6 @@ log then makes it current. The previous state is deleted once it has no readers.
 
 from __future__ import annotations
 
-import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -385,7 +384,7 @@ class LmdbStorage:
     def _remove_leftovers(self, state: str) -> None:
         """Delete unfinished snapshots and every state directory except the one named *state*."""
         path = self._directory.path
-        shutil.rmtree(path / SNAPSHOTS_DIRECTORY, ignore_errors=True)
+        files.discard_tree(path / SNAPSHOTS_DIRECTORY)
         (path / SNAPSHOTS_DIRECTORY).mkdir(mode=0o700)
         inherit_access(path / SNAPSHOTS_DIRECTORY)
         for other in sorted(path.glob(state_directory("*"))):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 from typing import Final
 
@@ -38,5 +37,5 @@ def discard_state(state: Path) -> None:
     if read_quarantine(state) is None:
         files.remove_tree(state)
     else:
-        shutil.rmtree(state.with_name(QUARANTINE_DIRECTORY), ignore_errors=True)
+        files.discard_tree(state.with_name(QUARANTINE_DIRECTORY))
         files.replace(state, state.with_name(QUARANTINE_DIRECTORY))

@@ -6,7 +6,6 @@ entries. A new cluster can still be bootstrapped from the directory's readable d
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -35,6 +34,7 @@ from huton.storage.lmdb_verify import open_file_tree
 from huton.storage.long_keys import CHILDREN_START, state_items
 from huton.storage.permissions import inherit_access
 from huton.storage.scrub import scrub_until
+from huton.system import files
 
 __all__ = ["SalvagedDirectory"]
 
@@ -111,7 +111,7 @@ class SalvagedDirectory:
         if self._state is not None:
             self._state.environment.close()
             self._state = None
-        shutil.rmtree(self._salvaged_path, ignore_errors=True)
+        files.discard_tree(self._salvaged_path)
 
     def close(self) -> None:
         """Close the state and unlock the directory. Idempotent."""
@@ -187,7 +187,7 @@ class SalvagedDirectory:
             self.losses.append("the state's checkpoint record is unreadable: writes after the last checkpoint are lost")
             records = self._readable_records(path / DATA_FILE)
         target = self._salvaged_path
-        shutil.rmtree(target, ignore_errors=True)
+        files.discard_tree(target)
         target.parent.mkdir(mode=0o700, exist_ok=True)
         inherit_access(target.parent)
         kept = state_items((key[1:], value) for key, value in records if key != layout.CHECKPOINT_KEY)

@@ -10,7 +10,6 @@ Snapshot files are synced as they grow, so other writes to the same disk never w
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from pathlib import Path
@@ -172,7 +171,7 @@ class FileSnapshotWriter:
     def close(self) -> None:
         self._state.close()
         self._finished = False
-        shutil.rmtree(self.path, ignore_errors=True)
+        files.discard_tree(self.path)
 
 
 def _encode_blocks(records: Iterable[Record]) -> Iterator[bytes]:

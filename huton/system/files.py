@@ -11,21 +11,28 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import stat
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from io import BufferedReader
 from pathlib import Path
 from typing import Final
 
 __all__ = [
+    "STDIN_PATH",
     "disable_readahead",
+    "discard_tree",
     "drop_cached_pages",
     "free_disk_bytes",
+    "is_same_file",
+    "is_stream",
     "link_unnamed",
     "native_error",
     "open_file",
+    "open_from_start",
     "open_unnamed",
     "pin_inode",
     "pread",
@@ -35,6 +42,9 @@ __all__ = [
     "remove_tree",
     "replace",
 ]
+
+STDIN_PATH: Final = Path("/dev/stdin")
+"""Windows has no such file, but ``is_stream`` and ``open_from_start`` accept the name there too."""
 
 IN_USE_TIMEOUT_S: Final = 2.0
 """How long a rename or deletion waits on Windows while a reader, such as a virus scanner, has the file open."""
@@ -69,6 +79,35 @@ def open_file(path: Path | str, flags: int, mode: int = 0o600, *, dir_fd: int | 
     return os.open(path, flags | getattr(os, "O_BINARY", 0), mode, dir_fd=dir_fd)
 
 
+@contextmanager
+def open_from_start(path: Path) -> Iterator[BufferedReader]:
+    """Open the file, pipe or device *path* for reading."""
+    if sys.platform == "win32" and path == STDIN_PATH:
+        with open(0, "rb", closefd=False) as file:
+            yield file
+    else:
+        with path.open("rb") as file:
+            if file.seekable():
+                file.seek(0)  # On macOS, /dev/stdin keeps its offset when it is opened again.
+            yield file
+
+
+def is_stream(path: Path) -> bool:
+    """Return whether *path* can be read only once."""
+    if sys.platform == "win32" and path == STDIN_PATH:
+        return True
+    try:
+        return stat.S_IFMT(path.stat().st_mode) in (stat.S_IFIFO, stat.S_IFCHR, stat.S_IFSOCK)
+    except OSError:
+        return False  # The error is reported when the file is opened.
+
+
+def is_same_file(path: Path, fd: int) -> bool:
+    """Return whether *path* is known to name the open file *fd*. On Windows, pipes and devices all have inode 0."""
+    status = path.stat()
+    return os.path.samestat(status, os.fstat(fd)) and (sys.platform != "win32" or status.st_ino != 0)
+
+
 def replace(source: Path, target: Path) -> None:
     """Atomically rename the file or directory *source*. If *target* exists, it must be a file."""
     _retry_while_in_use(lambda: source.replace(target))
@@ -82,6 +121,14 @@ def remove_file(path: Path) -> None:
 def remove_tree(path: Path) -> None:
     """Delete the directory *path* with its contents."""
     _retry_while_in_use(lambda: shutil.rmtree(path))
+
+
+def discard_tree(path: Path) -> None:
+    """Delete as much as possible of the directory *path*, which need not exist."""
+    if sys.platform == "win32":
+        with suppress(OSError):
+            remove_tree(path)
+    shutil.rmtree(path, ignore_errors=True)
 
 
 def _retry_while_in_use(operation: Callable[[], object]) -> None:

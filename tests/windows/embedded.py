@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -61,6 +61,12 @@ def replacement_waits_for_a_reader() -> None:
     assert old.read_bytes() == b"new"
 
 
+def leftovers_wait_for_a_reader() -> None:
+    with closing(DataDirectory(Path("a"), lambda: None)) as directory:
+        threading.Timer(0.2, (directory.prepare_replacement() / "leftover").open("wb").close).start()
+        assert list(directory.prepare_replacement().iterdir()) == []
+
+
 def command_line_keeps_text_and_backups_are_scheduled() -> None:
     Path("backups").mkdir()
     with open_embedded("c", backup_dir="backups") as node:
@@ -85,5 +91,6 @@ if __name__ == "__main__":
     files_grow_with_the_data_and_reach_a_new_member()
     truncated_file_is_refused_at_each_start()
     replacement_waits_for_a_reader()
+    leftovers_wait_for_a_reader()
     command_line_keeps_text_and_backups_are_scheduled()
     virtual_timers_are_exact()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Final
@@ -20,6 +19,7 @@ from huton.storage.interface import ClusterInfo
 from huton.storage.lmdb import open_lmdb_storage
 from huton.storage.quarantine import read_quarantine
 from huton.storage.salvage import SalvagedDirectory
+from huton.system import files
 
 __all__ = ["close_all", "force_new_cluster", "is_quorum", "known_members", "local_member", "open_salvaged_directories"]
 
@@ -113,7 +113,7 @@ def force_new_cluster(
     try:
         cluster_info = _create_data_directory(path, salvaged, applied, map_size_bytes, randbytes)
     except BaseException:
-        shutil.rmtree(path, ignore_errors=True)
+        files.discard_tree(path)
         raise
     salvaged.close_state()
     salvaged.directory.replace()
