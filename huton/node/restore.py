@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import stat
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from io import BufferedIOBase
@@ -17,6 +16,7 @@ from huton.errors import ConfigError, StorageError
 from huton.kv.backup import BackupReader
 from huton.node.object_store import require_obstore
 from huton.storage.directory import is_data_directory
+from huton.system.files import is_stream, open_from_start
 
 __all__ = ["check_restore", "observe_restores", "restored_state"]
 
@@ -44,16 +44,9 @@ def check_restore(config: Config) -> None:
     """
     if config.backup_url is not None or isinstance(config.restore, str):
         require_obstore()
-    if isinstance(config.restore, Path) and not is_data_directory(config.data_dir) and not _is_stream(config.restore):
+    if isinstance(config.restore, Path) and not is_data_directory(config.data_dir) and not is_stream(config.restore):
         with _open_backup(config.restore, "verify") as file:
             BackupReader(file).check()
-
-
-def _is_stream(path: Path) -> bool:
-    try:
-        return stat.S_IFMT(path.stat().st_mode) in (stat.S_IFIFO, stat.S_IFCHR, stat.S_IFSOCK)
-    except OSError:
-        return False  # The error is reported when the file is opened.
 
 
 def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:
@@ -71,11 +64,8 @@ def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:
 @contextmanager
 def _open_backup(path: Path, step: str) -> Iterator[BinaryIO]:
     try:
-        with path.open("rb") as file:
-            if file.seekable():
-                file.seek(0)  # On macOS, /dev/stdin keeps its offset when it is opened again.
-            with _observer[0](step, file) as observed:
-                yield open_decompressed(observed)
+        with open_from_start(path) as file, _observer[0](step, file) as observed:
+            yield open_decompressed(observed)
     except StorageError as error:
         raise ConfigError(f"restore: {path}: {error}") from error
     except OSError as error:

@@ -20,6 +20,7 @@ from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, env_option
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import effective_options, make_config, read_settings, setting_options
 from huton.errors import ConfigError, CorruptRecord, MemberRemoved, RemoteError, StorageError
+from huton.system.files import STDIN_PATH
 
 __all__ = ["agent"]
 
@@ -145,7 +146,7 @@ def agent(
         if bootstrap:
             settings["expect"] = 1
         if settings["restore"] == Path("-"):
-            settings["restore"] = Path("/dev/stdin")
+            settings["restore"] = STDIN_PATH
         # The agent serves the client ports itself, so that it can reload their certificate.
         ports = {name: settings.pop(name) for name, setting in SETTINGS.items() if setting.client_port}
         hosts, plain = ports.pop("http_hosts"), ports.pop("plain")

@@ -28,7 +28,7 @@ from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.cli.streams import open_binary, write_stdout
 from huton.errors import ConfigError, FormatTooNew, HutonError, StorageError
-from huton.system import files
+from huton.system import IS_WINDOWS, files
 from huton.system.fsync import sync_directory, sync_file
 from huton.system.signals import TERMINATION_SIGNALS
 
@@ -147,7 +147,7 @@ def _verify_object(url: ObjectUrl, copy: BufferedRandom) -> dict[str, Any]:
 def _is_stdout(file: Path) -> bool:
     """Return whether *file* is another name for standard output, such as /dev/stdout."""
     try:
-        return sys.stdout is not None and os.path.samestat(file.stat(), os.fstat(sys.stdout.fileno()))
+        return sys.stdout is not None and files.is_same_file(file, sys.stdout.fileno())
     except OSError:
         return False
 
@@ -261,6 +261,8 @@ def _removed_on_exit(path: Path) -> Iterator[None]:
     """Remove *path* when the block ends, or when a signal terminates the process."""
 
     def terminate(signum: int, _frame: object) -> None:
+        if IS_WINDOWS:
+            raise KeyboardInterrupt  # The file must be closed before it can be deleted.
         with suppress(OSError):
             path.unlink()
             set_status_line("")

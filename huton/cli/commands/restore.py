@@ -15,6 +15,7 @@ from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, make_directory_config
 from huton.errors import ConfigError, HutonError
+from huton.system.files import STDIN_PATH
 
 __all__ = ["restore"]
 
@@ -50,7 +51,7 @@ def restore(*, source: Path | str, data_dir: Path, name: str | None, as_json: bo
     from huton.node.restore import observe_restores
 
     observe_restores(show_file_progress)
-    settings = {"name": name, "shared": False, "restore": "/dev/stdin" if source == Path("-") else source}
+    settings = {"name": name, "shared": False, "restore": STDIN_PATH if source == Path("-") else source}
     try:
         cluster_id = trio.run(_restore, make_directory_config(data_dir, settings | read_settings(NODE_SETTINGS)))
     except HutonError as error:
