@@ -10,6 +10,7 @@ import sys
 from contextlib import suppress
 
 __all__ = [
+    "command_with_variable",
     "configure_output",
     "decode_argument",
     "encode_argument",
@@ -28,6 +29,13 @@ def encode_argument(text: str) -> bytes:
 def decode_argument(data: bytes) -> str:
     """Return *data* as if it came from the command line. On Windows, ``os.fsdecode`` rejects bytes that are no text."""
     return data.decode(sys.getfilesystemencoding(), "surrogateescape")
+
+
+def command_with_variable(name: str, value: str, command: str) -> str:
+    """Return the line that runs *command* with an environment variable: for a POSIX shell, or for PowerShell."""
+    if sys.platform == "win32":
+        return f"$env:{name}='{value}'; {command}; $env:{name}=$null"
+    return f"{name}={value} {command}"
 
 
 def configure_output() -> None:

@@ -13,6 +13,7 @@ import attrs
 from huton.sim.explain import Explanation, Recording
 from huton.sim.options import SECOND
 from huton.sim.viewer import page_data, render_page
+from huton.system.terminal import command_with_variable
 from huton.testing.search.rerun import check_reproducible, current_test_id
 from huton.testing.search.seed_search import FailedRun, SeedSearch
 from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
@@ -63,7 +64,7 @@ def explain_failure(
             *format_timeline(select_rows(rows, ROWS_MAX)),
             check_reproducible(failure, test_id, {seed_variable: seed_setting}, event_log_variable),
             *([f"to see it: {page}"] if page is not None else []),
-            f"to reproduce: {seed_variable}={seed_setting} python -m pytest '{test_id}'",
+            "to reproduce: " + command_with_variable(seed_variable, seed_setting, f"python -m pytest '{test_id}'"),
         )
     )
 

@@ -59,7 +59,8 @@ def current_test_id(test: Callable[..., Any]) -> str:
     if not colons:
         return f"{source}::{test.__qualname__.replace('.', '::')}"
     if configs and (path := configs[-1].rootpath / file).is_file():
-        return f"{os.path.relpath(path, configs[-1].invocation_params.dir)}::{name}"
+        start = configs[-1].invocation_params.dir
+        return f"{os.path.relpath(path, start) if path.drive == start.drive else path}::{name}"
     return f"{source}::{name}"
 
 
