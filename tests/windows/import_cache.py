@@ -11,7 +11,10 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 
 CACHE = f"{sys.prefix}/imports.cache"
 
-ENTRY_POINTS = ("sync", "server.agent", "server.shared_process", "cli.temporary_node", "cli.main", "tasks.command")
+ENTRY_POINTS = (
+    *("sync", "server.agent", "server.shared_process", "cli.temporary_node", "cli.main", "tasks.command"),
+    "testing",
+)
 
 modules = {}
 """Maps a module's name to its file, its ``__path__`` and its marshalled code."""
@@ -46,6 +49,7 @@ if __name__ == "__main__":
     with open(CACHE, "wb") as cache:  # noqa: PTH123  # pathlib should come from the cache
         cache.write(marshal.dumps(modules))
 else:
+    sys.modules["_wmi"] = None  # It crashes under Wine, and ``platform`` works without it.
     with suppress(FileNotFoundError), open(CACHE, "rb") as cache:  # noqa: PTH123  # as above
         modules = marshal.loads(cache.read())
         sys.meta_path.insert(0, CachedLoader)

@@ -193,5 +193,52 @@ def worker_survives_a_crash_and_reloads() -> None:
     wait_for(lambda: all(map(has_exited, second)))
 
 
+@tasks.task
+async def double(number: int) -> int:
+    return 2 * number
+
+
+@tasks.task
+def interrupt_worker(name: str) -> str:
+    """Wine has no console here from which to send Ctrl-C or Ctrl-Break."""
+    signal.raise_signal(signal.Signals[name])
+    return name
+
+
+@tasks.task(timeout=0.5, tries=1)
+def hang() -> None:
+    time.sleep(600)
+
+
+def each_pool_runs_tasks_and_stops() -> None:
+    shutil.copy(__file__, "jobs.py")
+    worker = (sys.executable, "-m", "huton", "worker", "jobs", "--pool")
+    for pool, name in (("threads", "SIGINT"), ("async", "SIGBREAK"), ("async --loop trio", "SIGINT")):
+        runs = double.enqueue(21), interrupt_worker.enqueue(name)
+        subprocess.run([*worker, *pool.split()], check=True, timeout=DEADLINE_S)
+        assert [run.result(timeout=DEADLINE_S) for run in runs] == [42, name]
+    _, run = hang.enqueue(), double.enqueue(21)
+    subprocess.run([*worker, "processes", "--burst"], check=True, timeout=DEADLINE_S)
+    assert run.result(timeout=DEADLINE_S) == 42
+
+
+def django_runs_tasks_in_each_pool() -> None:
+    import django
+
+    backend = {"BACKEND": "huton.contrib.django.HutonTaskBackend", "LOCATION": str(Path("data").absolute())}
+    backends = {"default": {**backend, "OPTIONS": {"request_timeout": DEADLINE_S}}}
+    Path("settings.py").write_text(f"INSTALLED_APPS = ['huton.contrib.django']\nTASKS = {backends}", "utf-8")
+    Path("shop.py").write_text("from django.tasks import task\n@task\ndef add(a, b): return a + b")
+    os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+    sys.path.insert(0, str(Path.cwd()))
+    django.setup()
+    from shop import add
+
+    for pool in ("threads", "async", "processes"):
+        result = add.enqueue("数据", pool)
+        subprocess.run([sys.executable, "-m", "django", "huton_worker", "--burst", "--pool", pool], check=True)
+        assert add.get_result(result.id).return_value == f"数据{pool}"
+
+
 if __name__ == "__main__":
     globals()[sys.argv[1]]()

@@ -43,17 +43,17 @@ def in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(path)
 
 
-def run(python: list[str], *arguments: str) -> str:
-    """Return the output of a program, which must succeed."""
+def run(python: list[str], *arguments: str, exit_code: int = 0) -> str:
+    """Return the output of a program, which must end with *exit_code*."""
     done = subprocess.run([*python, *arguments], input=b"", capture_output=True, timeout=2 * DEADLINE_S)
     output = (done.stdout + done.stderr).decode(errors="replace").replace("\r\n", "\n")
-    if done.returncode:
+    if done.returncode != exit_code:
         print(output, *[log.read_text(errors="replace") for log in Path().glob("*/shared.log")])
         if "AssertionError" not in output and re.search(
             r"^\S*(TimeoutError|NoLeader|OutcomeUnknown)", output, re.MULTILINE
         ):
             raise TimeoutError
-    assert done.returncode == 0
+    assert done.returncode == exit_code
     return output
 
 
@@ -70,6 +70,7 @@ def test_quick_start(windows: list[str]) -> None:
         "killed_program_loses_no_write",
         pytest.param("node_moves_to_new_settings", marks=pytest.mark.long),
         "django_caches_values_and_sessions",
+        pytest.param("django_runs_tasks_in_each_pool", marks=pytest.mark.long),
     ],
 )
 def test_program(windows: list[str], name: str) -> None:
@@ -84,6 +85,47 @@ def test_worker_stops_cleanly_and_leaves_no_process(windows: list[str]) -> None:
     output = run(windows, str(Path(__file__).with_name("programs.py")), "worker_survives_a_crash_and_reloads")
 
     assert "stopped; jobs taken" in output
+
+
+@pytest.mark.long
+def test_worker_with_each_pool(windows: list[str]) -> None:
+    output = run(windows, str(Path(__file__).with_name("programs.py")), "each_pool_runs_tasks_and_stops")
+
+    assert output.count("stopped; jobs taken") == 4
+    assert "exceeded the time limit" in output
+
+
+@pytest.mark.long
+def test_demo(windows: list[str]) -> None:
+    assert "removed their data" in run(windows, "-m", "huton", "demo", "--once")
+
+
+@pytest.mark.long
+def test_project_that_uses_pytest(windows: list[str]) -> None:
+    shutil.copy(Path(__file__).with_name("user_tests.py"), "test_project.py")
+
+    # Under Wine, it is slow to rewrite assertions and to import Hypothesis.
+    output = run(windows, "-m", "pytest", "-q", "--assert=plain", "-p", "no:hypothesispytest", exit_code=1)
+
+    assert "1 failed, 4 passed in" in output, output
+    assert "reproduced step by step in a second process" in output, output
+    assert "test_that_fails.html" in output
+    assert "to reproduce: $env:HUTON_SEED=" in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "name",
+    [
+        "backup_is_restored_from_a_pipe",
+        "device_is_not_standard_output",
+        "interrupted_backup_leaves_no_file",
+        "recovery_replaces_the_directory",
+        "failed_test_may_be_on_another_drive",
+    ],
+)
+def test_command_line(windows: list[str], name: str) -> None:
+    run(windows, "-m", "tests.windows.command_line", name)
 
 
 def test_embedded_nodes_command_line_and_simulated_programs(windows: list[str]) -> None:

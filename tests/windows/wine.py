@@ -53,7 +53,7 @@ def python_under_wine(directory: Path) -> Iterator[list[str]]:
         if not venv.exists():
             run([*env, wine, python, "-m", "venv", "--without-pip", f"Z:{venv}"], stderr=subprocess.STDOUT)
             platform = ("--python-platform=windows", "--python-version=3.12", "--link-mode=copy")
-            run(["uv", "pip", "install", "--quiet", *platform, "--target", packages, f"{ROOT}[django]"])
+            run(["uv", "pip", "install", "--quiet", *platform, "--target", packages, f"{ROOT}[django,testing]"])
             with (packages / "trio/_core/_io_windows.py").open("a") as file:
                 file.write(TRIO_WORKAROUND)
         command = [*THROUGH_PIPE, *env, wine, str(venv / "Scripts/python.exe")]
