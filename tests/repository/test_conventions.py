@@ -531,6 +531,26 @@ def test_compiled_modules_avoid_mypyc_pitfalls() -> None:
     assert offences_in(COMPILED, mypyc_pitfalls) == []
 
 
+@pytest.mark.slow
+def test_compiled_modules_do_not_use_in_on_a_generator() -> None:
+    """mypyc compiles that to a call of ``__contains__``, which its generators lack."""
+    generators = {
+        node.name
+        for path in COMPILED
+        for node in parse(path).body
+        if isinstance(node, ast.FunctionDef) and node.returns and ast.unparse(node.returns).startswith("Iterator")
+    }
+
+    def membership_tests(tree: ast.AST) -> Iterator[str]:
+        for node in ast.walk(tree):
+            match node:
+                case ast.Compare(_, [ast.In() | ast.NotIn()], [ast.Call(ast.Name(name))]) if name in generators:
+                    yield f"{position(node)}: {ast.unparse(node)}"
+
+    assert list(membership_tests(ast.parse("bucket in scan_backlog(state)")))
+    assert offences_in(COMPILED, membership_tests) == []
+
+
 def test_a_mypyc_pitfall_is_caught() -> None:
     """The rule reports each bad snippet, and accepts each good one."""
     for planted in (

@@ -67,7 +67,7 @@ class CacheObserver:
         account = read_account(before, CACHE_BUCKET)
         is_measured = account is not None and account[2] is not None
         needs_work = account is not None and (account[2] is None or account[2] > account[1])
-        if needs_work and not (has_backlog(before) and CACHE_BUCKET in scan_backlog(before)):
+        if needs_work and not (has_backlog(before) and CACHE_BUCKET in list(scan_backlog(before))):
             raise BrokenRule("has no background work scheduled for a bucket that is unmeasured or above its limit")
         model.evict(command, context.revision, self._watched, is_measured=is_measured)
         if len(self._watched) != len(model.keys):
