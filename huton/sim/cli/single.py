@@ -195,7 +195,7 @@ def _check_determinism(report: RunReport, arguments: list[str]) -> None:
     for hash_seed in ("1", "2718"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         command = [sys.executable, "-c", SCRAMBLED_HEAP_SCRIPT, *arguments]
-        process = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        process = subprocess.run(command, env=environment, capture_output=True, encoding="utf-8", check=False)
         if f"trace {report.digest}" not in process.stdout.splitlines():
             click.echo(f"NOT DETERMINISTIC: with PYTHONHASHSEED={hash_seed}\n{process.stdout}{process.stderr}")
             sys.exit(EXIT_NONDETERMINISM)

@@ -72,7 +72,7 @@ def run_mutated(
             cwd=directory,
             env=environment | {"PYTHONPATH": str(directory)},
             capture_output=capture,
-            text=True,
+            encoding="utf-8",
             check=False,
         )
 

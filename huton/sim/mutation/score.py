@@ -181,7 +181,7 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
         env=environment,
         input=stdin,
         capture_output=True,
-        text=True,
+        encoding="utf-8",
         check=False,
     )
     if process.returncode:

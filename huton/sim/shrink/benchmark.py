@@ -106,7 +106,7 @@ def _shrink_in_subprocess(result: MutantResult) -> ShrinkScore:
             cwd=directory,
             env={**os.environ, "PYTHONPATH": str(directory)},
             capture_output=True,
-            text=True,
+            encoding="utf-8",
             check=False,
         )
     if process.returncode:
