@@ -83,9 +83,9 @@ class RunState:
     event: Event | None = None
     effects: Sequence[Effect] = ()
 
-    def count_exemption(self, name: str) -> None:
+    def count_exemption(self, name: str, uses: int = 1) -> None:
         """Record that a check accepts what it would otherwise report, because it has observed the cause *name*."""
-        self.exemptions[name] = self.exemptions.get(name, 0) + 1
+        self.exemptions[name] = self.exemptions.get(name, 0) + uses
 
     def set_initial_state(self, state: dict[bytes, bytes]) -> None:
         """Record that the cluster starts with *state*."""

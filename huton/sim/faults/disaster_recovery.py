@@ -188,4 +188,6 @@ def _run_new_cluster(
         raise Violation(violation.check, f"{evidence}: {violation.evidence}") from violation
     finally:
         world.side_events += new_world.events
+        for exemption, uses in new_world.checks.run_state.exemptions.items():
+            world.checks.run_state.count_exemption(exemption, uses)
     world.log(f"fault {fault.id}: ran a new cluster from the data of {member.name}: {new_world.digest()}")

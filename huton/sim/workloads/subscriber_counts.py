@@ -1,7 +1,7 @@
 """A client that subscribes on one member as a Redis client does, and counts its subscriptions on another.
 
-A count that succeeds must include each subscription exactly once, unless the client has been disconnected. Otherwise it
-is a violation with the name ``messages``.
+A count that succeeds must include each subscription exactly once, unless the client has been disconnected or its
+member has been removed. Otherwise it is a violation with the name ``messages``.
 """
 
 from __future__ import annotations
@@ -52,13 +52,23 @@ async def subscribe_and_count(home: SimBackend, counter: SimBackend, prefix: byt
                 if world.now >= world.ends_at:
                     return
                 started_at, estimate = world.now, ReceiverEstimate(counter, names[0])
+                was_removed = _is_removed(home)
                 totals = await count_subscribers(counter, kind, arguments)
                 found = [totals.get(name, 0) for name in names]
                 # A paused member disconnects its subscribers only when it resumes.
                 is_subscribed = home.is_alive and not connection.closing and home.member.paused_until <= started_at
-                if max(found) > 1 or (is_subscribed and min(found) < 1) or await estimate.result() > 2:
+                if is_subscribed and max(found) == 0 and (was_removed or _is_removed(home)):
+                    world.checks.run_state.count_exemption("subscriber_on_removed_member")
+                elif max(found) > 1 or (is_subscribed and min(found) < 1) or await estimate.result() > 2:
                     raise Violation(
                         "messages",
                         f"{counter.member.name} counts {found} for {kind.name}, but each of {names} has one "
                         f"subscriber on {home.member.name}",
                     )
+
+
+def _is_removed(backend: SimBackend) -> bool:
+    """Return whether a leader has removed the member of *backend*, which runs until it learns of that."""
+    id = backend.member.storage.identity.node_id
+    configurations = backend.world.checks.run_state.possible_configurations()
+    return any(id not in [member.id for member in each.members] for each in configurations)

@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 
 from huton.kv import expiry
+from huton.sim.faults.generator import draw_schedule
+from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import change_schedule, read_schedule
 from huton.sim.violation import Violation
@@ -37,6 +39,16 @@ def test_failure_with_an_observed_cause_is_counted(name, exemption):
     report = simulate(load(name))
     assert report.failure is None, report.evidence
     assert report.exemptions[exemption] > 0
+
+
+@pytest.mark.slow
+def test_count_may_omit_the_subscribers_of_a_removed_member():
+    schedule = draw_schedule(2, profile="reconfigurations", duration_ns=5 * SECOND)
+    report = simulate(
+        change_schedule(schedule, changes=["workload.messengers=2", "data_version=10", "build_version=10"])
+    )
+    assert report.failure is None, report.evidence
+    assert report.exemptions["subscriber_on_removed_member"] > 0
 
 
 @pytest.mark.slow
