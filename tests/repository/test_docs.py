@@ -418,8 +418,11 @@ def test_the_queue_tutorial_finds_its_bug(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setitem(globals(), "TIMEOUT", 280.0)
     with open_shell(tmp_path) as shell:
         for block in blocks_of(QUEUE_SEARCH[0]):
-            if block.key == QUEUE_SEARCH or "<<'END'" in block.text:
+            if block.key == QUEUE_SEARCH:
                 run_block(shell, block, None)
+            elif heredoc := re.match(r"(?s).*<<'END'\n.*\nEND", block.text):  # The rest starts a worker.
+                _, errors, succeeded = shell.run(heredoc[0])
+                assert succeeded, errors
 
 
 def test_not_run_has_no_stale_entries() -> None:

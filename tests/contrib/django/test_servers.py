@@ -98,7 +98,7 @@ def test_a_session_survives_the_autoreloader(tmp_path: Path) -> None:
             log = (tmp_path / "server.log").read_text()
             if log.count("Performing system checks") == 1:
                 urls.write_text(source)  # Repeatedly, because the reloader misses a change before its first scan.
-            return log.count("Starting development server") > 1
+            return log.count("development server at") > 1
 
         assert wait_for(has_reloaded, TIMEOUT_S, interval=3)
         wait_until_serving(process, server)
