@@ -42,6 +42,7 @@ from huton.kv.queues import reads
 from huton.kv.queues.audit import audit_queues
 from huton.kv.queues.backup import RESTORE_ID_GAP, JobsRecord, LastJobIdRecord, MarkRecord, QueueHeadRecord
 from huton.kv.queues.commands import (
+    CreateMark,
     DeleteDeadJobs,
     DeleteJobs,
     DeleteMark,
@@ -547,6 +548,13 @@ def test_restore_keeps_the_earliest_expiry_of_keys_and_queues():
     copy = restored(harness)
 
     assert copy.machine.next_maintenance(copy.state)[0] == SECOND
+
+
+def test_restore_keeps_the_mark_of_a_schedule_before_the_first_job():
+    harness = CallHarness()
+    harness.apply(CreateMark(Q, b"s", 3))
+
+    assert ask(restored(harness), MarkQuery(Q, b"s")) == 3
 
 
 def test_backup_with_misplaced_queue_records_is_refused(monkeypatch):

@@ -106,8 +106,9 @@ QueueBackupRecord = LastJobIdRecord | QueueHeadRecord | JobsRecord | MarkRecord
 
 def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterator[tuple[QueueBackupRecord, int]]:
     """Yield the backup records of all queues at the cluster time *now*, each with the number of bytes read for it."""
-    last_id = state.get(LAST_JOB_ID_KEY)
-    if last_id is None:
+    last_id = state.get(LAST_JOB_ID_KEY) or b""
+    # A schedule has a mark before its first job.
+    if not last_id and next(iter(state.scan(MARK_PREFIX, prefix_end(MARK_PREFIX))), None) is None:
         return
     yield LastJobIdRecord(int.from_bytes(last_id, "big")), _RECORD_OVERHEAD_BYTES
     for state_key, record in state.scan(QUEUE_PREFIX, prefix_end(QUEUE_PREFIX)):

@@ -295,7 +295,7 @@ class QueuesModel:
         Its clock starts at 0, its leased jobs are released, and it skips the ids that the old cluster may still assign.
         """
         model = self.copy()
-        model.last_id += SKIPPED_IDS if model.last_id else 0
+        model.last_id += SKIPPED_IDS if model.last_id or model.marks else 0
         for queue in model.queues.values():
             for job in list(queue.jobs.values()):
                 moved = attrs.evolve(
