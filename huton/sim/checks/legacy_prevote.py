@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 from huton.raft.events import PeerRestarted, PeerUnreachable, SnapshotReceived
 from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
 from huton.raft.legacy import FAST_FAILOVER_SINCE
-from huton.raft.messages import AppendEntries, PreVoteReply, RequestVoteReply, TimeoutNow
+from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVoteReply, TimeoutNow
 from huton.raft.state import RaftState
 from huton.raft.types import NodeId, RecoveredState, Role, Term
-from huton.replica import Receive
+from huton.replica import Receive, Send
 from huton.sim.checks.base import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
@@ -48,7 +48,8 @@ class LegacyPreVote(Check):
 
     name = "overruled"
     source = "huton/raft/legacy.py"
-    received_types = (AppendEntries, PreVoteReply, RequestVoteReply)
+    sent_types = (PreVote,)
+    received_types = (AppendEntries, PreVoteReply, RequestVoteReply, TimeoutNow)
     event_types = (SnapshotReceived, PeerUnreachable, PeerRestarted)
 
     @classmethod
@@ -67,6 +68,9 @@ class LegacyPreVote(Check):
         self._leader_contact.pop(member.name, None)
         self._ignored_rejections.pop(member.name, None)
 
+    def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
+        self._ignored_rejections.pop(member.name, None)  # Each round of pre-votes counts its own replies.
+
     def on_event(
         self, member: SimMember, state: RaftState, event: SnapshotReceived | PeerUnreachable | PeerRestarted
     ) -> None:
@@ -82,6 +86,9 @@ class LegacyPreVote(Check):
         if isinstance(message, AppendEntries):
             if message.term == state.current_term:
                 self._leader_contact[member.name] = event.sender, member.now()
+        elif isinstance(message, TimeoutNow):
+            if state.current_term > before.term:  # This election needed no pre-votes.
+                self._ignored_rejections.pop(member.name, None)
         elif isinstance(message, PreVoteReply):
             if not message.granted and (before.role, before.term) == (Role.PRE_CANDIDATE, message.term):
                 self._check_rejection(member, state, event.sender, message)

@@ -96,6 +96,7 @@ class TcpLinks(Links):
 
     def disconnect(self, member: SimMember) -> bool:
         """Reset all connections of *member*, and return whether there were any."""
+        self._network.reset_at = self._world.now
         return self._network.streams.reset_connections(member.name)
 
     def transaction_backend(self, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:

@@ -53,6 +53,7 @@ class TcpNetwork(SimNetwork):
         pending_takeovers: for each member that restarted from an old disk, the peers that have not admitted it yet.
         apart: the members that can never connect to each other directly.
         impostor_count: the number of non-members that have replayed members' messages so far.
+        reset_at: the last time that a fault reset a member's connections.
     """
 
     streams: SimTcp
@@ -61,6 +62,7 @@ class TcpNetwork(SimNetwork):
     pending_takeovers: PendingTakeovers
     apart: tuple[str, ...]
     impostor_count: int = 0
+    reset_at: int = -1
 
     def allows(self, source: str, target: str) -> bool:
         """Return whether data can pass from host *source* to host *target*.
@@ -369,7 +371,7 @@ class MemberProcess:
         """Start the Raft replica and its servers, now that the peers have accepted this process as the member.
 
         If this process is a clone (it runs on a copy of a member's disk), stop it instead. Peers may accept a clone
-        only while the original process is down.
+        only while the original process is down, or seems so because its connections were reset.
 
         Raises:
             Violation: a clone was accepted although the original process was up the whole time.
@@ -396,7 +398,9 @@ class MemberProcess:
             and member.incarnation == self._member_incarnation
             and member.paused_until < self._started_at
         ):
-            raise Violation("copy-admitted", f"a clone of {member.name} was admitted while {member.name} is up")
+            if network.reset_at < self._started_at:
+                raise Violation("copy-admitted", f"a clone of {member.name} was admitted while {member.name} is up")
+            self._world.checks.run_state.count_exemption("clone_admitted_after_reset")
         self._world.call_later(0, self._exit)
 
     def receive(self, sender: NodeId, message: PeerMessage) -> None:

@@ -213,9 +213,13 @@ class LockClient:
             lease = local_lease(
                 ProcessBackend(self._world, member, self.name), ProcessSleeper(self._world, member), attempt
             )
-            with suppress(RequestError):
-                await self._run_with_timeout(lease.acquire(), for_ns)
-            await lease.release()
+            try:
+                with suppress(RequestError):
+                    await self._run_with_timeout(lease.acquire(), for_ns)
+                await lease.release()
+            except ProcessDied:
+                self.abandoned_tokens[command.token] = None
+                raise
 
     def _choose_member(self, member_draw: int) -> SimMember | None:
         """Pick a random member that clients may contact. Return None if that member is down or clients have stopped."""
