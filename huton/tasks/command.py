@@ -85,7 +85,7 @@ class WorkerCommand:
         worker = Worker(application, queues=queues, concurrency=self.concurrency, grace=self.grace, burst=self.burst)
         application.connection.node()
         on_signal = partial(self._limit_stopping, worker, log)
-        with _stopping_on_signals(on_signal) as stop, ExitStack() as stack:
+        with _stopping_on_signals(on_signal, is_supervised=self.reload) as stop, ExitStack() as stack:
             names = ", ".join(queues)
             log.info("worker %s started on %s; queues: %s; concurrency: %d", name, place, names, self.concurrency)
             if self.pool == "threads":
@@ -116,11 +116,13 @@ class WorkerCommand:
 
 
 @contextmanager
-def _stopping_on_signals(then: Callable[[str], None]) -> Iterator[threading.Event]:
+def _stopping_on_signals(then: Callable[[str], None], *, is_supervised: bool = False) -> Iterator[threading.Event]:
     """Provide an event that the first SIGTERM or SIGINT sets. A second signal kills the process.
 
     Args:
         then: called with the signal's name, in a daemon thread.
+        is_supervised: ignore further signals. systemd and Ctrl-Break signal both a worker and its supervisor, which
+            passes the signal on. A second signal to the supervisor still kills both.
     """
     stop = threading.Event()
     if threading.current_thread() is not threading.main_thread():
@@ -133,7 +135,7 @@ def _stopping_on_signals(then: Callable[[str], None]) -> Iterator[threading.Even
 
     def on_signal(number: int, _frame: object) -> None:
         for each in STOP_SIGNALS:
-            signal.signal(each, signal.SIG_DFL)
+            signal.signal(each, (lambda *_: None) if is_supervised else signal.SIG_DFL)
         # The interrupted thread may hold the lock of the event or of the log's stream.
         threading.Thread(target=begin_to_stop, args=(number,), daemon=True).start()
 

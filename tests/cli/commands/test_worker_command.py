@@ -86,6 +86,7 @@ def start(shop, tmp_path, monkeypatch):
         return processes[-1]
 
     Path("pids").write_text("")
+    Path("go").unlink(missing_ok=True)
     shop.path.write_text(SHOP)
     yield start
     for process in processes:
@@ -188,6 +189,19 @@ def test_a_child_that_cannot_start_uses_no_try(shop, start):
     shop.path.write_text(SHOP)
 
     assert run.result(timeout=TIMEOUT_S) != child
+
+
+def test_a_signal_to_the_worker_and_its_reloader_counts_once(shop, start):
+    child, running = shop.pid.enqueue(), shop.wait_for_file.enqueue()
+    reloader = start("--reload")
+    until(lambda: running.info().status == "running")
+
+    reloader.terminate()
+    until(lambda: "received SIGTERM" in reloader.log())
+    os.kill(child.result(), signal.SIGTERM)
+    Path("go").touch()
+
+    assert (reloader.wait(TIMEOUT_S), running.info().status) == (0, "successful")
 
 
 def test_reloading_survives_an_error_and_runs_a_task_that_was_unknown(shop, start):
