@@ -31,6 +31,9 @@ __all__ = [
 SECOND_NS: Final = 1_000_000_000
 MILLISECOND_NS: Final = 1_000_000
 
+OPTIONS_FIRST_SINCE: Final = 10
+"""The first data version in which EXPIRE checks its options before its time, and quotes them as given, like Redis."""
+
 _PAST_UNIX_TIME_NS: Final = 1_700_000_000 * SECOND_NS
 
 TIME_MAX: Final = (1 << 63) * MILLISECOND_NS
@@ -89,28 +92,36 @@ def parse_ttl(
     return max(ttl, 0)
 
 
-def parse_expire(words: Words, unix_time: int, ttl_max_ns: int = LONG_TTL_NS_MAX) -> tuple[int, ExpireCondition | None]:
+def parse_expire(
+    words: Words, unix_time: int, data_version: int, ttl_max_ns: int = LONG_TTL_NS_MAX
+) -> tuple[int, ExpireCondition | None]:
     """Parse ``EXPIRE key time [NX | XX | GT | LT]`` or a variant. Return the *ttl* and *when* of an ``Expire``.
 
     Raises:
         CommandFailed: the arguments are invalid.
     """
-    name = words[0].upper()
+    name, options_first = words[0].upper(), data_version >= OPTIONS_FIRST_SINCE
     unit = MILLISECOND_NS if name.startswith(b"P") else SECOND_NS
     origin = unix_time if name.endswith(b"AT") else 0
+    when = _parse_condition(words[3:]) if options_first else None
     ttl = parse_ttl(words[2], unit, origin, name=name, minimum=-(TIME_MAX // unit), ttl_max_ns=ttl_max_ns)
-    options = {option.upper() for option in words[3:]}
-    unknown = options - set(EXPIRE_CONDITIONS)
-    if unknown:
-        raise command_error(f"Unsupported option {min(unknown)[:128].decode('utf-8', 'backslashreplace')}")
+    if not options_first:
+        when = _parse_condition(sorted(word.upper() for word in words[3:]))
+    return pack_time(ttl), when
+
+
+def _parse_condition(words: Words) -> ExpireCondition | None:
+    for word in words:
+        if word.upper() not in EXPIRE_CONDITIONS:
+            raise command_error(f"Unsupported option {word[:128].decode('utf-8', 'backslashreplace')}")
+    options = {word.upper() for word in words}
     if b"NX" in options and len(options) > 1:
         raise command_error("NX and XX, GT or LT options at the same time are not compatible")
     if {b"GT", b"LT"} <= options:
         raise command_error("GT and LT options at the same time are not compatible")
     # GT already implies XX.
     option = max(options - {b"XX"} or options, default=None)
-    when = "limited-later" if options == {b"XX", b"LT"} else None if option is None else EXPIRE_CONDITIONS[option]
-    return pack_time(ttl), when
+    return "limited-later" if options == {b"XX", b"LT"} else None if option is None else EXPIRE_CONDITIONS[option]
 
 
 def ttl_reply(name: bytes, ttl: int | None, unix_time: int) -> int:
@@ -134,7 +145,7 @@ def ttl_reply(name: bytes, ttl: int | None, unix_time: int) -> int:
 @command("generic", b"PEXPIREAT", -3, "Expire at a Unix time in milliseconds", WRITE)
 def expire(call: CallContext, words: Words) -> Reply:
     """``EXPIRE key time [NX | XX | GT | LT]`` and its variants: reply with 1 if the TTL was set, otherwise 0."""
-    ttl, when = parse_expire(words, call.environment.unix_time)
+    ttl, when = parse_expire(words, call.environment.unix_time, call.data_version)
     return int(Expire(call.bucket.name, call.parse_key(words[1]), ttl, when).apply(call.bucket).changed)
 
 

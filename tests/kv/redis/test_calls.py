@@ -272,3 +272,12 @@ def test_replies_keep_their_types_in_a_result() -> None:
 def test_doubles_are_formatted_as_in_redis(text: str) -> None:
     """Each text is what Redis 7.2 replies for that score."""
     assert format_double(float(text)) == text.encode()
+
+
+@pytest.mark.parametrize(
+    ("version", "time", "error"),
+    [(9, "1", "option BAR"), (9, "x", "not an integer"), (10, "1", "option foo"), (10, "x", "option foo")],
+)
+def test_the_error_for_an_invalid_expire_option_depends_on_the_data_version(version, time, error):
+    with pytest.raises(CommandFailed, match=error):
+        CallHarness(version).call("EXPIRE", "h", time, "foo", "bar")

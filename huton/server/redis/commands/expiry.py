@@ -60,7 +60,7 @@ async def change_expiry(
 @GENERIC.register(b"PEXPIREAT", WriteCommand, -3, "Expire at a Unix time in milliseconds", WRITE, FIRST_KEY)
 async def expire(session: RedisSession, command: Command) -> Reply:
     """Handle ``EXPIRE key time [NX | XX | GT | LT]`` and its variants: set the key's expiry."""
-    ttl, when = parse_expire(command, session.server.clock.utc(), _ttl_max_ns(session))
+    ttl, when = parse_expire(command, session.server.clock.utc(), session.backend.data_version, _ttl_max_ns(session))
     return int(await change_expiry(session, command[1], ttl, when=when))
 
 

@@ -82,6 +82,7 @@ EXCHANGES: list[tuple[str, Any]] = [
     ("EXPIRE b 100 GT LT", "ERR GT and LT options at the same time are not compatible"),
     ("EXPIRE b 100 XX LT", 0),
     ("EXPIRE b 100 FOO", "ERR Unsupported option FOO"),
+    ("EXPIRE b x foo bar", "ERR Unsupported option foo"),
     ("EXPIRE b x", "ERR value is not an integer or out of range"),
     ("EXPIRE b 9223372036854775807", "ERR invalid expire time in 'expire' command"),
     ("PEXPIRE b 5000", 1),
