@@ -30,6 +30,7 @@ from huton.node.core import NodeCore
 from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
 from huton.node.system import _ThreadOffload
+from huton.raft.core import Raft
 from huton.replica.applier import AppliedState
 from huton.replica.maintenance import LeaderMaintenance
 from huton.rpc.mapped_reader import MappedReader, _PublishedState, _Subscription
@@ -278,6 +279,10 @@ class Program:
     def keep_expired_keys(self) -> None:
         """Behave like a leader that has a long backlog of expired keys to remove."""
         LeaderMaintenance._next_due = lambda _: None
+
+    def distrust_clock(self) -> None:
+        """Behave like a node whose own clock cannot tell that a key has expired."""
+        Raft.trusted_clock_offset = None
 
     def refuse_requests(self, reason: str | None) -> None:
         self._node._loop.run_sync(self._core._set_refusal, reason)

@@ -51,9 +51,9 @@ def restart_until(stage: Stage, node: Actor, point: str, *preparations: str) -> 
     return successor
 
 
-def filler(size: int, tag: int = 0) -> dict[bytes, bytes]:
+def filler(size: int) -> dict[bytes, bytes]:
     """Return keys that sort after ``KEY``, with about *size* bytes of values."""
-    return {b"other-%d-%d" % (tag, number): b"x" * 500 for number in range(size // 500)}
+    return {b"other-%d" % number: b"x" * 500 for number in range(size // 500)}
 
 
 # ---------------------------------------------------------------------- other members
@@ -189,13 +189,18 @@ def closed_node(stage: Stage) -> None:
 @scenario
 def reused_pages(stage: Stage) -> None:
     """A worker is stopped in the middle of a lookup, while the node's successor overwrites the checkpoint's pages."""
-    node, worker = start_node_and_worker(stage, checkpoint=True)
+    node, worker = start_node_and_worker(stage)
+    # Move the only leaf behind a large value. LMDB reuses its first pages as branches, which the worker would reject.
+    for value in (b"x" * (100 << 10), b"x"):
+        node.set(b"other", value)
+        node.checkpoint()
     worker.start_until("worker searches checkpoint", "get", KEY)
     worker.suspend()
     node.kill()
     successor = stage.node()
-    for tag in range(5):
-        successor.set_many(filler(20 << 10, tag))
+    # A page can be reused from the third checkpoint on.
+    for size in (1 << 10, 1 << 10, 200 << 10):
+        successor.set_many(filler(size))
         successor.checkpoint()
 
 
@@ -293,7 +298,7 @@ def newer_data_version(stage: Stage) -> None:
 @scenario
 def expired_key(stage: Stage) -> None:
     """A key has expired, and the leader has not removed it yet."""
-    node, worker = stage.node("keep_expired_keys"), stage.worker()
+    node, worker = stage.node("keep_expired_keys", "distrust_clock"), stage.worker()
     node.set(KEY, b"value 1", 0.05)
     time.sleep(0.06)
     node.set(b"other", b"value")
