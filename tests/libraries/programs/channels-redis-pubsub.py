@@ -3,7 +3,8 @@
 import asyncio
 
 from channels_redis.pubsub import RedisPubSubChannelLayer
-from steps import URL, begin, step
+from redis.asyncio import Redis
+from steps import PATIENT_URL, TIMEOUT_S, URL, begin, step
 
 MESSAGES = [{"type": "chat.message", "number": number} for number in range(40)]
 
@@ -19,8 +20,8 @@ async def main() -> None:
 
     async def wait_for_subscribers(name: str, count: int) -> None:
         """The layer does not wait for the reply to SUBSCRIBE, so an immediate message can precede the subscription."""
-        client = layers[0]._get_layer()._shards[0]._redis
-        async with asyncio.timeout(20):
+        # After a member has died, PUBSUB waits for longer than redis-py's default timeout. The layer never sends it.
+        async with Redis.from_url(PATIENT_URL) as client, asyncio.timeout(TIMEOUT_S):
             while (await client.pubsub_numsub(name))[0][1] != count:
                 await asyncio.sleep(0.02)
 
