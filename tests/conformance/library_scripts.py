@@ -76,7 +76,8 @@ def _value(connection: Connection, read: Words, reply: Reply) -> object:
         return normalize(connection, read, reply)
     # Sort by member, because the order of scores that come from the clock may differ.
     items = [item for marker, content in reply[1] for item in (content if marker == "*" else [(marker, content)])]
-    return sorted(zip(items[::2], items[1::2], strict=True))
+    # Compare scores as numbers. Redis prints a few of them with more digits than needed.
+    return sorted(zip(items[::2], [(marker, float(score)) for marker, score in items[1::2]], strict=True))
 
 
 def agree(found: Any, expected: Any, clock_tolerance: int) -> bool:

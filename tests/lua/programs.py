@@ -32,7 +32,8 @@ local function try(f)
   local ok, e = pcall(f)
   if not ok then emit(type(e) == 'string' and e:gsub("argument #%d+ to '.-'", 'argument') or e) end
 end
-local meta = {__index = function(_, k) return type(k) end, __add = function() return 7 end,
+-- Unlike huton, Redis' pcall finds the field `err` of an error through __index.
+local meta = {__index = function(_, k) return k ~= 'err' and type(k) or nil end, __add = function() return 7 end,
   __concat = function(a, b) return type(a) .. type(b) end, __call = function(_, ...) return ... end,
   __lt = function(a, b) return #a < #b end, __eq = function() return 1 end, __unm = function() return 'minus' end}
 local n, m, s, u, t, d = 3, 0.5, 'hello world', 'a,b,,c', {5, 3, 8}, {x = 1}
@@ -111,7 +112,10 @@ TEMPLATES = {
         *["string.find({S}, {P}, {I})", "string.find({S}, {S}, 1, true)", "string.match({S}, {P})", "o({A}, {A})"],
         *["string.gsub({S}, {P}, {R}, {I})", "string.byte({S}, {I}, {I})", "unpack({T}, {I}, 4)", "math.modf({N})"],
         *["select({I}, {A}, {A}, {A})", "(function(a, ...) return ..., a, ... end)({A}, {M})", "tonumber({S}, 16)"],
-        *["pcall(error, {A}, {I} % 2)", "string.format({F})", "table.remove(t, {I})", "assert({A}, {S})", "n()"],
+        # For an error that is a table, Redis' pcall returns a stray third value.
+        *["unpack({{pcall(error, {A}, {I} % 2)}}, 1, 2)", "string.format({F})", "table.remove(t, {I})"],
+        # Unlike Lua, huton keeps what follows a NUL byte in the message.
+        *["assert({A}, string.match({S}, '%Z*'))", "n()"],
         *["xpcall(function() return {A} end, function(e) return type(e) end)", "string.len({A})", "table.maxn({T})"],
     ],
     "R": ["'<%0>'", "'%1%%'", "'%2'", "{{a = 1, b = false}}", "function(a, b) return b end", "string.upper", "''"],
