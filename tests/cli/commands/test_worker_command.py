@@ -204,6 +204,19 @@ def test_a_signal_to_the_worker_and_its_reloader_counts_once(shop, start):
     assert (reloader.wait(TIMEOUT_S), running.info().status) == (0, "successful")
 
 
+def test_a_second_signal_to_the_reloader_ends_the_worker_at_once(shop, start):
+    child, running = shop.pid.enqueue(), shop.wait_for_file.enqueue()
+    reloader = start("--reload --grace 3600")
+    until(lambda: running.info().status == "running")
+
+    reloader.terminate()
+    until(lambda: "received SIGTERM" in reloader.log())
+    reloader.terminate()
+
+    assert reloader.wait(TIMEOUT_S) == -signal.SIGTERM
+    until(lambda: not is_alive(child.result()))
+
+
 def test_reloading_survives_an_error_and_runs_a_task_that_was_unknown(shop, start):
     run, worker = shop.tasks.task(lambda: 0, name="new", tries=1).enqueue(), start("--reload")
     until(lambda: "does not know the task 'new'" in worker.log())
