@@ -312,8 +312,8 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "determinism": Check(determinism, gate="1", release="0 2 3 4 5 6 7 8 9"),
     "exhaust": Check(f"{SIM} exhaust --jobs {JOBS}", gate="", release="--full"),
     "exhaust-mutants": Check(f"{SIM} exhaust-mutants --jobs {JOBS}", gate="--one-per-scope", release=""),
-    "mutants": Check(f"{SIM} mutants", release=""),
-    "shrink": Check(f"{SIM} mutants --shrink", release=""),
+    "mutants": Check(f"{SIM} mutants", release="--budget 300"),
+    "shrink": Check(f"{SIM} mutants --shrink", release="--budget 300"),
     "coverage": Check("python -m tools.sim_coverage", needs=groups("tests")),
 })
 define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {groups('tests')}", {

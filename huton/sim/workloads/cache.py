@@ -84,7 +84,8 @@ def draw_cache_commands(numbers: Sequence[int], unique: int, *, has_limit: bool)
         commands = [delete]
     else:
         middle = Clear(CACHE_BUCKET) if kind == 35 else delete
-        operations = (SetMany(CACHE_BUCKET, items), middle, SetWithOptions(CACHE_BUCKET, items[:3], ttl_ns))
+        last = (*items[:2], (b"large", bytes(LIMITS[-2]))) if kind == 38 else items[:3]  # Most limits refuse it.
+        operations = (SetMany(CACHE_BUCKET, items), middle, SetWithOptions(CACHE_BUCKET, last, ttl_ns))
         commands = [TransactionCommand((), operations, continue_on_error=kind % 2 == 0)]
     return commands
 
