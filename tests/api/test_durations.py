@@ -41,7 +41,7 @@ def public_functions(module_name: str) -> Iterator[Callable[..., Any]]:
         elif inspect.isclass(exported):
             for method, function in inspect.getmembers(exported, inspect.isroutine):
                 is_ours = (getattr(function, "__module__", None) or "").startswith("huton")
-                if is_ours and (not method.startswith("_") or function is Collector.__init__):
+                if is_ours and callable(function) and (not method.startswith("_") or function is Collector.__init__):
                     yield function
 
 

@@ -77,7 +77,8 @@ def probe_status(machine: Machine, probe: dict[str, Any]) -> int:
         ) as reply:
             return int(reply.status)
     except urllib.error.HTTPError as error:
-        return error.code
+        with error:
+            return error.code
 
 
 @pytest.mark.real_time
