@@ -194,12 +194,13 @@ class Autopilot:
         timeout_ns, silent_ns = raft.config.election_timeout_ns, raft.cluster_time - progress.last_contact_at
         is_up = progress.data_version > 0 and silent_ns < timeout_ns
         may_vote: bool | None = known is not None and not (progress.disk_full or raft.disk_full)
-        if known is None and id in self._reachable and raft.cluster_time - self._elected_at < timeout_ns:
+        if known is None and raft.cluster_time - self._elected_at < FAILED_TIMEOUTS * timeout_ns:
             may_vote = None
         lags = known is not None and known.report.phase is Phase.STARTING and progress.match_index < known.index
         return MemberView(
             id=id,
             silent_ns=silent_ns,
+            is_connected=id in self._reachable,
             is_up=is_up,
             is_caught_up=is_up and not lags and raft.has_caught_up(id),
             is_stopping=is_stopping,

@@ -27,6 +27,7 @@ class MemberView:
 
     Attributes:
         silent_ns: the time since its last reply, or since the leader's election.
+        is_connected: whether the leader has a connection to it.
         is_up: whether it is connected, and has replied within the last election timeout.
         is_caught_up: whether it is up and keeps pace with the log.
         is_stopping: whether it has announced a graceful stop.
@@ -35,6 +36,7 @@ class MemberView:
 
     id: NodeId
     silent_ns: int = 0
+    is_connected: bool = True
     is_up: bool = True
     is_caught_up: bool = True
     is_stopping: bool = False
@@ -80,7 +82,13 @@ def may_stop(view: ClusterView, member: MemberView) -> bool:
     """Return whether the stopping *member* has no vote, or has no learner to hand it to."""
     if member not in view.voters:
         return True
-    return not any(learner.may_vote is None or _is_willing(learner) for learner in view.learners)
+    return not any(_is_willing(learner) or _is_awaited(view, learner) for learner in view.learners)
+
+
+def _is_awaited(view: ClusterView, learner: MemberView) -> bool:
+    """Return whether *learner* may only be late. Its first reply to a new leader, for example, waits for its disk."""
+    has_declined = learner.may_vote is False or learner.is_stopping
+    return learner.is_connected and learner.silent_ns < view.failed_ns and not has_declined
 
 
 def _is_willing(learner: MemberView) -> bool:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import ChangeMembers, PeerRestarted, Timeout
+from huton.raft.events import ChangeMembers, PeerRestarted, PeerUnreachable, Timeout
 from huton.raft.messages import AppendEntriesReply, PreVoteReply
 from huton.raft.state import RaftState
 from huton.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Term
-from huton.replica import PrepareStop, Receive, Send
+from huton.replica import PeerReachable, PrepareStop, Receive, Send
 from huton.sim.checks.base import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState
@@ -33,7 +33,7 @@ class AutopilotRules(Check):
     source = "docs/membership.md"
     sent_types = (PhaseApproved, PreVoteReply)
     received_types = (AppendEntriesReply, PhaseReport)
-    event_types = (Timeout, ChangeMembers, PeerRestarted, PrepareStop)
+    event_types = (Timeout, ChangeMembers, PeerRestarted, PrepareStop, PeerReachable, PeerUnreachable)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -41,6 +41,7 @@ class AutopilotRules(Check):
         self._replied_at: dict[tuple[Term, NodeId], int] = {}
         self._reports: dict[tuple[Term, NodeId], PhaseReport] = {}
         self._ever_stopped: dict[NodeId, None] = {}
+        self._connected: dict[NodeId, dict[NodeId, None]] = {}
         # The nodes that were lost when each node first started.
         self._lost_before: dict[NodeId, list[NodeId]] = {}
         # The entries in which an operator removed a member.
@@ -48,6 +49,7 @@ class AutopilotRules(Check):
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
         ids = self.world.ids
+        self._connected[ids[member.name]] = {}
         lost = [ids[name] for name, node in self.world.members.items() if node.lost_reason and node.incarnation]
         self._lost_before.setdefault(ids[member.name], lost)
 
@@ -63,10 +65,17 @@ class AutopilotRules(Check):
             self._replied_at[key] = state.cluster_time
 
     def on_event(
-        self, member: SimMember, state: RaftState, event: Timeout | ChangeMembers | PeerRestarted | PrepareStop
+        self,
+        member: SimMember,
+        state: RaftState,
+        event: Timeout | ChangeMembers | PeerRestarted | PrepareStop | PeerReachable | PeerUnreachable,
     ) -> None:
         if isinstance(event, PrepareStop):
             self._ever_stopped[state.id] = None
+        elif isinstance(event, PeerReachable):
+            self._connected[state.id][event.peer] = None
+        elif isinstance(event, PeerUnreachable):
+            self._connected[state.id].pop(event.peer, None)
         elif state.role is not Role.LEADER:
             return
         elif isinstance(event, PeerRestarted):
@@ -101,12 +110,18 @@ class AutopilotRules(Check):
                 yield f"promotes {names[id]}, which is silent or stopping"
 
     def _is_available(self, state: RaftState, id: NodeId) -> bool:
+        return state.progress[id].data_version > 0 and self._is_eligible(state, id, 1)
+
+    def _may_become_available(self, state: RaftState, id: NodeId) -> bool:
+        return id in self._connected[state.id] and self._is_eligible(state, id, REPLACE_AFTER_TIMEOUTS)
+
+    def _is_eligible(self, state: RaftState, id: NodeId, timeouts: int) -> bool:
+        """Return whether *id* may vote, and has been silent for fewer than this many election *timeouts*."""
         report, progress = self._reports.get((state.current_term, id)), state.progress[id]
         return (
             report is not None
             and report.phase < Phase.STOPPING
-            and progress.data_version > 0
-            and state.cluster_time - progress.last_contact_at < self.world.options.election_timeout_ns
+            and state.cluster_time - progress.last_contact_at < timeouts * self.world.options.election_timeout_ns
             and not (progress.disk_full or state.disk_full)
         )
 
@@ -141,7 +156,7 @@ class AutopilotRules(Check):
                         yield f"the deleted {names[lost]} is still a voter"
         elif id in voters:
             for peer in state.progress:
-                if peer not in voters and self._is_available(state, peer):
+                if peer not in voters and (self._is_available(state, peer) or self._may_become_available(state, peer)):
                     yield f"{names[peer]} could take its vote"
         elif id in (state.configuration if state.pending_change is None else state.pending_change.new).voters:
             yield "is promoting it"

@@ -16,7 +16,8 @@ DOWN = {"is_up": False, "is_caught_up": False}
 STATES = {
     "up": {},
     "quiet": {"silent_ns": 2},
-    "restarting": DOWN | {"silent_ns": 4},
+    "late": DOWN | {"silent_ns": 4},
+    "restarting": DOWN | {"silent_ns": 4, "is_connected": False},
     "failed": DOWN | {"silent_ns": 5},
     "gone": DOWN | {"silent_ns": 300},
     "lagging": {"is_caught_up": False},
@@ -85,7 +86,7 @@ def test_readiness_of_the_newest_member(voters: str, learners: str, expected: bo
 def test_stopping_voter_waits_only_for_a_possible_successor(learner: str) -> None:
     cluster = view("up up stopping", learner)
 
-    assert may_stop(cluster, cluster.voters[2]) is (learner not in ("up", "quiet", "lagging", "unknown"))
+    assert may_stop(cluster, cluster.voters[2]) is (learner not in ("up", "quiet", "late", "lagging", "unknown"))
 
 
 def test_leader_without_autopilot_delays_no_member() -> None:
