@@ -14,8 +14,9 @@ from typing import Any, Final
 import pytest
 import trio
 
-from huton.kv.commands import KEYS_MAX, Clear, Command, SetWithOptions, Sweep, encode_command
+from huton.kv.commands import Clear, Command, SetWithOptions, Sweep, encode_command
 from huton.kv.keyspace import KeyValue, count_keys, scan
+from huton.kv.limits import V9_LIMITS
 from huton.kv.machine import KeyValueMachine
 from huton.server.common.paging import KeyRange, read_page
 from huton.server.common.reply_budget import ReplyBudget
@@ -88,8 +89,10 @@ class ReadCostHarness:
         return ReadCountingState(self.overlay, self.reads)
 
     def store(self, keys: list[bytes], ttl: int = DAY) -> None:
-        for start in range(0, len(keys), KEYS_MAX):
-            self.apply(SetWithOptions(BUCKET, tuple((key, b"value") for key in keys[start : start + KEYS_MAX]), ttl))
+        for start in range(0, len(keys), V9_LIMITS.keys):
+            self.apply(
+                SetWithOptions(BUCKET, tuple((key, b"value") for key in keys[start : start + V9_LIMITS.keys]), ttl)
+            )
 
     def apply(self, command: Command) -> None:
         self.index += 1
