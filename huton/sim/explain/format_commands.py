@@ -15,7 +15,7 @@ from huton.kv import commands, conditions, results
 from huton.kv.commands import decode_command
 from huton.kv.coordination import rate_limits, semaphores
 from huton.kv.coordination.locks import FREED
-from huton.kv.keyspace import record_expiry, record_value
+from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_length, record_value
 from huton.kv.queues.commands import PutJobs, SettleJobs, TakeJobs, TakeJobsApart
 from huton.kv.queues.state import QUEUE_NAMESPACE
 from huton.kv.ttl import unpack_time
@@ -126,7 +126,9 @@ def format_change(change: ChangeRecord) -> str:
         if old and record_expiry(old)
         else ""
     )
-    return f"{format_value(namespace)}/{format_value(key)} = {format_value(record_value(new))}{ttl_text}"
+    tag = record_kind(new)
+    value = f"a {TYPE_NAMES[tag]} of length {record_length(new)}" if tag else format_value(record_value(new))
+    return f"{format_value(namespace)}/{format_value(key)} = {value}{ttl_text}"
 
 
 # ------------------------------------------------------------------ commands
