@@ -39,7 +39,6 @@ from huton.sim.explain import all_sentences, explain_run, record_run
 from huton.sim.explain.explanation import MESSAGES_MAX, PASSING_RUN_LINES_MAX, StoryLine, _shorten, guarantee_of
 from huton.sim.explain.format_commands import format_entry_data, format_evidence, format_value
 from huton.sim.explain.format_steps import FAULT_TEMPLATES, format_fault
-from huton.sim.faults.generator import draw_schedule
 from huton.sim.faults.kinds import FAULTS, Fault
 from huton.sim.schedule import read_schedule
 
@@ -281,9 +280,3 @@ def test_step_that_raises_is_shown_as_the_last_step(monkeypatch: pytest.MonkeyPa
         r"last step: n\d receives a message: n\d, leader of term \d, .* raises the error above$",
         explanation.final_lines[0],
     )
-
-
-def test_changes_of_collections_are_described() -> None:
-    recording, _, _ = record_run(draw_schedule(1, profile="pops", duration_ns=4 * 10**9))
-
-    assert any("= a list of length 1" in text for _, text in all_sentences(recording))

@@ -291,3 +291,13 @@ def test_start_rejects_wrong_arguments_at_once() -> None:
                 cluster.start(*arguments)
         with pytest.raises(huton.InvalidRequest, match="expected a member name"):
             cluster.start(name_after, 1, on=1)
+
+
+def test_page_shows_the_changes_of_a_collection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def program(node: huton.Node) -> None:
+        await node.bucket("b").as_deque("jobs").append(b"x")
+
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    page = write_failure_page(record(program), [], "test")
+
+    assert "b/jobs = a list of length 1" in page.read_text()
