@@ -51,5 +51,6 @@ class LongCommandsCheck(Check):
 
     def require_fault(self, what: str) -> None:
         """Fail the run unless it has faults, which would explain *what* has happened."""
-        if not self.world.schedule.faults:
+        # The shrinker drops messages by setting the loss to 1, without adding a fault.
+        if not self.world.schedule.faults and self.world.options.network.loss < 1:
             raise self.violation(f"{what}, although long commands were the only disturbance")
