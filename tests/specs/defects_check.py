@@ -33,11 +33,11 @@ class DefectCase:
 DEFECT_CASES = {
     "M01-vote-before-durable": DefectCase(2, "RequestVote", "OnlySaysWhatItMay"),
     "M02-campaign-before-durable": DefectCase(2, "PreVoteReply", "OnlySaysWhatItMay"),
-    "M03-vote-cleared-on-step-down": DefectCase(4, "", "SameState"),
-    "M13-quorum-of-even-sizes": DefectCase(14, "", "no such action is possible"),
+    "M03-vote-cleared-on-step-down": DefectCase(5, "", "SameState"),
+    "M13-quorum-of-even-sizes": DefectCase(1, "", "no such action is possible", "members"),
     "M16-commit-up-to-last-index": DefectCase(100, "AppendEntries", "SameState"),
     "M30-former-majority-alone": DefectCase(
-        21, "(RequestVoteReply|AppendEntriesReply|Persisted)", "no such action is possible", "members"
+        25, "(RequestVoteReply|AppendEntriesReply|Persisted)", "no such action is possible", "members"
     ),
     "R3-acknowledge-before-durable": DefectCase(2, "(AppendEntries|Persisted)", "OnlySaysWhatItMay"),
     "R12-acknowledges-beyond-the-match": DefectCase(12, "(AppendEntries|Persisted)", "OnlySaysWhatItMay"),
