@@ -13,6 +13,7 @@ import redis
 
 import huton.sync
 from huton.cli.agent_process import wait_for
+from huton.replica.autopilot import controller
 from huton.rpc.shared_directory import SharedDirectory
 from tests.cluster import fleet
 from tests.node.cluster import free_address
@@ -72,11 +73,12 @@ def test_a_paused_member_is_removed_and_joins_again_under_its_clients(tmp_path: 
         assert [path.name for path in data.rglob("former*")] == ["former"]
 
 
+@pytest.mark.skipif(not controller.__file__.endswith(".py"), reason="compiled code cannot be patched")
 def test_a_shared_node_is_ready_only_once_the_leader_agrees(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     settings = {"peers": str(free_address()), "expect": 1, "autopilot": True, "request_timeout": 60}
     config = huton.Config(name="b", data_dir=tmp_path / "b", bind=free_address(), shared=True, **settings)
     with huton.sync.open(tmp_path / "a", shared=False, **settings):
-        monkeypatch.setattr("huton.replica.autopilot.controller.is_ready", lambda *_: False)
+        monkeypatch.setattr(controller, "is_ready", lambda *_: False)
         with huton.sync.open_node(config) as node:
             assert node.bucket("b").get("k") is None
             with pytest.raises(TimeoutError):

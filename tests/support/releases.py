@@ -18,8 +18,9 @@ RELEASED = {"82a8ff4": 1, "877e56a": 4, "d02a733": 7, "8d4e31dd": 9}
 
 def released_python(commit: str, directory: Path) -> tuple[str, ...]:
     """Extract the package at *commit* into *directory*, and return the command of a Python that imports it."""
-    command = ["git", "archive", commit, "huton"]
-    archive = subprocess.run(command, cwd=ROOT, capture_output=True)
+    # The tests of the compiled wheel run in an untracked directory of the checkout.
+    checkout = next((path for path in (ROOT, *ROOT.parents) if (path / ".git").exists()), ROOT)
+    archive = subprocess.run(["git", "archive", commit, "huton"], cwd=checkout, capture_output=True)
     assert not archive.returncode, f"release {commit} needs a clone with the full history: {archive.stderr.decode()}"
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         extract(files, directory)
