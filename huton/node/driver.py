@@ -21,7 +21,7 @@ from typing import Any, Final
 import trio
 
 from huton.base.pacing import pace
-from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageError
+from huton.errors import NoLeader, OrderRefused, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.coroutines import CallbackFuture
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
@@ -87,6 +87,7 @@ class ReplicaDriver:
         effect_handlers: handlers, by type, for the actions ("effects") that the replica requests and that the driver
             does not execute itself.
         reads_max: the maximum number of pending reads.
+        is_offline: whether the replica never runs; see ``StoppedMember``. Tasks can then read, but not write.
 
     Attributes:
         disk: executes the replica's disk effects.
@@ -111,6 +112,7 @@ class ReplicaDriver:
         protocol_version: Callable[[NodeId], int],
         effect_handlers: Mapping[type[Effect], Callable[[Any], None]],
         reads_max: int,
+        is_offline: bool = False,
     ) -> None:
         self.replica: Final = replica
         cluster_info = storage.cluster_info
@@ -145,6 +147,7 @@ class ReplicaDriver:
         # When the current batch started.
         self._now = 0
         self._reads_max = reads_max
+        self._is_offline = is_offline
         # Events since the last batch. A batch's writes form one event, so they share one message and one log write.
         self._inbox: list[Event] = []
         self._running = False
@@ -186,6 +189,12 @@ class ReplicaDriver:
             RequestError: the replica answered the request with an error.
             trio.ClosedResourceError: the node is closed.
         """
+        if self._is_offline:
+            # Not NoLeader, which the command would retry.
+            raise OrderRefused(
+                "a stopped member of a larger cluster offers only stale reads and backups; nothing was written: "
+                "start the member, or use --address"
+            )
         while True:
             await self._check_open_and_cancelled()
             waiter = TaskWaiter()
@@ -203,6 +212,9 @@ class ReplicaDriver:
             NoLeader, Overloaded: the read cannot be served.
             trio.ClosedResourceError: the node is closed.
         """
+        if self._is_offline:
+            await trio.lowlevel.checkpoint()
+            return
         await self._check_open_and_cancelled()
         waiter = TaskWaiter()
         self.start_read(waiter)

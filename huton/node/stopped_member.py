@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, NoReturn, cast
+from typing import Any, Final, cast
 
 import attrs
 import trio
 
 from huton.bootstrap.force_new_cluster import apply_all_entries
-from huton.errors import OrderRefused
 from huton.node.core import NodeCore
 from huton.node.driver import ReplicaDriver
 from huton.node.recovery.startup import recover_replica
 from huton.raft.types import Entry, Index, RaftConfig, RecoveredState
-from huton.replica import CommandSource, ReplicaConfig
+from huton.replica import ReplicaConfig
 from huton.replica.applier import AppliedState
 from huton.replica.revisions import revision_record
 from huton.storage.interface import LiveState, Storage
@@ -38,7 +37,7 @@ class StoppedMember(NodeCore):
     ) -> None:
         storage = self._storage
         replayed = await self.env.offload.run_sync(lambda: _ReplayedStorage(storage))
-        self.driver = _ReadOnlyDriver(
+        self.driver = ReplicaDriver(
             self.env,
             self.reactor,
             storage,
@@ -48,6 +47,7 @@ class StoppedMember(NodeCore):
             protocol_version=self.peers.protocol_version,
             effect_handlers={},
             reads_max=0,
+            is_offline=True,
         )
         self.bootstrapped.set()
         try:
@@ -59,18 +59,6 @@ class StoppedMember(NodeCore):
 
     async def transfer_before_shutdown(self) -> None:
         """Do nothing: a stopped member never leads."""
-
-
-class _ReadOnlyDriver(ReplicaDriver):
-    async def confirm_read(self) -> None:
-        await trio.lowlevel.checkpoint()
-
-    async def submit(self, command: CommandSource) -> NoReturn:
-        # Not NoLeader, which the command would retry.
-        raise OrderRefused(
-            "a stopped member of a larger cluster offers only stale reads and backups; nothing was written: "
-            "start the member, or use --address"
-        )
 
 
 class _ReplayedStorage:

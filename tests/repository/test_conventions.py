@@ -551,6 +551,22 @@ def test_compiled_modules_do_not_use_in_on_a_generator() -> None:
     assert offences_in(COMPILED, membership_tests) == []
 
 
+@pytest.mark.slow
+def test_no_interpreted_class_inherits_from_a_compiled_class() -> None:
+    """In the compiled wheel, creating an instance would raise TypeError. A protocol has no instances."""
+    compiled = {node.name for path in COMPILED for node in parse(path).body if isinstance(node, ast.ClassDef)}
+
+    def subclasses(tree: ast.AST) -> Iterator[str]:
+        for node in ast.walk(tree):
+            if isinstance(node, ast.ClassDef):
+                bases = {ast.unparse(base).partition("[")[0].rpartition(".")[2] for base in node.bases}
+                if bases & compiled and "Protocol" not in bases:
+                    yield f"{position(node)}: {node.name}"
+
+    assert list(subclasses(ast.parse("class Offline(ReplicaDriver): ...")))
+    assert offences_in([path for path in MODULES if path not in COMPILED], subclasses) == []
+
+
 def test_a_mypyc_pitfall_is_caught() -> None:
     """The rule reports each bad snippet, and accepts each good one."""
     for planted in (
