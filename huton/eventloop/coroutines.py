@@ -27,8 +27,8 @@ class CallbackFuture(Generic[T]):
     def __init__(self, start: Callable[[Callable[[T | Exception], None]], object]) -> None:
         self.start: Final = start
 
-    def __await__(self) -> Generator[CallbackFuture[T], T, T]:
-        return (yield self)
+    def __await__(self) -> Generator[CallbackFuture[T], T | Exception, T]:
+        return _unwrap((yield self))
 
 
 class InTask(Generic[T]):
@@ -43,8 +43,17 @@ class InTask(Generic[T]):
     def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
         self.work: Final = work
 
-    def __await__(self) -> Generator[InTask[T], T, T]:
-        return (yield self)
+    def __await__(self) -> Generator[InTask[T], T | Exception, T]:
+        return _unwrap((yield self))
+
+
+def _unwrap(result: T | Exception) -> T:
+    if not isinstance(result, Exception):
+        return result
+    try:
+        raise result
+    finally:
+        del result  # Avoid a reference cycle through the traceback.
 
 
 class Coroutine(Generic[T]):
@@ -74,12 +83,12 @@ class Coroutine(Generic[T]):
         self._run_in_task = run_in_task
 
     def resume(self, result: Any = None) -> None:
-        """Run the coroutine to its next await. *result* is sent into the coroutine, or thrown if it is an exception."""
+        """Run the coroutine to its next await. The current one returns *result*, or raises it if it is an exception."""
         generator = self._generator
         if generator is None:
             return  # The coroutine was stopped while it waited.
         try:
-            awaited = generator.throw(result) if isinstance(result, Exception) else generator.send(result)
+            awaited = generator.send(result)
         except StopIteration as stop:
             self._generator = None
             self._on_done(stop.value)
