@@ -575,6 +575,7 @@ def test_a_mypyc_pitfall_is_caught() -> None:
     for planted in (
         "def f():\n    return (key for key in keys)",
         "found = (key for key in keys)",
+        "coroutine.throw(error)",
         "first = list(islice((key for key in keys), 3))",
         "for key in (key for key in keys): break",
         "some = any(key for key in (key for key in keys))",
