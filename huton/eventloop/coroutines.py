@@ -48,6 +48,7 @@ class InTask(Generic[T]):
 
 
 def _unwrap(result: T | Exception) -> T:
+    """Return or raise *result*. Throwing into a compiled coroutine instead causes a DeprecationWarning."""
     if not isinstance(result, Exception):
         return result
     try:

@@ -190,7 +190,7 @@ class ReplicaDriver:
             trio.ClosedResourceError: the node is closed.
         """
         if self._is_offline:
-            # Not NoLeader, which the command would retry.
+            # Not NoLeader, which the command line would retry.
             raise OrderRefused(
                 "a stopped member of a larger cluster offers only stale reads and backups; nothing was written: "
                 "start the member, or use --address"

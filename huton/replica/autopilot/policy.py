@@ -86,7 +86,7 @@ def may_stop(view: ClusterView, member: MemberView) -> bool:
 
 
 def _is_awaited(view: ClusterView, learner: MemberView) -> bool:
-    """Return whether *learner* may only be late. Its first reply to a new leader, for example, waits for its disk."""
+    """Return whether *learner* may soon be able to take a vote. A slow disk can delay its replies to a new leader."""
     has_declined = learner.may_vote is False or learner.is_stopping
     return learner.is_connected and learner.silent_ns < view.failed_ns and not has_declined
 
