@@ -15,7 +15,7 @@ from huton.kv.limits import LIMITS, V9_LIMITS
 from huton.raft.types import DATA_VERSION
 from tests.support.ports import worker_ports
 
-pytest_plugins = ["tests.support.costs", "tests.support.retries", "tests.support.skips", "tests.support.steady_clock"]
+pytest_plugins = [f"tests.support.{name}" for name in ("costs", "skips", "stalls", "steady_clock", "timing")]
 
 settings.register_profile("default", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])

@@ -10,8 +10,8 @@ from typing import Any
 import trio
 
 import huton
-from tests.node.cluster import DEADLINE_S
 from tests.server.harness import Servers, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 ROLES = ("monitor", "read", "write", "admin")
 

@@ -25,21 +25,19 @@ from huton.base.key_certificates import authorities_of, issue_client_keys, membe
 from huton.base.keys import HTTP_PROTOCOL, client_context
 from huton.base.tls import _handshake_in_memory
 from huton.cli import main
-from huton.cli.agent_process import wait_for
 from huton.cli.client.http_client import HttpClient
 from huton.config import Tls
 from huton.node import key_file
 from huton.node.system import system_env
 from huton.node.transport import connections
 from tests.base.test_keys import CLIENT, NEW, OLD, config
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-TIMEOUT_S = 60
-
 
 def start(path: Path, **settings: Any) -> Any:
-    settings = {"name": path.name, "bind": "127.0.0.1:0", "request_timeout": TIMEOUT_S, **settings}
+    settings = {"name": path.name, "bind": "127.0.0.1:0", "request_timeout": DEADLINE_S, **settings}
     return huton.sync.open_node(huton.Config(data_dir=path, **settings))
 
 
@@ -56,7 +54,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[huton.sync.Node]:
 
 
 def test_a_client_key_gives_data_access_but_no_admin_rights(node: huton.sync.Node) -> None:
-    with huton.sync.connect(node.address, client_key=CLIENT, request_timeout=TIMEOUT_S) as client:
+    with huton.sync.connect(node.address, client_key=CLIENT, request_timeout=DEADLINE_S) as client:
         with client.view() as view:
             assert view.bucket("0").get("k") == b"v"
         with pytest.raises(huton.NotShared):
@@ -69,7 +67,7 @@ def test_a_client_key_gives_data_access_but_no_admin_rights(node: huton.sync.Nod
 def test_a_wrong_client_key_is_named(node: huton.sync.Node) -> None:
     other = issue_client_keys(NEW)
     with pytest.raises(huton.NotCertified, match="another cluster key"):
-        huton.sync.connect(node.address, client_key=other, request_timeout=TIMEOUT_S).status()
+        huton.sync.connect(node.address, client_key=other, request_timeout=DEADLINE_S).status()
 
     assert "another cluster key" in run(node, "get k", other).stderr
     assert "only members should have" in run(node, "get k", OLD).stderr
@@ -77,7 +75,7 @@ def test_a_wrong_client_key_is_named(node: huton.sync.Node) -> None:
 
 def test_a_client_key_cannot_join(node: huton.sync.Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with start(tmp_path / "b", join=node.address, tls=Tls(member_tls(OLD, ["b"]).accept, client_context(CLIENT))):
-        assert wait_for(lambda: "certificate for no DNS name" in caplog.text, TIMEOUT_S)
+        wait_until(lambda: "certificate for no DNS name" in caplog.text)
 
     assert len(node.members()) == 1
 
@@ -87,7 +85,7 @@ def test_a_node_with_another_key_says_so(
 ) -> None:
     caplog.set_level(logging.DEBUG)
     with start(tmp_path / "b", join=node.address, cluster_key=NEW):
-        assert wait_for(lambda: "another cluster key" in caplog.text, TIMEOUT_S)
+        wait_until(lambda: "another cluster key" in caplog.text)
 
     assert "huton-cluster1" not in caplog.text
 
@@ -101,7 +99,7 @@ async def test_the_program_of_a_shared_node_learns_of_a_wrong_key(
         name="b", data_dir=tmp_path, bind="127.0.0.1:0", join=node.address, cluster_key=NEW, shared=True
     )
     async with huton.open_node(joiner) as shared:
-        with trio.fail_after(TIMEOUT_S):
+        with trio.fail_after(DEADLINE_S):
             while "another cluster key" not in caplog.text:
                 with trio.move_on_after(0.5):
                     await _wait_ready(shared, joiner)
@@ -150,7 +148,7 @@ def test_keys_rotate_under_load_and_the_old_key_is_disconnected(
             caplog.clear()
             (tmp_path / "next").write_text("\n".join(keys))
             (tmp_path / "next").replace(file)
-            assert wait_for(lambda: message in caplog.text, TIMEOUT_S)
+            wait_until(lambda: message in caplog.text)
 
     def count(client: huton.sync.Node) -> int:
         done = 0
@@ -169,7 +167,7 @@ def test_keys_rotate_under_load_and_the_old_key_is_disconnected(
         change("damaged", message="keeping the old ones")
         change(OLD, NEW)
         both = [issue_client_keys(NEW), CLIENT]
-        client = stack.enter_context(huton.sync.connect(nodes[0].address, client_key=both, request_timeout=TIMEOUT_S))
+        client = stack.enter_context(huton.sync.connect(nodes[0].address, client_key=both, request_timeout=DEADLINE_S))
         old_tls = client_context(CLIENT)
         old_tls.set_alpn_protocols([HTTP_PROTOCOL])
         old = stack.enter_context(closing(HttpClient(nodes[0].address, old_tls)._connect()))

@@ -29,9 +29,10 @@ from tests.access.harness import (
     wait_closed,
     write_credentials,
 )
-from tests.node.cluster import DEADLINE_S, free_address, single_node_config, until
+from tests.node.cluster import free_address, single_node_config
 from tests.node.test_tls import make_tls
 from tests.server.harness import read_until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -28,6 +28,7 @@ from huton.server.http.routes import ROUTE_NAMES
 from huton.server.redis.command_table import COMMANDS
 from tests.access.harness import OTHER, OWN, ROLES, USERS, connect, http, open_secured, resp, secret
 from tests.server.harness import Servers
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -193,7 +194,7 @@ async def commit(node: huton.Node, bucket: bytes) -> None:
 
 async def put_and_take(node: huton.Node, name: bytes) -> None:
     queue = node.queue(name)
-    with trio.fail_after(10):
+    with trio.fail_after(DEADLINE_S):
         await queue.put(b"1")
         await (await queue.take()).ack()
 

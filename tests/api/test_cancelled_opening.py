@@ -14,8 +14,9 @@ import trio
 import huton
 from huton.backend.remote import handlers
 from huton.rpc.blocking_client import BlockingClient
-from tests.node.cluster import local_cluster, single_node_config, until
+from tests.node.cluster import local_cluster, single_node_config
 from tests.server.harness import in_thread
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -13,7 +13,8 @@ import huton
 from huton.backend.leases.lock_lease import local_lease
 from huton.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
 from huton.kv.coordination.locks import get_lock
-from tests.node.cluster import single_node_config, until
+from tests.node.cluster import single_node_config
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -15,7 +15,8 @@ from huton.api.open import open_node
 from huton.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, InvalidRequest, LockLost, NotUpgraded
 from tests.backend.fake_backend import FakeBackend
-from tests.node.cluster import local_cluster, single_node_config, until, wait_caught_up
+from tests.node.cluster import local_cluster, single_node_config, wait_caught_up
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -20,8 +20,9 @@ from huton.backend.submit import submit
 from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.results import LockResult
 from tests.api.test_expiry import FakeBackend
-from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.node.cluster import single_node_config
 from tests.support.forking import forked_child
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 

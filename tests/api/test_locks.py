@@ -17,7 +17,8 @@ from huton.backend.submit import submit
 from huton.kv.commands import Release
 from huton.kv.coordination.locks import get_lock
 from huton.kv.results import ChangeResult
-from tests.node.cluster import DEADLINE_S, local_cluster, single_node_config, until
+from tests.node.cluster import local_cluster, single_node_config
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -13,7 +13,8 @@ import pytest
 import trio
 
 import huton
-from tests.rpc.test_shared import DEADLINE_S, wait_for
+from tests.rpc.test_shared import wait_for
+from tests.support.waiting import DEADLINE_S
 from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]

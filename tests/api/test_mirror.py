@@ -20,7 +20,8 @@ import huton.sync
 import huton.testing
 from huton.api.mirror import Mirror
 from huton.backend.changes import Batch, Change
-from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.node.cluster import single_node_config
+from tests.support.waiting import DEADLINE_S
 
 
 @pytest.fixture(scope="module")

@@ -24,7 +24,8 @@ from huton.errors import (
 )
 from huton.node.system import system_env
 from huton.storage.interface import Storage
-from tests.node.cluster import DEADLINE_S, free_address, local_cluster, single_node_config, until, wait_caught_up
+from tests.node.cluster import free_address, local_cluster, single_node_config, wait_caught_up
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

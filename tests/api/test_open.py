@@ -23,12 +23,12 @@ from huton.config import Settings
 from huton.rpc.shared_directory import OWNER_FILE
 from tests.node.cluster import free_address
 from tests.support.archives import extract
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
 RELEASED = Path(__file__).parents[1] / "released"
 
-DEADLINE_S = 60.0
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

@@ -16,9 +16,10 @@ import huton.aio
 import huton.sync
 from huton.errors import Conflict, InvalidRequest, MessagesLost, WrongProcess
 from huton.replica import subscribers
-from tests.node.cluster import DEADLINE_S, local_cluster
+from tests.node.cluster import local_cluster
 from tests.server.harness import in_thread, open_servers
 from tests.support.forking import forked_child
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -10,16 +10,8 @@ import trio
 
 from huton import Config, InvalidRequest, NoLeader, Overloaded, ViewExpired, open_node
 from huton.node.read_snapshots import VIEWS_MAX
-from tests.node.cluster import (
-    DEADLINE_S,
-    free_address,
-    local_cluster,
-    local_contents,
-    single_node_config,
-    until,
-    wait_caught_up,
-    write,
-)
+from tests.node.cluster import free_address, local_cluster, local_contents, single_node_config, wait_caught_up, write
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

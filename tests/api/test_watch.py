@@ -18,8 +18,8 @@ from huton.api.codecs import make_coder
 from huton.api.open import open_node
 from huton.api.watch import ThreadConsumer
 from huton.backend.changes import Batch, Change
-from huton.cli.agent_process import wait_for
-from tests.node.cluster import DEADLINE_S, local_cluster, single_node_config
+from tests.node.cluster import local_cluster, single_node_config
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -159,7 +159,7 @@ def test_a_watch_in_threads(tmp_path: Path) -> None:
             while len(numbers) < 3:
                 numbers += [change.value for change in coded.next(timeout=DEADLINE_S).changes]
             assert numbers == [1, 10, 11]
-            assert wait_for(lambda: len(found) == 20, DEADLINE_S)
+            wait_until(lambda: len(found) == 20)
             changes.close()
             thread.join(DEADLINE_S)
             assert found == [b"%d" % number for number in range(20)]
@@ -222,9 +222,7 @@ def test_threads_that_share_a_watch_get_each_batch_once(tmp_path: Path) -> None:
             for thread in threads:
                 thread.start()
             written = [jobs.set(f"{number}", b"") for number in range(100)]
-            assert wait_for(
-                lambda: {revision for received in seen for revision in received} == set(written), DEADLINE_S
-            )
+            wait_until(lambda: {revision for received in seen for revision in received} == set(written))
         for thread in threads:
             thread.join(DEADLINE_S)
         assert sorted(revision for received in seen for revision in received) == written

@@ -16,9 +16,10 @@ import huton
 from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.replica import contact
 from huton.server.http import watch as watching
-from tests.node.cluster import DEADLINE_S, free_address, local_cluster, until
+from tests.node.cluster import free_address, local_cluster
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.http.chromium import CHROMIUM, Chromium
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -13,9 +13,9 @@ from urllib.request import urlopen
 import pytest
 
 import huton
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from huton.node import backup_directory
-from tests.support.command import TIMEOUT
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -43,17 +43,17 @@ def test_missing_directory_is_reported_until_a_restorable_backup_exists(
     target, (http,) = tmp_path / "backups", free_addresses(1)
     with huton.sync.open(tmp_path / "data", shared=False, http=http, backup_dir=target, backup_interval=1) as db:
         db.bucket("b").set("k", b"v")
-        assert wait_for(lambda: db.metrics().backups.failures > 0, TIMEOUT)
+        wait_until(lambda: db.metrics().backups.failures > 0)
         assert b"huton_backup_age_seconds +Inf\n" in urlopen(f"http://{http}/metrics").read()
         overview = json.load(urlopen(f"http://{http}/v1/overview"))
         assert f"main: {target}: the directory does not exist" in overview["advice"][0]["what"]
         assert "the directory does not exist" in caplog.text
 
         target.mkdir()
-        assert wait_for(lambda: db.metrics().backups.file is not None, TIMEOUT)
+        wait_until(lambda: db.metrics().backups.file is not None)
         backups = db.metrics().backups
         assert (backups.error, backups.keys, db.buckets()) == (None, 1, [b"b"])
-        assert 0 <= backups.age < TIMEOUT
+        assert 0 <= backups.age < DEADLINE_S
 
     with huton.sync.open(tmp_path / "restored", shared=False, restore=target / backups.file) as db:
         assert (db.bucket("b").get("k"), db.metrics().backups) == (b"v", None)
@@ -61,20 +61,20 @@ def test_missing_directory_is_reported_until_a_restorable_backup_exists(
 
 def test_hung_backup_disk_delays_neither_writes_nor_closing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     hangs, responds = threading.Event(), threading.Event()
-    monkeypatch.setattr(backup_directory, "sync_file", lambda _: hangs.set() or responds.wait(2 * TIMEOUT))
+    monkeypatch.setattr(backup_directory, "sync_file", lambda _: hangs.set() or responds.wait(DEADLINE_S))
     monkeypatch.setattr(backup_directory, "CLEANUP_WAIT_S", 0.01)
     (target := tmp_path / "backups").mkdir()
     started_at = time.monotonic()
     with huton.sync.open(tmp_path / "data", shared=False, backup_dir=target) as db:
-        assert hangs.wait(TIMEOUT)
+        assert hangs.wait(DEADLINE_S)
         db.bucket("b").set("k", b"v")
     assert time.monotonic() - started_at < backup_directory.STALL_S
     responds.set()
 
-    assert wait_for(lambda: not list(target.iterdir()), TIMEOUT)
+    wait_until(lambda: not list(target.iterdir()))
 
 
-def status_of(agent: AgentProcess) -> dict[str, Any]:
+def status_of(agent: Agent) -> dict[str, Any]:
     return json.load(urlopen(f"http://{agent.http}/v1/overview"))["backups"] or {}
 
 
@@ -89,13 +89,13 @@ def test_another_agent_takes_over_after_kill(tmp_path: Path) -> None:
             agent.command = ("env", *settings, sys.executable, "-m", "huton")
             agent.start()
         for agent in agents:
-            agent.wait_ready(TIMEOUT)
-        assert wait_for(lambda: len(list(target.glob("*.backup"))) == 2, TIMEOUT)
+            agent.wait_ready(DEADLINE_S)
+        wait_until(lambda: len(list(target.glob("*.backup"))) == 2)
         before = set(target.iterdir())
         (writer,) = [agent for agent in agents if agent.name == status_of(agents[0])["member"]]
         writer.kill()
         first, second = (agent for agent in agents if agent is not writer)
 
-        assert wait_for(lambda: not before & set(target.iterdir()) and len(list(target.iterdir())) == 2, TIMEOUT)
+        wait_until(lambda: not before & set(target.iterdir()) and len(list(target.iterdir())) == 2)
         assert status_of(first)["member"] != writer.name
-        assert wait_for(lambda: status_of(first)["written_at"] == status_of(second)["written_at"], TIMEOUT)
+        wait_until(lambda: status_of(first)["written_at"] == status_of(second)["written_at"])

@@ -18,7 +18,8 @@ from huton.kv.queries import CallQuery
 from huton.kv.results import CallResult
 from huton.kv.trees.collection import LIST
 from tests.kv.call_harness import BUCKET, make_call
-from tests.node.cluster import DEADLINE_S, local_cluster, until
+from tests.node.cluster import local_cluster
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -17,6 +17,7 @@ from huton.node.system import system_env
 from huton.system.forks import process_local_int
 from tests.node.cluster import single_node_config
 from tests.support.forking import FORKS, forked_child
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -48,7 +49,7 @@ def test_a_socket_is_closed_in_children() -> None:
         fork_safety.close_in_children(ours)
         with forked_child(lambda: None):
             ours.close()
-            theirs.settimeout(10)
+            theirs.settimeout(DEADLINE_S)
             assert theirs.recv(1) == b""
 
 

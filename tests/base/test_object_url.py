@@ -9,9 +9,9 @@ import pytest
 
 import huton
 from huton.base.object_url import ObjectUrl, parse_object_url
-from huton.cli.agent_process import free_addresses
 from huton.node import object_store
 from huton.node.backup_objects import select_backup
+from tests.support.agents import free_addresses
 
 
 @pytest.mark.parametrize(

@@ -33,6 +33,7 @@ from huton.kv.backup import backup_blocks, restored_records
 from huton.raft.types import DATA_VERSION
 from huton.storage.memory import MemoryState
 from tests.support.releases import installed
+from tests.support.waiting import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
 needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
@@ -194,7 +195,7 @@ def test_with_option_rejects_missing_program(text: str) -> None:
 def bench(*arguments: str) -> str:
     """Run the benchmark as a user would, and return what it prints."""
     command = [sys.executable, "-m", "huton.bench", *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

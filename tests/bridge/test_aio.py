@@ -16,7 +16,8 @@ import trio
 import huton
 from huton.aio import Bucket, Node, open_node
 from huton.kv.backup import BackupReader
-from tests.node.cluster import DEADLINE_S, free_address, single_node_config
+from tests.node.cluster import free_address, single_node_config
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 

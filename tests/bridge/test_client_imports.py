@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from huton.bench.facades import stop_shared_node
+from tests.support.waiting import DEADLINE_S
 
 UNNEEDED = ("huton.raft", "huton.replica.replica", "huton.peers", "lmdb", "asyncio")
 
@@ -27,7 +28,9 @@ print([name for name in {UNNEEDED!r} if name in sys.modules])
 @pytest.mark.real_time
 def test_a_client_of_a_shared_node_imports_only_what_it_needs(tmp_path: Path) -> None:
     try:
-        result = subprocess.run([sys.executable, "-c", PROGRAM, tmp_path], capture_output=True, text=True, timeout=60)
+        result = subprocess.run(
+            [sys.executable, "-c", PROGRAM, tmp_path], capture_output=True, text=True, timeout=DEADLINE_S
+        )
     finally:
         stop_shared_node(tmp_path)
 

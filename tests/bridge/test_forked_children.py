@@ -14,8 +14,9 @@ import trio
 import huton
 from huton.base.fork_safety import close_in_children
 from huton.sync import Node
-from tests.rpc.test_shared import DEADLINE_S, make_config
+from tests.rpc.test_shared import make_config
 from tests.support.forking import FORKS, forked_child
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 

@@ -20,7 +20,8 @@ import trio
 import huton
 from huton.node.core import NodeCore
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
-from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.node.cluster import single_node_config
+from tests.support.waiting import DEADLINE_S
 
 SLOW = pytest.mark.slow
 

@@ -19,7 +19,8 @@ from huton.bridge.asyncio import call
 from huton.kv.commands import Release
 from huton.kv.results import ChangeResult
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
-from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.node.cluster import single_node_config
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 

@@ -25,6 +25,7 @@ import huton.tasks
 from huton.api.retries import OPTIMISTIC_ATTEMPTS
 from huton.bridge.received import _Connection
 from huton.config import load_tls
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -149,7 +150,7 @@ def test_trio_node_takes_turns_in_two_trio_runs_at_once(node: huton.sync.Node) -
 
     with ThreadPoolExecutor(1) as pool:
         first_run = pool.submit(trio.run, received.transact, increment)
-        assert in_turn.wait(10)
+        assert in_turn.wait(DEADLINE_S)
         trio.run(received.transact, lambda transaction: transaction.bucket("b").increment("other"))
         other_run_ended.set()
         first_run.result()

@@ -17,6 +17,7 @@ import huton
 from huton.bridge.trio_thread import TrioLoop
 from huton.errors import InvalidRequest, NoLeader, OutcomeUnknown, StorageFull
 from huton.replica import Overtaken
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -58,8 +59,8 @@ def make_every_call(node: huton.sync.Node) -> None:
 
 def test_a_write_that_times_out_before_it_starts_is_withdrawn(node: huton.sync.Node) -> None:
     bucket, blocked, resume = node.bucket("b"), threading.Event(), threading.Event()
-    node._loop.call_soon(lambda: (blocked.set(), resume.wait(60)))
-    blocked.wait(60)
+    node._loop.call_soon(lambda: (blocked.set(), resume.wait(DEADLINE_S)))
+    blocked.wait(DEADLINE_S)
     with pytest.raises(TimeoutError, match=r"after 0\.01 s"):
         bucket.increment("n", timeout=0.01)
     resume.set()
@@ -116,7 +117,7 @@ def test_closing_the_node_ends_every_writer_and_keeps_acknowledged_writes(tmp_pa
             writers = {key: pool.submit(write_until_closed, node.bucket("b"), key) for key in "abcd"}
             for _ in range(20):
                 node.bucket("b").set("other", b"")
-        acknowledged = {key: writer.result(30) for key, writer in writers.items()}
+        acknowledged = {key: writer.result(DEADLINE_S) for key, writer in writers.items()}
 
     with huton.sync.open_node(config(tmp_path)) as node:
         node.wait_ready(timeout=30)

@@ -13,10 +13,10 @@ import pytest
 
 import huton
 from huton.bridge.trio_thread import LoopCall, TrioLoop
-from huton.cli.agent_process import wait_for
 from huton.kv.backup import BackupReader
 from huton.sync import Node, open_node
-from tests.node.cluster import DEADLINE_S, free_address, single_node_config
+from tests.node.cluster import free_address, single_node_config
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -117,7 +117,7 @@ def test_call_that_finishes_through_cancellation_raises_timeout_error(
 
     def cancel_and_wait(loop: TrioLoop, call: LoopCall[object]) -> None:
         cancel(loop, call)
-        assert wait_for(lambda: call.done, DEADLINE_S)
+        wait_until(lambda: call.done)
 
     monkeypatch.setattr(TrioLoop, "cancel", cancel_and_wait)
     config = attrs.evolve(single_node_config(tmp_path), expect=2, peers=str(free_address()))

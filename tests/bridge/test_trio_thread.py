@@ -14,7 +14,8 @@ import trio
 import huton
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.sync import open_node
-from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.node.cluster import single_node_config
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -37,7 +38,7 @@ with huton.sync.open_node(config) as node:
     print(node.bucket("b").increment("n"))
 """
     command = [sys.executable, "-c", program, str(tmp_path)]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=3 * DEADLINE_S, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
 
     first, second, opened = result.stdout.splitlines()
     assert first == second == "the event loop of huton.aio and huton.sync can't start: [Errno 24] Too many open files"

@@ -19,10 +19,9 @@ from huton.cli.main import main
 from tests.node.cluster import local_cluster, wait_caught_up
 from tests.storage.harness import open_lmdb_storage
 from tests.support.releases import ROOT, released_python
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
-
-DEADLINE_S = 120
 
 
 def run(path: Path, *words: object) -> Result:

@@ -12,11 +12,11 @@ import redis
 from click.testing import CliRunner, Result
 
 from huton.cli import main
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit
 from huton.cli.tables import duplicate_keys
 from huton.cli.tables.element_rows import read_element_rows
-from tests.support.command import TIMEOUT
+from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.mixed_bucket import dump, fill
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -24,32 +24,32 @@ HEADER = "key,value,type,member,score\n"
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
     """A single-node agent process whose bucket 0 holds every type."""
     (child,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
         fill(connect(child, 0))
         yield child
 
 
-def connect(agent: AgentProcess, db: int) -> Any:
+def connect(agent: Agent, db: int) -> Any:
     return redis.Redis(agent.resp.host, agent.resp.port, db)
 
 
-def run(agent: AgentProcess, *arguments: object) -> Result:
+def run(agent: Agent, *arguments: object) -> Result:
     return CliRunner().invoke(main, list(map(str, arguments)), env={"HUTON_HTTP": str(agent.http)})
 
 
-def import_text(agent: AgentProcess, directory: Path, text: str, *options: str) -> Result:
+def import_text(agent: Agent, directory: Path, text: str, *options: str) -> Result:
     connect(agent, 9).flushdb()
     (directory / "table").write_text(text)
     return run(agent, "import", "--bucket", 9, directory / "table", *options)
 
 
 @pytest.mark.slow
-def test_get_stat_scan_and_measure(agent: AgentProcess) -> None:
+def test_get_stat_scan_and_measure(agent: Agent) -> None:
     result = run(agent, "get", "hash")
     assert (result.exit_code, result.stdout, "holds a hash" in result.stderr) == (2, "", True)
     assert run(agent, "get", "zset", "--elements").stdout.splitlines()[:3] == ["\t-inf", "\\xff\\x00\t0.1", "=1+1\t3"]
@@ -64,7 +64,7 @@ def test_get_stat_scan_and_measure(agent: AgentProcess) -> None:
 
 
 @pytest.mark.parametrize(("db", "format"), [(1, "csv"), (2, "tsv"), (3, "jsonl")])
-def test_export_and_import_round_trip(agent: AgentProcess, tmp_path: Path, db: int, format: str) -> None:
+def test_export_and_import_round_trip(agent: Agent, tmp_path: Path, db: int, format: str) -> None:
     """The import replaces what the keys held, so a second import changes nothing."""
     source, target = connect(agent, 8), connect(agent, db)
     source.flushdb()
@@ -84,7 +84,7 @@ def test_export_and_import_round_trip(agent: AgentProcess, tmp_path: Path, db: i
     ]
 
 
-def test_export_warns_of_the_consumer_groups_that_it_leaves_out(agent: AgentProcess) -> None:
+def test_export_warns_of_the_consumer_groups_that_it_leaves_out(agent: Agent) -> None:
     source = connect(agent, 12)
     for key in ("jobs", "log"):
         source.xadd(key, {"a": "b"}, id="1-1")
@@ -98,7 +98,7 @@ def test_export_warns_of_the_consumer_groups_that_it_leaves_out(agent: AgentProc
     assert run(agent, "get", "jobs", "--elements", "--bucket", 12).stderr == ""
 
 
-def test_the_rows_of_a_collection_need_not_be_adjacent(agent: AgentProcess, tmp_path: Path) -> None:
+def test_the_rows_of_a_collection_need_not_be_adjacent(agent: Agent, tmp_path: Path) -> None:
     result = import_text(agent, tmp_path, "Key,Value,Type,Member\ns,,Set,a\nl,x,list,1\nk,v\ns,,set\nl,y,list,0\n")
     assert "the order of the rows decides" in result.stderr
     assert {key: value[1] for key, value in dump(connect(agent, 9)).items()} == {
@@ -108,7 +108,7 @@ def test_the_rows_of_a_collection_need_not_be_adjacent(agent: AgentProcess, tmp_
     }
 
 
-def test_too_many_unsorted_collections(agent: AgentProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_unsorted_collections(agent: Agent, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(duplicate_keys, "KEYS_MAX", 1)
     rows = "".join(f"{key},,set,{member}\n" for key in "abcd" for member in "xy")
     result = import_text(agent, tmp_path, f"{HEADER}{rows}c,,set,z\n")
@@ -117,7 +117,7 @@ def test_too_many_unsorted_collections(agent: AgentProcess, tmp_path: Path, monk
 
 
 @pytest.mark.parametrize("text", ["key,value,type\nk,v,list\n", "key,value,type,member\nk,v,gold,yes\n"])
-def test_other_columns_named_type_stay_ignored(agent: AgentProcess, tmp_path: Path, text: str) -> None:
+def test_other_columns_named_type_stay_ignored(agent: Agent, tmp_path: Path, text: str) -> None:
     assert "ignored columns: 'type'" in import_text(agent, tmp_path, text).stderr
     assert connect(agent, 9).get("k") == b"v"
 
@@ -135,14 +135,14 @@ def test_other_columns_named_type_stay_ignored(agent: AgentProcess, tmp_path: Pa
         ('z,"[{""name"":""f"",""value"":""v""}]",stream,0-0,', "must be greater than 0-0"),
     ],
 )
-def test_bad_elements_are_refused(agent: AgentProcess, tmp_path: Path, row: str, message: str) -> None:
+def test_bad_elements_are_refused(agent: Agent, tmp_path: Path, row: str, message: str) -> None:
     result = import_text(agent, tmp_path, f"{HEADER}s,,set,a,\n{row}\n")
     assert (result.exit_code, "line 3: " in result.stderr, message in result.stderr) == (2, True, True), result.stderr
     assert connect(agent, 9).keys() == [b"s"]
 
 
 @pytest.mark.slow
-def test_a_change_between_pages_is_reported(agent: AgentProcess) -> None:
+def test_a_change_between_pages_is_reported(agent: Agent) -> None:
     client, warnings = connect(agent, 7), []
     client.rpush("list", *range(1_001))
     rows = read_element_rows(agent.client, "7", b"list", warnings.append)
@@ -152,7 +152,7 @@ def test_a_change_between_pages_is_reported(agent: AgentProcess) -> None:
 
 
 @pytest.mark.slow
-def test_an_export_of_strings_has_no_columns_for_collections(agent: AgentProcess) -> None:
+def test_an_export_of_strings_has_no_columns_for_collections(agent: Agent) -> None:
     client = connect(agent, 14)
     client.hset("hash", "field", "value")
     client.set("text", "value")

@@ -19,10 +19,11 @@ import redis
 from click.testing import CliRunner
 
 from huton.cli import main
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from huton.cli.client.http_client import HttpClient
 from huton.server.agent import ListenAddresses
-from tests.support.command import TIMEOUT, huton
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -56,12 +57,12 @@ COMMANDS: Final = [
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
     """A single-node agent process."""
     (child,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
         yield child
 
 
@@ -133,7 +134,7 @@ def test_invalid_config_exits_with_code_2(arguments: list[str], message: str, tm
 
 
 @pytest.mark.slow
-def test_data_directory_in_use_exits_with_code_1(agent: AgentProcess) -> None:
+def test_data_directory_in_use_exits_with_code_1(agent: Agent) -> None:
     """Only one process can lock a data directory. The error names the directory."""
     data = agent.directory / agent.name
 
@@ -150,7 +151,7 @@ def test_duplicate_name_exits_with_code_1(tmp_path: Path) -> None:
     first, second = make_agents(["twin", "twin"], tmp_path)
     with stop_on_exit([first]):
         first.start()
-        assert wait_for(lambda: "HTTP" in first.log_tail(), TIMEOUT)
+        wait_until(lambda: "HTTP" in first.log_tail())
 
         result = huton(*second.arguments(), "--data-dir", str(tmp_path / "second"))
 
@@ -162,7 +163,7 @@ def test_duplicate_name_exits_with_code_1(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("option", ["bind", "resp", "http"])
-def test_address_in_use_error_names_option(option: str, agent: AgentProcess, tmp_path: Path) -> None:
+def test_address_in_use_error_names_option(option: str, agent: Agent, tmp_path: Path) -> None:
     """The user needs to know which address to change."""
     addresses = {"bind": "127.0.0.1:0", "resp": "off", "http": "off"} | {option: str(agent.http)}
     arguments = [word for name, address in addresses.items() for word in (f"--{name}", address)]
@@ -194,11 +195,11 @@ def test_agent_runs_from_env_variables_and_stops_cleanly(tmp_path: Path) -> None
     with subprocess.Popen(command, env={**os.environ, **environment}, stderr=subprocess.PIPE) as process:
         try:
             ask = {"HUTON_HTTP": str(child.http)}
-            assert wait_for(lambda: huton("set", "k", "v", environment=ask).returncode == 0, TIMEOUT)
+            wait_until(lambda: huton("set", "k", "v", environment=ask).returncode == 0)
             assert re.search(rb"^name +env$", huton("status", environment=ask).stdout, re.MULTILINE)
         finally:
             process.send_signal(signal.SIGTERM)
-            _, said = process.communicate(timeout=TIMEOUT)
+            _, said = process.communicate(timeout=DEADLINE_S)
 
     assert process.returncode == 0
     assert said == b"", "expected no warnings"
@@ -211,14 +212,14 @@ def test_stopped_agent_remains_member(number: signal.Signals, tmp_path: Path) ->
     (child,) = make_agents(["solo"], tmp_path)
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
         child.client.set("0", b"k", b"v")
         before = child.client.status()
 
         child.signal(number)
         assert child.wait() == 0
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
 
         assert child.client.get("0", b"k") == b"v"
         assert child.client.status()["cluster_id"] == before["cluster_id"]
@@ -258,7 +259,7 @@ def test_agent_raises_open_file_limit(tmp_path: Path) -> None:
             limits = Path(f"/proc/{agent.pid}/limits").read_text()
         finally:
             agent.terminate()
-            agent.communicate(timeout=TIMEOUT)
+            agent.communicate(timeout=DEADLINE_S)
 
     (files,) = (line.split()[3] for line in limits.splitlines() if line.startswith("Max open files"))
     assert int(files) > 512
@@ -277,13 +278,13 @@ def test_insecure_agent_logs_warnings(tmp_path: Path, names: list[str]) -> None:
             warnings = [next(line for line in agent.stderr if "WARNING" in line)]
             if not names:
                 warnings.append(next(line for line in agent.stderr if "WARNING" in line))
-            connection = HTTPConnection("127.0.0.1", int(re.findall(r":(\d+)", served)[-1]), timeout=TIMEOUT)
+            connection = HTTPConnection("127.0.0.1", int(re.findall(r":(\d+)", served)[-1]), timeout=DEADLINE_S)
             connection.request("GET", "/v1/status", headers={"Host": "evil.example"})
             status = connection.getresponse().status
             connection.close()
         finally:
             agent.terminate()
-            agent.communicate(timeout=TIMEOUT)
+            agent.communicate(timeout=DEADLINE_S)
 
     assert ["--http-host" in warning for warning in warnings] == ([False] if names else [True, False])
     assert all("insecure" in warning for warning in warnings)
@@ -308,13 +309,13 @@ def test_invalid_security_option_exits_with_code_2(arguments: list[str], message
     assert message in result.stderr.decode().splitlines()[-1]
 
 
-def run_huton(agent: AgentProcess, *arguments: str | bytes, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+def run_huton(agent: Agent, *arguments: str | bytes, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
     """Run a command against *agent*."""
     return huton(*arguments, stdin=stdin, environment={"HUTON_HTTP": str(agent.http)})
 
 
 @pytest.mark.slow
-def test_set_get_delete_round_trip(agent: AgentProcess) -> None:
+def test_set_get_delete_round_trip(agent: Agent) -> None:
     """A missing key gives exit code 1 and one line on standard error."""
     written = run_huton(agent, "set", "greeting", "hello")
     assert (written.returncode, written.stderr) == (0, b"")
@@ -333,12 +334,12 @@ def test_set_get_delete_round_trip(agent: AgentProcess) -> None:
 
 
 @pytest.mark.slow
-def test_set_with_ttl_expires_key(agent: AgentProcess) -> None:
+def test_set_with_ttl_expires_key(agent: Agent) -> None:
     """The TTL is a positive number of seconds and may have a fraction."""
     assert run_huton(agent, "set", "--ttl", "0.5", "brief", "hello").returncode == 0
     assert run_huton(agent, "set", "--ttl", "1e3", "long", "hello").returncode == 0
 
-    assert wait_for(lambda: run_huton(agent, "get", "brief").returncode == 1, TIMEOUT)
+    wait_until(lambda: run_huton(agent, "get", "brief").returncode == 1)
 
     assert run_huton(agent, "get", "long").stdout == b"hello"
     assert run_huton(agent, "set", "--ttl", "0", "long", "hello").returncode == 2
@@ -346,7 +347,7 @@ def test_set_with_ttl_expires_key(agent: AgentProcess) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [b"", b"\n", bytes(range(256)), b"-", "grüße".encode(), b"x" * 100_000])
-def test_value_from_stdin_round_trips(value: bytes, agent: AgentProcess) -> None:
+def test_value_from_stdin_round_trips(value: bytes, agent: Agent) -> None:
     """No byte is added or lost, and an empty value is valid."""
     assert run_huton(agent, "set", "bytes", "-", stdin=value).returncode == 0
 
@@ -356,14 +357,14 @@ def test_value_from_stdin_round_trips(value: bytes, agent: AgentProcess) -> None
 
 
 @pytest.mark.slow
-def test_get_escapes_control_characters_on_terminal(agent: AgentProcess) -> None:
+def test_get_escapes_control_characters_on_terminal(agent: Agent) -> None:
     """An untrusted value must not be able to control the reader's terminal."""
     value = "grüße \x1b[2J\x07\r\n\ttab \\ 👩‍🚀\u202e\r".encode() + b"\xff"
     assert run_huton(agent, "set", "screen", "-", stdin=value).returncode == 0
     ours, theirs = pty.openpty()
     try:
         command = [sys.executable, "-m", "huton", "get", "screen", "--address", str(agent.http)]
-        assert subprocess.run(command, stdout=theirs, timeout=TIMEOUT).returncode == 0
+        assert subprocess.run(command, stdout=theirs, timeout=DEADLINE_S).returncode == 0
         shown = os.read(ours, 1000).decode()
     finally:
         os.close(ours)
@@ -375,7 +376,7 @@ def test_get_escapes_control_characters_on_terminal(agent: AgentProcess) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("key", ["a/b", "a b", "%41", "?x=1#y", "..", "grüße", os.fsdecode(b"\xff\x01")])
-def test_keys_and_buckets_may_contain_any_bytes(key: str, agent: AgentProcess) -> None:
+def test_keys_and_buckets_may_contain_any_bytes(key: str, agent: Agent) -> None:
     """No character of a key or bucket name is interpreted as URL syntax."""
     assert run_huton(agent, "set", "--bucket", "odd keys", key, f"value of {key!a}").returncode == 0
 
@@ -386,7 +387,7 @@ def test_keys_and_buckets_may_contain_any_bytes(key: str, agent: AgentProcess) -
 
 
 @pytest.mark.slow
-def test_scan_prints_one_line_per_key_in_order(agent: AgentProcess) -> None:
+def test_scan_prints_one_line_per_key_in_order(agent: Agent) -> None:
     """Keys are in byte order, and tabs, newlines and backslashes are escaped."""
     for key, value in [("user/b", "tab\there"), ("user/a", "back\\slash"), ("user/c\n", "grüße"), ("other", "-")]:
         assert run_huton(agent, "set", "--bucket", "scanned", key, "-", stdin=value.encode()).returncode == 0
@@ -401,7 +402,7 @@ def test_scan_prints_one_line_per_key_in_order(agent: AgentProcess) -> None:
     assert run_huton(agent, "scan", "--bucket", "scanned", "missing").stdout == b""
 
 
-def test_scan_reads_multiple_pages(agent: AgentProcess) -> None:
+def test_scan_reads_multiple_pages(agent: Agent) -> None:
     """A bucket with more keys than one page holds is listed completely."""
     written = {f"{n:05d}".encode(): b"%d" % n for n in range(2_500)}
     with redis.Redis(agent.resp.host, agent.resp.port) as server:
@@ -413,7 +414,7 @@ def test_scan_reads_multiple_pages(agent: AgentProcess) -> None:
 
 
 @pytest.mark.slow
-def test_exceeded_limit_exits_with_code_2(agent: AgentProcess) -> None:
+def test_exceeded_limit_exits_with_code_2(agent: Agent) -> None:
     """The error names the limit, and the exit code differs from that for a missing key."""
     refused = run_huton(agent, "set", "k" * 8193, "v")
 
@@ -447,7 +448,7 @@ def test_ctrl_c_exits_with_code_130(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_status_shows_leader_and_members(agent: AgentProcess) -> None:
+def test_status_shows_leader_and_members(agent: Agent) -> None:
     """The status shows the node's name, role, leader, members and log indexes."""
     lines = run_huton(agent, "status").stdout.decode().splitlines()
 
@@ -478,7 +479,7 @@ def test_lost_quorum_exits_with_code_3(tmp_path: Path) -> None:
         for child in children:
             child.start()
         for child in children:
-            child.wait_ready(TIMEOUT)
+            child.wait_ready(DEADLINE_S)
         for child in children[1:]:
             child.kill()
 

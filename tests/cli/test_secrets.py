@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from huton.base.secret_files import read_secret, warn_if_readable_by_others
-from huton.cli.agent_process import make_agents, wait_for
 from huton.errors import ConfigError
-from tests.support.command import TIMEOUT, huton
+from tests.support.agents import make_agents
+from tests.support.command import huton
+from tests.support.waiting import wait_until
 
 SECRET_FILE_VARIANTS = {
     "as it is": "tökén €".encode(),
@@ -96,7 +97,7 @@ def test_agent_and_client_read_the_same_token(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "huton", *child.arguments(), "--token-file", str(tmp_path / "agent")]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as agent:
         try:
-            assert wait_for(lambda: huton("set", "k", "v", environment=environment).returncode == 0, TIMEOUT)
+            wait_until(lambda: huton("set", "k", "v", environment=environment).returncode == 0)
             refused = huton("get", "k", environment={"HUTON_HTTP": str(child.http)})
         finally:
             agent.terminate()

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import make_agents, stop_on_exit, wait_for
-from tests.support.command import TIMEOUT
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -37,7 +37,7 @@ def test_two_simultaneous_signals_stop_cleanly(tmp_path: Path) -> None:
     (child,) = make_agents(["solo"], tmp_path)
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
 
         # Pause the agent so that it receives both signals at once when it resumes.
         for number in (signal.SIGSTOP, signal.SIGINT, signal.SIGTERM, signal.SIGCONT):
@@ -57,6 +57,6 @@ def test_later_signal_terminates_hung_agent() -> None:
             agent.send_signal(signal.SIGTERM)
             return agent.poll() is not None
 
-        assert wait_for(ended, TIMEOUT, interval=0.1)
+        wait_until(ended)
 
     assert agent.returncode == 128 + signal.SIGTERM

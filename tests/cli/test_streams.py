@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import make_agents, stop_on_exit
-from tests.support.command import TIMEOUT
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -33,7 +33,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, 
     (child,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
         child.client.set("0", b"k", b"v")
         yield {**os.environ, "HUTON_HTTP": str(child.http)}
 
@@ -47,7 +47,7 @@ def run(
         stdout=stdout,
         stderr=subprocess.PIPE,
         text=True,
-        timeout=TIMEOUT,
+        timeout=DEADLINE_S,
         check=False,
     )
 
@@ -102,7 +102,7 @@ def test_closed_standard_streams_do_not_crash(command: str, code: int, environme
     """Output to a closed stream is discarded. Reading a value from closed standard input is a usage error."""
     shell = ["sh", "-c", f'"$0" -m huton {command}', sys.executable]
 
-    result = subprocess.run(shell, env=environment, capture_output=True, timeout=TIMEOUT, check=False)
+    result = subprocess.run(shell, env=environment, capture_output=True, timeout=DEADLINE_S, check=False)
 
     assert result.returncode == code
     assert b"Traceback" not in result.stderr

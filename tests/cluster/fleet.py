@@ -33,9 +33,9 @@ from huton.cli.commands.keygen import keygen
 from huton.rpc.shared_directory import SharedDirectory
 from tests.node.cluster import free_address
 from tests.support.fake_dns import NAME, FakeDns
+from tests.support.waiting import DEADLINE_S, wait_until
 
 KINDS: Final = ("shared", "embedded", "agent")
-TIMEOUT_S: Final = 120.0
 
 
 class Machine:
@@ -53,7 +53,7 @@ class Machine:
         return (self._directory / "output").read_text()
 
     def wait_ready(self) -> None:
-        wait_for(lambda: "ready: " in self.output() or self._process.poll() is not None, TIMEOUT_S)
+        wait_for(lambda: "ready: " in self.output() or self._process.poll() is not None, DEADLINE_S)
         assert self._process.poll() is None, self.output()
         assert "ready: " in self.output(), f"timed out waiting for {self._directory}: {self.output()}"
 
@@ -63,7 +63,7 @@ class Machine:
             self.kill()
         else:
             self._process.send_signal(number)
-            assert self._process.wait(TIMEOUT_S) == 0, self.output()
+            assert self._process.wait(DEADLINE_S) == 0, self.output()
 
     def kill(self) -> None:
         if self._process.poll() is None:
@@ -117,7 +117,7 @@ class Fleet:
                 each.part == "voter" and each.address.split(":")[0] in running for each in voters
             )
 
-        assert wait_for(has_healed, TIMEOUT_S), f"timed out waiting for three voters: {db.members()}"
+        wait_until(has_healed, lambda: f"timed out waiting for three voters: {db.members()}")
 
     def _next_command(self) -> list[str]:
         if (kind := next(self._kinds)) == "agent":
@@ -141,7 +141,7 @@ def count_up(db: huton.sync.Node, done: threading.Event, pause_s: float) -> tupl
     """
     value = acknowledged = unknown = refused = 0
     longest, last_at = 0.0, time.monotonic()
-    while time.monotonic() - last_at < TIMEOUT_S:
+    while time.monotonic() - last_at < DEADLINE_S:
         is_last = done.wait(pause_s)
         try:
             previous, value = value, db.bucket("client").increment("count")
@@ -174,7 +174,7 @@ def run(
             acknowledged.add("single")
         fleet.add(3)
         db = stack.enter_context(
-            huton.sync.connect(fleet.peers, client_key=fleet.client_key, request_timeout=TIMEOUT_S)
+            huton.sync.connect(fleet.peers, client_key=fleet.client_key, request_timeout=DEADLINE_S)
         )
         counter = stack.enter_context(ThreadPoolExecutor()).submit(count_up, db, done, pause_s)
         stack.callback(done.set)

@@ -7,14 +7,13 @@ from pathlib import Path
 import pytest
 import trustme
 
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-TIMEOUT_S = 30.0
 
-
-def secure_child(child: AgentProcess, authority: trustme.CA, directory: Path) -> None:
+def secure_child(child: Agent, authority: trustme.CA, directory: Path) -> None:
     """Configure *child* with a certificate, the peer secret and the member allowlist."""
     issued = authority.issue_cert(child.name, "127.0.0.1")
     issued.cert_chain_pems[0].write_to_path(directory / f"{child.name}.crt")
@@ -38,7 +37,7 @@ def test_secured_members_serve_plain_http(tmp_path: Path) -> None:
     authority.cert_pem.write_to_path(tmp_path / "ca.crt")
     (tmp_path / "secret").write_text("open sesame\n")
     children = make_agents(["a", "b"], tmp_path)
-    uninvited = AgentProcess("c", *free_addresses(3), (children[0].peer,), 0, tmp_path, joins=True)
+    uninvited = Agent("c", *free_addresses(3), (children[0].peer,), 0, tmp_path, joins=True)
     all_children = [*children, uninvited]
     for child in all_children:
         secure_child(child, authority, tmp_path)
@@ -46,10 +45,10 @@ def test_secured_members_serve_plain_http(tmp_path: Path) -> None:
         for child in all_children:
             child.start()
         for child in children:
-            child.wait_ready(TIMEOUT_S)
+            child.wait_ready(DEADLINE_S)
         children[0].client.set("b", b"k", b"v")
         assert children[1].client.get("b", b"k") == b"v"
-        assert wait_for(lambda: "'c' is not an allowed member name" in uninvited.log.read_text(), TIMEOUT_S)
+        wait_until(lambda: "'c' is not an allowed member name" in uninvited.log.read_text())
         assert {member["name"] for member in children[0].client.members()} == {"a", "b"}
 
     log = children[0].log.read_text()

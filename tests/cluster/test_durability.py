@@ -18,14 +18,14 @@ from typing import Final
 
 import pytest
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from tests.cluster.syscalls import TRACED, find_durability_violations, read_calls
 from tests.soak.connections import RedisConnection
+from tests.support.agents import Agent, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 WRITES: Final = 150
-TIMEOUT_S: Final = 30.0
 SLOW: Final = "inject=fdatasync:delay_enter=20000:when=1+2"
 """An strace option that delays every other sync of a thread by 20 ms.
 
@@ -45,7 +45,7 @@ def test_a_majority_has_synced_a_write_before_it_is_acknowledged(tmp_path: Path)
         for child in children:
             child.start()
         for child in children:
-            child.wait_ready(TIMEOUT_S)
+            child.wait_ready(DEADLINE_S)
         logs = {child.name: log_of(child) for child in children}
         synchronous = {descriptor for child in children for descriptor in synchronous_descriptors(child)}
         with traced(children, trace):
@@ -56,7 +56,7 @@ def test_a_majority_has_synced_a_write_before_it_is_acknowledged(tmp_path: Path)
     assert find_durability_violations(calls, logs, synchronous, markers) == []
 
 
-def write_to_all(children: Sequence[AgentProcess], markers: Sequence[str]) -> None:
+def write_to_all(children: Sequence[Agent], markers: Sequence[str]) -> None:
     """Write one value per marker: sequentially on each node, and on all nodes concurrently."""
 
     def write_some(number: int) -> None:
@@ -68,11 +68,11 @@ def write_to_all(children: Sequence[AgentProcess], markers: Sequence[str]) -> No
         list(threads.map(write_some, range(len(children))))
 
 
-def log_of(child: AgentProcess) -> str:
+def log_of(child: Agent) -> str:
     return str((child.directory / child.name / "log" / "data.mdb").resolve())
 
 
-def synchronous_descriptors(child: AgentProcess) -> Iterator[str]:
+def synchronous_descriptors(child: Agent) -> Iterator[str]:
     """Find the descriptors of the log that were opened with O_DSYNC, as strace shows them."""
     for link in Path(f"/proc/{child.pid}/fd").iterdir():
         with suppress(FileNotFoundError):  # a connection that was closed meanwhile
@@ -83,7 +83,7 @@ def synchronous_descriptors(child: AgentProcess) -> Iterator[str]:
 
 
 @contextmanager
-def traced(children: Sequence[AgentProcess], output: Path) -> Iterator[None]:
+def traced(children: Sequence[Agent], output: Path) -> Iterator[None]:
     """Trace all *children* with one strace during the block. Skip the test if tracing is not permitted."""
     command = ["strace", "-f", "-y", "-s", "1000000", "-e", "trace=" + ",".join(TRACED), "-o", str(output), "-e", SLOW]
     for child in children:
@@ -96,7 +96,7 @@ def traced(children: Sequence[AgentProcess], output: Path) -> Iterator[None]:
         return process.poll() is not None or stderr_path.read_text().count(" attached") >= len(children)
 
     try:
-        assert wait_for(attached, TIMEOUT_S), stderr_path.read_text()
+        wait_until(attached, lambda: stderr_path.read_text())
         if process.poll() is not None:
             if "Operation not permitted" in stderr_path.read_text():
                 pytest.skip(f"tracing is not permitted: {stderr_path.read_text().strip()}")
@@ -105,4 +105,4 @@ def traced(children: Sequence[AgentProcess], output: Path) -> Iterator[None]:
     finally:
         if process.poll() is None:
             process.send_signal(signal.SIGINT)
-        process.wait(TIMEOUT_S)
+        process.wait(DEADLINE_S)

@@ -12,12 +12,12 @@ from typing import Final
 
 import pytest
 
-from huton.cli.agent_process import free_addresses, wait_for
 from huton.config import Address
+from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-TIMEOUT_S: Final = 30.0
 PROGRAM: Final = """
 import asyncio, itertools, os, sys, huton
 
@@ -79,7 +79,7 @@ class EmbeddedProcess:
     def wait_for_more(self) -> None:
         """Wait until 50 more writes are acknowledged."""
         enough = len(self.output("acknowledged")) + 50
-        assert wait_for(lambda: len(self.output("acknowledged")) >= enough, TIMEOUT_S), self.log
+        wait_until(lambda: len(self.output("acknowledged")) >= enough, lambda: self.log)
 
     def send_command(self) -> None:
         """Advance the process to its next step."""
@@ -111,9 +111,9 @@ def test_no_acknowledged_write_is_lost_when_one_is_killed(tmp_path: Path) -> Non
                 member.send_command()
             if word == "stopped":
                 for member in members:
-                    assert wait_for(lambda member=member: bool(member.output("stopped")), TIMEOUT_S)  # type: ignore[misc]
+                    wait_until(lambda member=member: bool(member.output("stopped")))  # type: ignore[misc]
         for member in members:
-            assert member.process.wait(TIMEOUT_S) == 0
+            assert member.process.wait(DEADLINE_S) == 0
 
     acknowledged = {key for member in members for key in member.output("acknowledged")}
     assert len(acknowledged) >= 300

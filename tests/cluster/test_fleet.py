@@ -12,11 +12,11 @@ import pytest
 import redis
 
 import huton.sync
-from huton.cli.agent_process import wait_for
 from huton.replica.autopilot import controller
 from huton.rpc.shared_directory import SharedDirectory
 from tests.cluster import fleet
 from tests.node.cluster import free_address
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -58,7 +58,7 @@ def test_a_paused_member_is_removed_and_joins_again_under_its_clients(tmp_path: 
                     return call()
                 return False
 
-            assert wait_for(succeeds, fleet.TIMEOUT_S), "timed out"
+            wait_until(succeeds)
 
         eventually(lambda: db.bucket("b").set("k", b"old"))
         for _ in range(2):

@@ -13,11 +13,11 @@ import pytest
 from huton.cli.demo.tour import find_leader
 from tests.soak.report import Report
 from tests.soak.soak import Options, under_load
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
 KILLS: Final = 10
-TIMEOUT_S: Final = 30.0
 
 
 @pytest.mark.slow
@@ -29,7 +29,7 @@ def test_cluster_under_load_survives_repeated_sigkill(tmp_path: Path, capsys: py
     """
     report = Report()
     gaps: list[float] = []
-    with under_load(Options(seconds=60, seed=2, rate=150, clients=6, pause_s=TIMEOUT_S), tmp_path, report) as cluster:
+    with under_load(Options(seconds=60, seed=2, rate=150, clients=6, pause_s=DEADLINE_S), tmp_path, report) as cluster:
         for _ in range(KILLS):
             victim = find_leader(list(cluster.members.values()))
             with cluster.mark_unavailable(victim):
@@ -38,7 +38,7 @@ def test_cluster_under_load_survives_repeated_sigkill(tmp_path: Path, capsys: py
                 cluster.retry_admin_request("a write", lambda one: one.client.set("gaps", b"key", b"value"))
                 gaps.append(time.monotonic() - killed)
                 cluster.start(victim)
-            victim.wait_ready(TIMEOUT_S)
+            victim.wait_ready(DEADLINE_S)
 
     assert report.findings == {}
     with capsys.disabled():

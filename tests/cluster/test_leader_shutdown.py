@@ -8,21 +8,19 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
 
 import attrs
 import pytest
 
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from huton.cli.demo.tour import find_leader, status_or_empty
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-TIMEOUT_S: Final = 30.0
-
 
 @contextmanager
-def running(directory: Path) -> Iterator[list[AgentProcess]]:
+def running(directory: Path) -> Iterator[list[Agent]]:
     """Run a cluster of a, b and c during the block."""
     children = make_agents("abc", directory)
     with stop_on_exit(children):
@@ -30,31 +28,31 @@ def running(directory: Path) -> Iterator[list[AgentProcess]]:
         yield children
 
 
-def start(children: Sequence[AgentProcess]) -> None:
+def start(children: Sequence[Agent]) -> None:
     for child in children:
         child.start()
     ready(children)
 
 
-def ready(children: Sequence[AgentProcess]) -> None:
+def ready(children: Sequence[Agent]) -> None:
     for child in children:
-        child.wait_ready(TIMEOUT_S)
+        child.wait_ready(DEADLINE_S)
 
 
-def role(child: AgentProcess) -> object:
+def role(child: Agent) -> object:
     return status_or_empty(child).get("role")
 
 
-def wait_for_role(child: AgentProcess, *roles: str) -> None:
-    assert wait_for(lambda: role(child) in roles, TIMEOUT_S), f"{child.name} is still a {role(child)}"
+def wait_for_role(child: Agent, *roles: str) -> None:
+    wait_until(lambda: role(child) in roles, lambda: f"{child.name} is still a {role(child)}")
 
 
-def keys_of(child: AgentProcess) -> int:
+def keys_of(child: Agent) -> int:
     return sum(1 for _ in child.client.scan("0", b"key/"))
 
 
 @contextmanager
-def frozen(children: Sequence[AgentProcess]) -> Iterator[None]:
+def frozen(children: Sequence[Agent]) -> Iterator[None]:
     """Suspend *children* with SIGSTOP during the block."""
     for child in children:
         child.signal(signal.SIGSTOP)
@@ -68,9 +66,9 @@ def frozen(children: Sequence[AgentProcess]) -> Iterator[None]:
 # ------------------------------------------------------------------ leaders
 
 
-def settled_leader(children: Sequence[AgentProcess]) -> AgentProcess:
+def settled_leader(children: Sequence[Agent]) -> Agent:
     """Wait until exactly one member considers itself the leader, and return it."""
-    assert wait_for(lambda: sorted(map(str, map(role, children))) == ["follower", "follower", "leader"], TIMEOUT_S)
+    wait_until(lambda: sorted(map(str, map(role, children))) == ["follower", "follower", "leader"])
     return find_leader(children)
 
 
@@ -107,14 +105,15 @@ def test_leader_survives_stepping_down_twice(tmp_path: Path, deposed: bool) -> N
 # ------------------------------------------------------------------ departures
 
 
-def descriptors(child: AgentProcess) -> int:
+def descriptors(child: Agent) -> int:
     """Return how many files and connections *child* has open."""
     return sum(1 for _ in Path(f"/proc/{child.pid}/fd").iterdir())
 
 
-def wait_for_descriptors(child: AgentProcess, most: int) -> None:
-    assert wait_for(lambda: descriptors(child) <= most, TIMEOUT_S), (
-        f"expected at most {most} open descriptors, got {descriptors(child)}"
+def wait_for_descriptors(child: Agent, most: int) -> None:
+    wait_until(
+        lambda: descriptors(child) <= most,
+        lambda: f"expected at most {most} open descriptors, got {descriptors(child)}",
     )
 
 
@@ -145,10 +144,10 @@ def test_killed_node_leaks_nothing_on_survivors_and_rejoins(tmp_path: Path) -> N
 # ------------------------------------------------------------------ names
 
 
-def run_until_refused(child: AgentProcess) -> str:
+def run_until_refused(child: Agent) -> str:
     """Start *child*, wait until it exits, and return the last line of its log."""
     child.start()
-    assert wait_for(lambda: child.exit_code is not None, TIMEOUT_S), child.log_tail()
+    wait_until(lambda: child.exit_code is not None)
     child.wait()
     assert child.exit_code == 1
     assert "Traceback" not in child.log_tail()
@@ -162,7 +161,7 @@ def test_second_node_with_the_same_name_is_refused(tmp_path: Path) -> None:
         first = children[1]
         peer, resp, http = free_addresses(3)
         (tmp_path / "elsewhere").mkdir()
-        second = AgentProcess("b", peer, resp, http, first.seeds, first.expect, tmp_path / "elsewhere")
+        second = Agent("b", peer, resp, http, first.seeds, first.expect, tmp_path / "elsewhere")
         pid = first.pid
 
         with stop_on_exit([second]):

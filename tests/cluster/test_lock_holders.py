@@ -13,11 +13,11 @@ from typing import Final
 
 import pytest
 
-from huton.cli.agent_process import free_addresses, wait_for
+from tests.support.agents import free_addresses
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real_time
 
-TIMEOUT_S: Final = 30.0
 TTL_S: Final = 2.0
 FAILOVER_TTL_S: Final = 4.2
 """A renewal has two thirds of this time, for an election and any pause of the processes."""
@@ -51,7 +51,7 @@ class Workers:
 
     def last(self) -> tuple[str, int, str]:
         """Wait for output, and return the holder, fence and leader from the last line."""
-        assert wait_for(lambda: "\n" in self.output.read_text(), TIMEOUT_S), self.errors.read_text()
+        wait_until(lambda: "\n" in self.output.read_text(), lambda: self.errors.read_text())
         holder, fence, leader = self.output.read_text().rpartition("\n")[0].splitlines()[-1].split()
         return holder, int(fence), leader[0]
 
@@ -93,7 +93,7 @@ def test_waiter_acquires_the_lock_of_a_killed_holder(tmp_path: Path) -> None:
         found.kill(holder)
 
         begun = time.monotonic()
-        assert wait_for(lambda: found.last()[1] != fence, TIMEOUT_S), found.errors.read_text()
+        wait_until(lambda: found.last()[1] != fence, lambda: found.errors.read_text())
         assert time.monotonic() - begun < 3 * TTL_S
         other, later, _ = found.last()
         assert other != holder
@@ -112,6 +112,6 @@ def test_a_holder_keeps_its_lock_while_the_leader_is_killed(tmp_path: Path) -> N
         # Without a renewal, the holder's block would have been cancelled by now, and would print no more.
         time.sleep(FAILOVER_TTL_S)
         lines = found.output.read_text().count("\n")
-        assert wait_for(lambda: found.output.read_text().count("\n") > lines + 1, TIMEOUT_S), found.errors.read_text()
-        assert wait_for(lambda: found.last()[2] not in (leader, "N"), TIMEOUT_S), found.errors.read_text()
+        wait_until(lambda: found.output.read_text().count("\n") > lines + 1, lambda: found.errors.read_text())
+        wait_until(lambda: found.last()[2] not in (leader, "N"), lambda: found.errors.read_text())
         assert found.last()[:2] == (holder, fence)

@@ -18,9 +18,10 @@ from huton.kv.record_families import audit_state
 from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from huton.storage.long_keys import ENTRY_HEAD
 from tests.cluster.test_recover import MAP_SIZE_BYTES, open_storage
-from tests.node.cluster import DEADLINE_S, local_cluster, local_contents, single_node_config, until
+from tests.node.cluster import local_cluster, local_contents, single_node_config
 from tests.server.harness import in_thread, open_servers
 from tests.support.command import huton as run_huton
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 

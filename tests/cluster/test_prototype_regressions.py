@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from huton.errors import CompareFailed, NoLeader, NotAnInteger
-from tests.node.cluster import DEADLINE_S, LocalCluster, local_cluster, local_contents, until, wait_caught_up, write
+from tests.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

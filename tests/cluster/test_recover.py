@@ -12,7 +12,6 @@ from random import SystemRandom
 
 import pytest
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.errors import HutonError
 from huton.kv.commands import Set, decode_command
 from huton.kv.keyspace import scan
@@ -20,18 +19,19 @@ from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvag
 from huton.raft.types import Index
 from huton.replica.sessions.encoding import decode_commands
 from huton.storage.lmdb import LmdbStorage, open_lmdb_storage
+from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-TIMEOUT_S = 30.0
 MAP_SIZE_BYTES = 1 << 30
 
 
 class Writer(threading.Thread):
     """Writes consecutive keys to one agent until a write fails, and records the acknowledged keys."""
 
-    def __init__(self, child: AgentProcess, name: str) -> None:
+    def __init__(self, child: Agent, name: str) -> None:
         super().__init__(daemon=True)
         self.acknowledged: list[bytes] = []
         self._client, self._name = child.client, name
@@ -71,17 +71,17 @@ def test_each_data_directory_can_be_recovered_after_sigkill(tmp_path: Path) -> N
         for child in children:
             child.start()
         for child in children:
-            child.wait_ready(TIMEOUT_S)
+            child.wait_ready(DEADLINE_S)
         writers = [Writer(child, f"{child.name}{number}") for child in children for number in range(3)]
         for writer in writers:
             writer.start()
-        assert wait_for(lambda: all(len(writer.acknowledged) > 20 for writer in writers), TIMEOUT_S)
+        wait_until(lambda: all(len(writer.acknowledged) > 20 for writer in writers))
         for child in children:
             child.signal(signal.SIGKILL)
         for child in children:
             child.wait()
         for writer in writers:
-            writer.join(TIMEOUT_S)
+            writer.join(DEADLINE_S)
         acknowledged = {key for writer in writers for key in writer.acknowledged}
 
         missing = []
@@ -104,5 +104,5 @@ def test_each_data_directory_can_be_recovered_after_sigkill(tmp_path: Path) -> N
         assert set() in missing
 
         children[0].start()
-        children[0].wait_ready(TIMEOUT_S)
+        children[0].wait_ready(DEADLINE_S)
         assert children[0].client.get("load", writers[0].acknowledged[0]) == b"x"

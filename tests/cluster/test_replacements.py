@@ -6,15 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from tests.cluster.load import Writer
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-TIMEOUT_S = 30.0
 
-
-def member_roles(child: AgentProcess) -> dict[str, str]:
+def member_roles(child: Agent) -> dict[str, str]:
     return {one["name"]: one["part"] for one in child.client.members()}
 
 
@@ -23,7 +22,7 @@ def test_all_machines_are_replaced_under_load(tmp_path: Path) -> None:
     """All acknowledged writes remain after the last initial member is removed."""
     initial_members = make_agents(["a", "b", "c"], tmp_path)
     new_members = [
-        AgentProcess(name, *free_addresses(3), (seed.peer,), 0, tmp_path, joins=True)
+        Agent(name, *free_addresses(3), (seed.peer,), 0, tmp_path, joins=True)
         for name, seed in zip("def", initial_members[1:] + initial_members[:1], strict=True)
     ]
     # The last new member's seed has been removed by then.
@@ -34,16 +33,16 @@ def test_all_machines_are_replaced_under_load(tmp_path: Path) -> None:
         for child in initial_members:
             child.start()
         for child in initial_members:
-            child.wait_ready(TIMEOUT_S)
+            child.wait_ready(DEADLINE_S)
         writer.start()
         for old, new in zip(initial_members, new_members, strict=True):
             new.start()
-            new.wait_ready(TIMEOUT_S)
-            assert wait_for(lambda: set(member_roles(new).values()) == {"voter"}, TIMEOUT_S)  # noqa: B023  # called here
+            new.wait_ready(DEADLINE_S)
+            wait_until(lambda: set(member_roles(new).values()) == {"voter"})  # noqa: B023  # called here
             before = writer.written
             new.client.remove_member(old.name)
             assert old.wait() == 6
-            assert wait_for(lambda: writer.written > before, TIMEOUT_S)  # noqa: B023
+            wait_until(lambda: writer.written > before)  # noqa: B023
         writer.stop()
 
         assert member_roles(new_members[1]) == dict.fromkeys("def", "voter")

@@ -18,13 +18,12 @@ import trustme
 
 from huton.base.key_certificates import authorities_of
 from huton.base.keys import CLUSTER_KEY, encode_key
-from huton.cli.agent_process import wait_for
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, load_client_tls
 from huton.errors import HutonError
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
-TIMEOUT_S = 60.0
 KEY = encode_key(CLUSTER_KEY, bytes(32))
 
 
@@ -51,7 +50,7 @@ class Machine:
         return True
 
     def wait_ready(self) -> None:
-        assert wait_for(self.is_serving, TIMEOUT_S, interval=0.1), self.log.read_text()
+        wait_until(self.is_serving, lambda: self.log.read_text())
 
     def kill(self) -> None:
         self.process.kill()

@@ -14,10 +14,11 @@ import redis
 from redis.backoff import ExponentialBackoff
 from redis.retry import Retry
 
-from huton.cli.agent_process import free_addresses
 from huton.config import Address
-from tests.deploying.machines import TIMEOUT_S, Machine, Machines, machines
+from tests.deploying.machines import Machine, Machines, machines
 from tests.repository.test_docs import blocks_of
+from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -74,7 +75,7 @@ def test_clients_fail_over_to_a_healthy_node(tmp_path: Path) -> None:
                 proxy_address.host,
                 proxy_address.port,
                 password="password of the tests",
-                retry=Retry(ExponentialBackoff(cap=1), int(TIMEOUT_S)),
+                retry=Retry(ExponentialBackoff(cap=1), int(DEADLINE_S)),
                 retry_on_error=[redis.ConnectionError],
             )
             for number in (signal.SIGSTOP, signal.SIGKILL):

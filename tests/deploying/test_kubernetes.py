@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from huton.base.key_certificates import authorities_of
-from huton.cli.agent_process import wait_for
-from tests.deploying.machines import KEY, TIMEOUT_S, Machine, Machines, machines
+from tests.deploying.machines import KEY, Machine, Machines, machines
 from tests.repository.test_docs import ROOT, blocks_of
+from tests.support.waiting import DEADLINE_S, wait_until
 
 yaml = pytest.importorskip("yaml")
 
@@ -88,9 +88,7 @@ def test_pods_form_a_cluster_and_survive_a_lost_disk(tmp_path: Path) -> None:
     (container,) = pod_of(manifests())["spec"]["containers"]
     with machines(tmp_path) as hosts:
         pods = [start(hosts, PODS[0])]
-        assert wait_for(lambda: "HTTP clients are served" in pods[0].log.read_text(), TIMEOUT_S), pods[
-            0
-        ].log.read_text()
+        wait_until(lambda: "HTTP clients are served" in pods[0].log.read_text(), lambda: pods[0].log.read_text())
         assert probe_status(pods[0], container["startupProbe"]) == 200
         assert probe_status(pods[0], container["livenessProbe"]) == 200
         assert probe_status(pods[0], container["readinessProbe"]) == 503
@@ -136,7 +134,7 @@ def test_pods_scale_down_and_up_again(tmp_path: Path) -> None:
             last.wait_ready()
             assert last.client.get("0", b"greeting") == greeting
             last.process.terminate()
-            assert last.process.wait(TIMEOUT_S) == 0
+            assert last.process.wait(DEADLINE_S) == 0
             publish(hosts, *PODS)
 
 

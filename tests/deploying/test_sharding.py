@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 import redis
 
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from tests.repository.test_docs import blocks_of
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
-TIMEOUT_S = 90.0
 KEYS = [f"key{number}" for number in range(60)]
 
 
@@ -41,12 +41,12 @@ def eventually(call: Callable[..., Any], *arguments: object) -> Any:
             outcomes.append(error)
         return not isinstance(outcomes[-1], redis.RedisError)
 
-    assert wait_for(attempt, TIMEOUT_S, interval=0.2), outcomes[-1]
+    wait_until(attempt, lambda: outcomes[-1])
     return outcomes[-1]
 
 
 @contextmanager
-def run_recipe(directory: Path, shards: list[list[AgentProcess]]) -> Iterator[tuple[redis.Redis, Any]]:
+def run_recipe(directory: Path, shards: list[list[Agent]]) -> Iterator[tuple[redis.Redis, Any]]:
     """Start the proxies on free ports, and yield the client of twemproxy and Django's cache."""
     from django.conf import settings
     from django.core.cache import caches
@@ -79,7 +79,7 @@ def run_recipe(directory: Path, shards: list[list[AgentProcess]]) -> Iterator[tu
         yield names["cache"], caches["default"]
 
 
-def check_recipe(directory: Path, first: list[AgentProcess], second: AgentProcess) -> None:
+def check_recipe(directory: Path, first: list[Agent], second: Agent) -> None:
     with run_recipe(directory, [first, [second]]) as (proxy, django):
         values = {key: key.encode() for key in KEYS}
         eventually(proxy.mset, values)
@@ -127,7 +127,7 @@ def main(directory: Path, members: str) -> None:
             agent.command = ("env", f"HUTON_PASSWORD_FILE={directory}/password", *agent.command)
             agent.start()
         for agent in agents:
-            agent.wait_ready(TIMEOUT_S)
+            agent.wait_ready(DEADLINE_S)
         check_recipe(directory, agents[:-1], agents[-1])
 
 

@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.deploying.machines import TIMEOUT_S, Machine, Machines, machines
+from tests.deploying.machines import Machine, Machines, machines
 from tests.repository.test_docs import blocks_of
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -51,7 +52,7 @@ def test_a_client_is_unaffected_when_another_node_dies(tmp_path: Path) -> None:
     """The client uses the agent on its own host, and gets no error when the leader is killed."""
     with machines(tmp_path) as hosts, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
-        manager.settimeout(TIMEOUT_S)
+        manager.settimeout(DEADLINE_S)
         servers = {server: start(hosts, server, str(tmp_path / "notify")) for server in SERVERS}
         for _ in SERVERS:
             assert manager.recv(4096).startswith(b"READY=1\n")
@@ -72,6 +73,6 @@ def test_systemd_understands_the_unit(tmp_path: Path) -> None:
     file = tmp_path / "huton.service"
     file.write_text(unit().replace("/opt/huton/bin/huton", sys.executable) + "\n")
 
-    checked = subprocess.run(["systemd-analyze", "verify", file], capture_output=True, text=True, timeout=TIMEOUT_S)
+    checked = subprocess.run(["systemd-analyze", "verify", file], capture_output=True, text=True, timeout=DEADLINE_S)
 
     assert "huton.service" not in checked.stderr

@@ -41,7 +41,7 @@ from huton.storage.mapped.layout import DATA_VERSION_MAX
 from huton.storage.mapped.publisher import ChangePublisher
 from huton.storage.mapped.tree import MappedTree
 from huton.storage.overlay import Overlay
-from tests.node.cluster import DEADLINE_S
+from tests.support.waiting import DEADLINE_S
 
 
 class PausePoint(NamedTuple):

@@ -24,8 +24,7 @@ from huton.sim.consistency.history import Operation
 from tests.direct_reads import processes
 from tests.direct_reads.oracle import VIOLATION_EXIT_CODE, check_linearizable
 from tests.node.cluster import free_address
-
-DEADLINE_S = 60.0
+from tests.support.waiting import DEADLINE_S
 
 
 class Round:

@@ -20,7 +20,8 @@ from huton.backend.remote.backend import RpcBackend
 from huton.base.declined import DECLINED
 from huton.rpc.client_protocol import PendingCalls
 from huton.rpc.shared_directory import OWNER_FILE
-from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.node.cluster import single_node_config
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 

@@ -26,8 +26,9 @@ from huton.eventloop.reactor import (
 )
 from huton.eventloop.thread_guard import Closed
 from huton.node.system import system_env
-from tests.node.cluster import local_cluster, until
+from tests.node.cluster import local_cluster
 from tests.server.harness import open_servers, read_until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -15,7 +15,8 @@ import trio
 
 from huton import Closed, Node, WrongThread, open_node
 from huton.api.bucket import Bucket
-from tests.node.cluster import DEADLINE_S, single_node_config
+from tests.node.cluster import single_node_config
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -11,11 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import huton
-from huton.cli.agent_process import make_agents, stop_on_exit, wait_for
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "dask_tasks.py"
-
-TIMEOUT_S = 90.0
 
 
 def test_orders_count_once_while_a_worker_and_the_leader_are_killed(tmp_path: Path) -> None:
@@ -25,19 +24,19 @@ def test_orders_count_once_while_a_worker_and_the_leader_are_killed(tmp_path: Pa
         for agent in agents:
             agent.start()
         for agent in agents:
-            agent.wait_ready(TIMEOUT_S)
+            agent.wait_ready(DEADLINE_S)
         with huton.sync.connect([agent.peer for agent in agents]) as node:
             # The example knows only the leader's address.
             (leader,) = [agent for agent in agents if agent.name == node.status().leader]
             command = [sys.executable, EXAMPLE, str(leader.peer)]
             example = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
             try:
-                assert wait_for(lambda: node.bucket("done").count() >= 30, TIMEOUT_S)
+                wait_until(lambda: node.bucket("done").count() >= 30)
                 worker = int(max(node.bucket("runs").scan(), key=lambda entry: int(entry.value)).key)
                 assert os.getpgid(worker) == example.pid
                 leader.kill()
                 os.kill(worker, signal.SIGKILL)
-                output = example.communicate(timeout=TIMEOUT_S)[0]
+                output = example.communicate(timeout=DEADLINE_S)[0]
             finally:
                 with suppress(ProcessLookupError):
                     os.killpg(example.pid, signal.SIGKILL)

@@ -16,8 +16,9 @@ from typing import Any, Final
 
 import pytest
 
-from huton.cli.agent_process import free_addresses, make_agents, stop_on_exit, wait_for
 from huton.config import Address
+from tests.support.agents import free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -26,7 +27,6 @@ EXAMPLES: Final = ROOT / "examples"
 WITH_A_DICT: Final = Path(__file__).parent / "with_a_dict"
 """Versions of the examples that keep their data in a dict instead of huton."""
 
-TIMEOUT_S: Final = 60.0
 
 Ask = Callable[[str, str], tuple[int, bytes]]
 """A function that takes an HTTP method and path, and returns the response's status and body."""
@@ -42,7 +42,7 @@ SERVERS: Final[dict[str, Callable[[Address], str]]] = {
 def curl(*arguments: str) -> str:
     """Return what ``curl`` prints."""
     command = ["curl", "--silent", "--show-error", *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False).stdout
+    return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False).stdout
 
 
 @pytest.mark.slow
@@ -63,7 +63,7 @@ def test_a_users_own_program_embeds_a_node_and_serves_http(tmp_path: Path) -> No
         two.start()
         with subprocess.Popen(program, stderr=log, env={**os.environ, "PYTHONPATH": str(EXAMPLES.parent)}) as process:
             try:
-                assert wait_for(lambda: curl(url) == "nothing is stored yet\n", TIMEOUT_S), three.log_tail()
+                wait_until(lambda: curl(url) == "nothing is stored yet\n")
 
                 assert curl("-X", "POST", url) == "stored\n"
                 assert curl(url) == "value"
@@ -76,7 +76,7 @@ def test_a_users_own_program_embeds_a_node_and_serves_http(tmp_path: Path) -> No
                 assert curl("-i", "-X", "DELETE", url).startswith("HTTP/1.1 405 ")
             finally:
                 process.send_signal(signal.SIGINT)
-                process.wait(TIMEOUT_S)
+                process.wait(DEADLINE_S)
         assert process.returncode == 0, three.log_tail()
 
 
@@ -156,7 +156,7 @@ def started(command: str, directory: Path, log_name: str, **environment: str) ->
             yield process
         finally:
             process.terminate()
-            process.wait(TIMEOUT_S)
+            process.wait(DEADLINE_S)
     assert "Traceback" not in log.read_text()
 
 
@@ -167,7 +167,7 @@ def served(work_dir: Path, name: str, directory: Path, **environment: str) -> It
     command = f"{commands(work_dir / f'{name}.py')[-1]} {SERVERS[name](bind)}"
 
     def ask(method: str, path: str) -> tuple[int, bytes]:
-        connection = http.client.HTTPConnection(bind.host, bind.port, timeout=TIMEOUT_S)
+        connection = http.client.HTTPConnection(bind.host, bind.port, timeout=DEADLINE_S)
         try:
             connection.request(method, path)
             response = connection.getresponse()
@@ -182,7 +182,7 @@ def served(work_dir: Path, name: str, directory: Path, **environment: str) -> It
         return False
 
     with started(command, directory, "server.log", **environment) as process:
-        assert wait_for(answers, TIMEOUT_S), (directory / "server.log").read_text()
+        wait_until(answers, lambda: (directory / "server.log").read_text())
         yield ask
 
 
@@ -194,7 +194,7 @@ def test_a_script_keeps_its_counts_between_runs(tmp_path: Path) -> None:
         (command,) = commands(folder / "script.py")
         for counts in expected:
             result = subprocess.run(
-                **shell(command, tmp_path), capture_output=True, text=True, timeout=TIMEOUT_S, check=True
+                **shell(command, tmp_path), capture_output=True, text=True, timeout=DEADLINE_S, check=True
             )
             assert result.stdout == counts
 
@@ -222,7 +222,7 @@ def test_a_change_empties_all_caches(tmp_path: Path) -> None:
     (command,) = commands(EXAMPLES / "database_cache.py")
     for _ in range(2):
         result = subprocess.run(
-            **shell(command, tmp_path), capture_output=True, text=True, timeout=TIMEOUT_S, check=True
+            **shell(command, tmp_path), capture_output=True, text=True, timeout=DEADLINE_S, check=True
         )
         assert result.stdout == "1815\n10 December 1815\n"
 
@@ -234,7 +234,7 @@ def test_a_page_shows_votes_as_they_come(tmp_path: Path) -> None:
 
     @contextmanager
     def asked(method: str, path: str, **headers: str) -> Iterator[http.client.HTTPResponse]:
-        connection = http.client.HTTPConnection(bind.host, bind.port, timeout=TIMEOUT_S)
+        connection = http.client.HTTPConnection(bind.host, bind.port, timeout=DEADLINE_S)
         try:
             connection.request(method, path, headers=headers)
             with connection.getresponse() as response:
@@ -252,7 +252,7 @@ def test_a_page_shows_votes_as_they_come(tmp_path: Path) -> None:
             return answer.read()
 
     with started(f"{command} --port {bind.port}", tmp_path, "server.log"):
-        assert wait_for(shows, TIMEOUT_S)
+        wait_until(shows)
         assert vote() == b"1"
         with asked("GET", "/changes") as events:
             seen = events.readline()

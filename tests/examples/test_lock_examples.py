@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import free_addresses, wait_for
+from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 ROOT = Path(__file__).parents[2]
-TIMEOUT_S = 60.0
 
 
 @contextmanager
@@ -50,14 +50,14 @@ def run_three_processes(
             for process in running.values():
                 process.kill()
             for process in running.values():
-                process.wait(TIMEOUT_S)
+                process.wait(DEADLINE_S)
 
 
 @pytest.mark.slow
 def test_a_nightly_job_is_done_once(tmp_path: Path) -> None:
     """The other two processes acquire the lock later, and find that the job is done."""
     with run_three_processes("nightly.py", tmp_path) as (_, output):
-        assert wait_for(lambda: "the report of" in output(), TIMEOUT_S), (tmp_path / "errors").read_text()
+        wait_until(lambda: "the report of" in output(), lambda: (tmp_path / "errors").read_text())
         assert output().count("the report of") == 1
 
 
@@ -65,11 +65,11 @@ def test_a_nightly_job_is_done_once(tmp_path: Path) -> None:
 def test_one_worker_leads_and_another_after_its_death(tmp_path: Path) -> None:
     """The leader is killed with ``kill -9``, so it cannot release its lock."""
     with run_three_processes("leader.py", tmp_path) as (running, output):
-        assert wait_for(lambda: "leads" in output(), TIMEOUT_S), (tmp_path / "errors").read_text()
+        wait_until(lambda: "leads" in output(), lambda: (tmp_path / "errors").read_text())
         first = output()[0]
         running[first].kill()
         others = [f"{name} leads\n" for name in running if name != first]
-        assert wait_for(lambda: any(line in output() for line in others), TIMEOUT_S), (tmp_path / "errors").read_text()
+        wait_until(lambda: any(line in output() for line in others), lambda: (tmp_path / "errors").read_text())
 
 
 @pytest.mark.slow
@@ -77,6 +77,6 @@ def test_one_worker_leads_and_another_after_its_death(tmp_path: Path) -> None:
 def test_jobs_of_apscheduler_run_in_one_worker(tmp_path: Path) -> None:
     """All workers schedule the jobs, but one runs them. Another may take over if the machine stalls."""
     with run_three_processes("apscheduler_once.py", tmp_path) as (_, output):
-        assert wait_for(lambda: len(output().splitlines()) >= 3, TIMEOUT_S), (tmp_path / "errors").read_text()
+        wait_until(lambda: len(output().splitlines()) >= 3, lambda: (tmp_path / "errors").read_text())
         workers = [line for line, _ in groupby(output().splitlines())]
         assert len(workers) == len(set(workers))

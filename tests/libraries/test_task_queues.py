@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import make_agents, stop_on_exit
 from tests.libraries.__main__ import run
 from tests.libraries.environments import SHARING, Environment
 from tests.libraries.expectations import differences, load_expectations
+from tests.support.agents import make_agents, stop_on_exit
 
 
 @pytest.mark.slow

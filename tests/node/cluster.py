@@ -14,8 +14,9 @@ Other nodes that ``open_node`` starts during the block share that clock. Import 
 
 from __future__ import annotations
 
+import os
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -32,6 +33,7 @@ from huton.errors import MemberRemoved
 from huton.eventloop.env import Env
 from tests.support.ports import worker_ports
 from tests.support.steady_clock import SteadyClock
+from tests.support.waiting import DEADLINE_S, until
 
 __all__ = [
     "LocalCluster",
@@ -39,19 +41,14 @@ __all__ = [
     "local_cluster",
     "local_contents",
     "single_node_config",
-    "until",
     "wait_caught_up",
     "write",
 ]
 
-DEADLINE_S = 20.0
-"""A generous timeout: a test that reaches it has hung."""
-
-
 PORTS: Final = worker_ports(range(12_000, 20_000))
 """Ports below the ephemeral range, so that an outgoing connection cannot take one before its listener is bound."""
 
-_numbers: Final = count()
+_numbers: Final = count(os.getpid() * 997)  # Concurrent pytest runs begin at different ports.
 
 
 def free_address() -> Address:
@@ -62,15 +59,6 @@ def free_address() -> Address:
             probe.bind(("127.0.0.1", port))
             return Address("127.0.0.1", port)
     raise AssertionError("unreachable")
-
-
-async def until(condition: Callable[[], object], what: str) -> None:
-    """Poll until *condition* is true; fail after ``DEADLINE_S``."""
-    with trio.move_on_after(DEADLINE_S):
-        while not condition():
-            await trio.sleep(0.005)
-        return
-    raise AssertionError(f"timed out after {DEADLINE_S:g} s waiting for: {what}")
 
 
 async def wait_caught_up(cluster: LocalCluster) -> None:
@@ -100,7 +88,8 @@ def local_contents(node: Node) -> list[tuple[bytes, bytes]]:
 def single_node_config(directory: Path, **settings: Any) -> Config:
     """Return the configuration of a single-node cluster."""
     config = Config(name="n1", data_dir=directory, bind=Address("127.0.0.1", 0), expect=1, map_size_bytes=1 << 30)
-    return attrs.evolve(config, election_timeout=0.1, heartbeat_interval=0.02, **settings)
+    defaults = {"election_timeout": 0.1, "heartbeat_interval": 0.02, "request_timeout": DEADLINE_S}
+    return attrs.evolve(config, **(defaults | settings))
 
 
 class LocalCluster:
@@ -186,6 +175,7 @@ async def local_cluster(
         "peers": tuple(addresses.values()),
         "election_timeout": 0.3,
         "heartbeat_interval": 0.05,
+        "request_timeout": DEADLINE_S,
         "map_size_bytes": 1 << 30,
     }
     base = Config(name="n0", data_dir=directory, **(defaults | settings))

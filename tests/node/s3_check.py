@@ -19,12 +19,13 @@ import pytest
 import trio
 
 import huton
-from huton.cli.agent_process import free_addresses, wait_for
+from huton.cli.agent_process import wait_for
 from huton.node import object_store
 from huton.node.backup_objects import OWNER, BackupObjects
-from tests.support.command import TIMEOUT
+from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -79,7 +80,7 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> bytes:
 
 
 def open_node(path: str | Path, **settings: Any) -> huton.sync.Node:
-    return huton.sync.open(path, **{"shared": False, "request_timeout": TIMEOUT, **settings})
+    return huton.sync.open(path, **{"shared": False, "request_timeout": DEADLINE_S, **settings})
 
 
 def has_the_data(path: str, **settings: Any) -> bool:
@@ -88,7 +89,7 @@ def has_the_data(path: str, **settings: Any) -> bool:
 
 
 def fails_with(db: huton.sync.Node, text: str) -> bool:
-    return wait_for(lambda: text in (db.metrics().backups.error or ""), TIMEOUT)
+    return wait_for(lambda: text in (db.metrics().backups.error or ""), DEADLINE_S)
 
 
 @contextmanager
@@ -105,10 +106,10 @@ def run_agent(*options: str) -> Iterator[subprocess.Popen[bytes]]:
 def test_one_configuration_starts_empty_and_later_restores(s3: Prefix, shared: bool) -> None:
     with open_node("first", shared=shared, backup_interval=2, **s3.automatic) as db:
         db.bucket("b").set("k", LARGE)
-        assert wait_for(lambda: db.metrics().backups.keys == 1, TIMEOUT)
+        wait_until(lambda: db.metrics().backups.keys == 1)
 
     assert has_the_data("second", shared=shared, **s3.automatic)
-    assert wait_for(lambda: not list(Path("second").rglob("*.backup")), TIMEOUT)
+    wait_until(lambda: not list(Path("second").rglob("*.backup")))
     s3.proxy.fault = lambda _: True
     assert has_the_data("second", shared=shared, **s3.automatic)
 
@@ -124,7 +125,7 @@ def test_django_settings_restore_and_back_up(s3: Prefix, backup: bytes) -> None:
         "while not select.select([0], [], [], 0.1)[0]: cache.get('k')"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE):
-        assert wait_for(lambda: bool(s3.names() - {OLD_NAME, OWNER}), 2 * TIMEOUT)
+        wait_until(lambda: bool(s3.names() - {OLD_NAME, OWNER}))
 
     assert has_the_data("copy", restore=s3.url)
 
@@ -142,12 +143,12 @@ def test_commands_restore_back_up_and_verify(s3: Prefix, backup: bytes) -> None:
 
 def test_retention_deletes_only_this_clusters_backups(s3: Prefix) -> None:
     with open_node("data", backup_url=s3.url, backup_interval=1, backup_keep=2) as db:
-        assert wait_for(lambda: db.metrics().backups.file is not None, TIMEOUT)
+        wait_until(lambda: db.metrics().backups.file is not None)
         first = db.metrics().backups.file
         others = {OLD_NAME, f"kept/{first}", f"kept-{first}"}
         for name in others:
             s3.objects.put(name, b"other")
-        assert wait_for(lambda: first not in s3.names(), TIMEOUT)
+        wait_until(lambda: first not in s3.names())
         s3.proxy.fault = lambda request: request.startswith("PUT")
         assert fails_with(db, "403")
 
@@ -157,7 +158,7 @@ def test_retention_deletes_only_this_clusters_backups(s3: Prefix) -> None:
 
 def test_unrecorded_upload_is_found_unless_it_is_damaged(s3: Prefix) -> None:
     with open_node("data", backup_url=s3.url, backup_interval=300 * 86_400) as db:
-        assert wait_for(lambda: db.metrics().backups.file is not None, TIMEOUT)
+        wait_until(lambda: db.metrics().backups.file is not None)
         name, cluster_id = db.metrics().backups.file, db.status().cluster_id
     target = BackupObjects(huton.Config(name="b", data_dir="data", backup_url=s3.url), cluster_id, "b")
 
@@ -178,7 +179,7 @@ def test_failed_upload_leaves_no_object_and_reveals_no_key(
         assert "dummy" not in caplog.text + repr(db.metrics())
 
         s3.proxy.fault = lambda _: False
-        assert wait_for(lambda: db.metrics().backups.keys == 1, TIMEOUT)
+        wait_until(lambda: db.metrics().backups.keys == 1)
 
 
 @pytest.mark.parametrize("reason", ["AccessDenied", "did not respond", "Connection refused", "NoSuchBucket"])
@@ -230,7 +231,7 @@ def test_only_one_of_two_simultaneous_restores_starts(s3: Prefix, backup: bytes)
     with ThreadPoolExecutor() as pool:
         slower = pool.submit(has_the_data, "slower", **s3.automatic)
         try:
-            assert s3.proxy.hanging.wait(TIMEOUT)
+            assert s3.proxy.hanging.wait(DEADLINE_S)
             s3.proxy.fault = lambda _: False
             assert has_the_data("faster", **s3.automatic)
         finally:
@@ -245,7 +246,7 @@ def test_replaced_node_adds_no_backup_until_the_owner_is_deleted(s3: Prefix) -> 
         assert fails_with(old, "has diverged")
 
         s3.objects.delete(OWNER)
-        assert wait_for(lambda: old.metrics().backups.error is None, TIMEOUT)
+        wait_until(lambda: old.metrics().backups.error is None)
 
 
 @pytest.mark.parametrize(("option", "hung"), [("--backup-url", "PUT"), ("--restore", "list-type")])
@@ -253,7 +254,7 @@ def test_replaced_node_adds_no_backup_until_the_owner_is_deleted(s3: Prefix) -> 
 def test_agent_stops_while_the_server_hangs(s3: Prefix, option: str, hung: str) -> None:
     s3.proxy.hang_on(hung)
     with run_agent("--bootstrap", option, s3.url) as agent:
-        assert s3.proxy.hanging.wait(TIMEOUT)
+        assert s3.proxy.hanging.wait(DEADLINE_S)
         agent.terminate()
         assert agent.wait(object_store.REQUEST_TIMEOUT_S - 5) == 0
 
@@ -263,7 +264,7 @@ def test_killed_restore_is_repeated(s3: Prefix, backup: bytes, hung: str) -> Non
     s3.objects.put(OLD_NAME, backup)
     s3.proxy.hang_on(hung)
     with run_agent("--restore", s3.url, "--backup-url", s3.url):
-        assert s3.proxy.hanging.wait(TIMEOUT)
+        assert s3.proxy.hanging.wait(DEADLINE_S)
     s3.proxy.fault = lambda _: False
 
     assert has_the_data("data", **s3.automatic)
@@ -290,10 +291,10 @@ def test_forked_child_gets_an_error_and_does_not_hang(s3: Prefix) -> None:
     program = f"""
 import huton, multiprocessing
 def start(path):
-    huton.sync.open(path, shared=False, timeout={TIMEOUT}, **{s3.automatic}).close()
+    huton.sync.open(path, shared=False, timeout={DEADLINE_S}, **{s3.automatic}).close()
 start("parent")
 multiprocessing.get_context("fork").Process(target=start, args=["child"]).start()
 """
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=3 * TIMEOUT)
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=DEADLINE_S)
 
     assert b"ConfigError: obstore cannot run in a process that was forked" in result.stderr

@@ -19,6 +19,7 @@ from huton.node.backup_directory import BackupDirectory, BackupFile
 from huton.system import files
 from tests.storage.dict_state import DictState
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -140,12 +141,12 @@ async def test_hung_disk_fails_the_backup_and_is_cleaned_up_later(path: Path, mo
     with monkeypatch.context() as patch:
         patch.setattr(backup_directory, "STALL_S", 0.2)
         patch.setattr(backup_directory, "CLEANUP_WAIT_S", 0.01)
-        patch.setattr(backup_directory, "sync_file", lambda _: responds.wait(30))
+        patch.setattr(backup_directory, "sync_file", lambda _: responds.wait(DEADLINE_S))
         with pytest.raises(TimeoutError, match="did not respond"):
             await save(directory, 1)
     responds.set()
 
-    with trio.fail_after(10):
+    with trio.fail_after(DEADLINE_S):
         while names(path):
             await trio.sleep(0.01)
     assert (await save(directory, 2)).revision == 2

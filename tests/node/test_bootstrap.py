@@ -16,7 +16,8 @@ from huton.errors import NameTaken, NoLeader, WrongCluster
 from huton.eventloop.env import Clock
 from huton.node.bootstrap import _escape_unprintable
 from huton.node.system import system_env
-from tests.node.cluster import DEADLINE_S, free_address, local_cluster, until
+from tests.node.cluster import free_address, local_cluster
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

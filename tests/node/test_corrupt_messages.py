@@ -70,8 +70,9 @@ from huton.wire import (
     encode_message,
     encode_snapshot_message,
 )
-from tests.node.cluster import DEADLINE_S, LocalCluster, local_cluster
+from tests.node.cluster import LocalCluster, local_cluster
 from tests.storage.harness import open_lmdb_storage
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

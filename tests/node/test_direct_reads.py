@@ -18,7 +18,8 @@ from huton.base.declined import DECLINED
 from huton.errors import InvalidRequest, NameTaken
 from huton.node.core import NodeCore
 from huton.storage.mapped.layout import CHANGES_FILE
-from tests.node.cluster import free_address, local_cluster, single_node_config, until
+from tests.node.cluster import free_address, local_cluster, single_node_config
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -15,8 +15,9 @@ import trio
 import huton
 from huton.config import make_directory_config
 from huton.raft.effects import Removed
-from tests.node.cluster import DEADLINE_S, LocalCluster, free_address, local_cluster, until
+from tests.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.fake_dns import NAME, FakeDns
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 

@@ -25,8 +25,9 @@ from huton.peers import PeerConnection, Peers
 from huton.raft.messages import PreVoteReply
 from huton.raft.types import Term
 from huton.storage.lmdb import LmdbStorage
-from tests.node.cluster import local_cluster, single_node_config, until, wait_caught_up, write
+from tests.node.cluster import local_cluster, single_node_config, wait_caught_up, write
 from tests.node.transport.harness import RecordingNode
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -21,7 +21,8 @@ from huton.config import Address, Config
 from huton.errors import OutcomeUnknown, StorageFull
 from huton.node.system import system_env
 from huton.storage.interface import FreeSpace, Storage
-from tests.node.cluster import DEADLINE_S, local_cluster, until
+from tests.node.cluster import local_cluster
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -87,7 +88,7 @@ async def test_leader_with_full_quota_steps_down(tmp_path: Path) -> None:
         await cluster.ready()
         bucket = cluster.node(small).bucket("b")
         number = 0
-        with trio.fail_after(2 * DEADLINE_S):
+        with trio.fail_after(DEADLINE_S):
             while number < 400:
                 try:
                     await bucket.set(b"%06d" % number, VALUE)
@@ -124,7 +125,7 @@ async def test_reads_work_when_all_quotas_are_full(tmp_path: Path) -> None:
 
 async def fill_quickly(node: Node, ttl: float | None = None) -> int:
     """Like ``fill``, but write five keys per request."""
-    with trio.fail_after(3 * DEADLINE_S):
+    with trio.fail_after(DEADLINE_S):
         number = 0
         while number < 10_000:
             try:
@@ -138,7 +139,7 @@ async def fill_quickly(node: Node, ttl: float | None = None) -> int:
 
 
 async def write_when_space_is_free(node: Node) -> int:
-    with trio.fail_after(3 * DEADLINE_S):
+    with trio.fail_after(DEADLINE_S):
         while True:
             with suppress(StorageFull):
                 return await node.bucket("b").set(b"one more", VALUE)
@@ -176,7 +177,7 @@ async def test_log_does_not_fill_the_quota(tmp_path: Path) -> None:
     config = Config(name="n1", data_dir=tmp_path, bind=Address("127.0.0.1", 0), expect=1, map_size_bytes=16 * MIB)
     async with open_node(attrs.evolve(config, election_timeout=0.1, heartbeat_interval=0.02)) as node:
         await node.wait_ready()
-        with trio.fail_after(2 * DEADLINE_S):
+        with trio.fail_after(DEADLINE_S):
             for number in range(100):
                 await node.bucket("b").set(b"%d" % (number % 3), bytes(MIB // 2))
         assert await node.bucket("b").count() == 3

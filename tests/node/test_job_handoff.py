@@ -15,7 +15,8 @@ from huton.kv.queues.commands import PutJobs, TakeJobs
 from huton.kv.queues.state import QUEUE_NAMESPACE
 from huton.node import job_handoff
 from huton.node.request_waiters import WriteWaiters
-from tests.node.cluster import DEADLINE_S, local_cluster, until
+from tests.node.cluster import local_cluster
+from tests.support.waiting import DEADLINE_S, until
 
 PUT = encode_command(PutJobs(b"q", (b"",)))
 

@@ -19,7 +19,8 @@ from huton.raft import leader_transfer
 from huton.raft.types import MemberRole
 from huton.storage.interface import ClusterInfo
 from huton.storage.lmdb import open_lmdb_storage
-from tests.node.cluster import LocalCluster, free_address, local_cluster, until
+from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -346,7 +347,7 @@ async def test_member_removed_after_all_its_peers_were_replaced_stops(tmp_path: 
         await cluster.node("n4").transfer_leadership("n4")
 
         config = attrs.evolve(cluster.configs["n3"], peers=(cluster.configs["n5"].bind,))
-        with pytest.raises(MemberRemoved), trio.fail_after(20):
+        with pytest.raises(MemberRemoved), trio.fail_after(DEADLINE_S):
             async with open_node(config):
                 await trio.sleep_forever()
 
@@ -363,7 +364,7 @@ async def test_member_removed_before_its_first_entry_stops(tmp_path: Path) -> No
         storage.save_cluster_info(cluster_info)
         storage.close()
 
-        with pytest.raises(MemberRemoved), trio.fail_after(20):
+        with pytest.raises(MemberRemoved), trio.fail_after(DEADLINE_S):
             async with open_node(config):
                 await trio.sleep_forever()
 

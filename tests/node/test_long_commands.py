@@ -15,11 +15,11 @@ import trio
 
 import huton
 from huton.base.pacing import pace
-from huton.cli.agent_process import free_addresses
 from huton.config import Address
 from huton.kv.commands import Increment
 from huton.kv.queries import ScanQuery
 from huton.rpc.client_protocol import PendingCalls
+from tests.support.agents import free_addresses
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 

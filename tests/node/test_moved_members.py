@@ -13,7 +13,8 @@ from huton.api.open import open_node
 from huton.errors import OutdatedCopy, RunsElsewhere
 from huton.node import readiness
 from huton.peers import clone_detection
-from tests.node.cluster import free_address, local_cluster, until
+from tests.node.cluster import free_address, local_cluster
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

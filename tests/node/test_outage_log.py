@@ -8,7 +8,8 @@ import pytest
 
 from huton.node import outage_log
 from huton.raft.types import NodeId
-from tests.node.cluster import local_cluster, until
+from tests.node.cluster import local_cluster
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -14,9 +14,9 @@ import trio
 import huton
 from huton import Config, open_node
 from huton.bootstrap import discovery
-from huton.cli.agent_process import wait_for
 from huton.node.readiness import LOG_INTERVAL_NS, ReadinessLogger
-from tests.node.cluster import DEADLINE_S, free_address, single_node_config, until
+from tests.node.cluster import free_address, single_node_config
+from tests.support.waiting import until, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -110,4 +110,4 @@ def test_wait_ready_timeout_names_unreachable_peers(tmp_path: Path) -> None:
                 node.wait_ready(timeout=0.1)
             return str(caught.value) == expected
 
-        assert wait_for(said, DEADLINE_S)
+        wait_until(said)

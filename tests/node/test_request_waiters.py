@@ -13,7 +13,8 @@ from huton.node.request_waiters import (
     ReadBatcher,
 )
 from huton.raft.types import RequestId
-from tests.node.cluster import local_cluster, until
+from tests.node.cluster import local_cluster
+from tests.support.waiting import until
 
 
 def test_reads_wait_for_the_request_in_flight_only_if_there_are_many() -> None:

@@ -14,7 +14,8 @@ import trio
 import huton.storage.bulk_load
 from huton import CompareFailed, Config, ConfigError, Node, StorageError, open_node
 from huton.config import Address
-from tests.node.cluster import DEADLINE_S, free_address, local_contents, single_node_config, until, write
+from tests.node.cluster import free_address, local_contents, single_node_config, write
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

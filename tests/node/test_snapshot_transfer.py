@@ -37,8 +37,9 @@ from huton.wire import (
     encode_snapshot_message,
 )
 from huton.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_RESUME_SINCE
-from tests.node.cluster import DEADLINE_S, LocalCluster, local_cluster, local_contents, until, wait_caught_up, write
+from tests.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
 from tests.storage.harness import entry, open_lmdb_storage, persist, persist_term
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -208,7 +209,7 @@ async def follower(directory: Path) -> AsyncIterator[Node]:
     storage.save_cluster_info(ClusterInfo(b"cluster 00000001", Configuration(members)))
     storage.close()
     config = Config(name="n1", data_dir=directory, bind=Address("127.0.0.1", 0), map_size_bytes=1 << 26)
-    async with open_node(attrs.evolve(config, election_timeout=2 * DEADLINE_S)) as node:
+    async with open_node(attrs.evolve(config, election_timeout=DEADLINE_S)) as node:
         async with sender_to(node) as leader:
             nothing = AppendEntries(
                 term=TERM, prev_log_index=Index(0), prev_log_term=Term(0), leader_commit=Index(0), round=0, entries=()

@@ -25,6 +25,7 @@ from huton.node.system import (
     THREADS_MAX,
     system_env,
 )
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -49,7 +50,7 @@ async def connected() -> AsyncIterator[tuple[trio.abc.Stream, trio.abc.Stream]]:
 
 async def receive(stream: trio.abc.Stream, size: int) -> bytes:
     data = bytearray()
-    with trio.fail_after(30):
+    with trio.fail_after(DEADLINE_S):
         while len(data) < size:
             data += await stream.receive_some()
     return bytes(data)
@@ -81,7 +82,7 @@ async def test_closed_connection_raises_trio_errors() -> None:
     async with connected() as (near, far):
         await far.aclose()
         assert await near.receive_some() == b""
-        with pytest.raises(trio.BrokenResourceError), trio.fail_after(10):
+        with pytest.raises(trio.BrokenResourceError), trio.fail_after(DEADLINE_S):
             while True:
                 await near.send_all(b"x")
                 await trio.lowlevel.checkpoint()
@@ -220,7 +221,7 @@ async def test_worker_threads_are_bounded_and_not_cancelled() -> None:
 
     def work() -> None:
         begun.append(None)
-        go_on.wait(30)
+        go_on.wait(DEADLINE_S)
         raise KeyError
 
     async def call() -> None:

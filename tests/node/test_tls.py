@@ -19,7 +19,8 @@ from huton.api.open import open_node
 from huton.config import Config, Tls, load_tls
 from huton.errors import ConfigError
 from huton.node.transport.connections import tls_failure_reason
-from tests.node.cluster import DEADLINE_S, LocalCluster, free_address, local_cluster, until
+from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -15,14 +15,15 @@ from huton.api.node import Node
 from huton.api.open import open_node
 from huton.cli import main
 from huton.errors import MemberRemoved
-from tests.node.cluster import DEADLINE_S, LocalCluster, free_address, local_cluster, until
+from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 
 
 @pytest.fixture(autouse=True)
 def _patient_handover(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.node.admin.VOTE_HANDOVER_TIMEOUT_S", 3 * DEADLINE_S)
+    monkeypatch.setattr("huton.node.admin.VOTE_HANDOVER_TIMEOUT_S", DEADLINE_S)
 
 
 async def add(cluster: LocalCluster, *names: str) -> None:

@@ -10,7 +10,8 @@ import trio
 import trio.testing
 
 from huton.api.open import open_node
-from tests.node.cluster import DEADLINE_S, local_cluster, single_node_config
+from tests.node.cluster import local_cluster, single_node_config
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -25,7 +26,7 @@ async def test_sequential_writer_is_never_refused(tmp_path: Path) -> None:
     """This holds on every member, however much the client writes."""
     async with local_cluster(tmp_path, **SMALL) as cluster:
         await cluster.ready()
-        with trio.fail_after(2 * DEADLINE_S):
+        with trio.fail_after(DEADLINE_S):
             for name in cluster.names:
                 bucket = cluster.node(name).bucket(name)
                 for number in range(25):
@@ -47,7 +48,7 @@ async def test_reads_continue_while_writers_wait(tmp_path: Path) -> None:
             await bucket.set(b"%d" % number, VALUE)
             written.append(number)
 
-        with trio.fail_after(2 * DEADLINE_S):
+        with trio.fail_after(DEADLINE_S):
             async with trio.open_nursery() as nursery:
                 for number in range(500):
                     nursery.start_soon(write, number)

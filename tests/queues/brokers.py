@@ -16,16 +16,15 @@ from typing import Final, Literal, Protocol
 import attrs
 import redis
 
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
+from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit
 from huton.cli.demo.tour import status_or_empty
 from huton.config import Address
 from huton.errors import HutonError
 from tests.soak.peer_proxy import Links
+from tests.support.waiting import DEADLINE_S, wait_until
 
 __all__ = ["Broker", "Failure", "Fault", "HutonBroker", "open_huton", "open_sentinel", "start_sentinel"]
 
-TIMEOUT_S: Final = 180.0
-"""How long a broker may take to start or to recover, in seconds."""
 
 SAMPLE_S: Final = 1.0
 """How long commands are counted to find the agent that the clients use, in seconds."""
@@ -76,7 +75,7 @@ class HutonBroker:
 
     def wait_ready(self) -> None:
         for agent in self.agents.values():
-            agent.wait_ready(TIMEOUT_S)
+            agent.wait_ready(DEADLINE_S)
 
     def prepare(self, fault: Fault) -> AbstractContextManager[None]:
         before = {name: self._count_commands(name) for name in self.agents}
@@ -87,7 +86,7 @@ class HutonBroker:
         return self.failed(victim, fault.failure)
 
     def _count_commands(self, name: str) -> int:
-        with redis.Redis("127.0.0.1", self.agents[name].resp.port, socket_timeout=TIMEOUT_S) as client:
+        with redis.Redis("127.0.0.1", self.agents[name].resp.port, socket_timeout=DEADLINE_S) as client:
             return client.info("stats")["total_commands_processed"]
 
     def move_leader(self, leader: str) -> None:
@@ -98,7 +97,7 @@ class HutonBroker:
                 self.agents[leader].client.transfer_leadership(leader)
             return False
 
-        assert wait_for(leads, TIMEOUT_S, interval=0.2), f"{leader} did not become the leader"
+        wait_until(leads, lambda: f"{leader} did not become the leader")
 
     @contextmanager
     def failed(self, name: str, failure: Failure) -> Iterator[None]:
@@ -298,7 +297,7 @@ class SentinelBroker:
             except redis.RedisError:
                 return False
 
-        assert wait_for(is_healthy, TIMEOUT_S, interval=0.2), "the replica or the Sentinels did not recover"
+        wait_until(is_healthy, "the replica or the Sentinels did not recover")
 
     @contextmanager
     def prepare(self, fault: Fault) -> Iterator[None]:

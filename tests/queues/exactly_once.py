@@ -24,6 +24,7 @@ import huton.aio
 import huton.sync
 from huton.bench.clusters import huton_cluster
 from huton.cli.agent_process import wait_for
+from tests.support.waiting import wait_until
 
 RUNTIMES = ("trio", "asyncio", "threads", "asyncio")
 CONCURRENCY = 8
@@ -75,7 +76,7 @@ def run_producer(addresses, jobs, allowed):
     """Enqueue the jobs, but only as many as *allowed* says, so that producing continues during the faults."""
     with huton.sync.connect(addresses) as node:
         for first in range(0, jobs, BATCH):
-            assert wait_for(lambda first=first: first < allowed.value, TIMEOUT_S)
+            wait_until(lambda first=first: first < allowed.value)
             numbers = list(range(first, min(first + BATCH, jobs)))
             until_available(lambda numbers=numbers: node.transact(enqueue_batch, numbers))
 

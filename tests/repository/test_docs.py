@@ -33,13 +33,14 @@ from typing import Final
 import attrs
 import pytest
 
-from huton.cli.agent_process import free_addresses, wait_for
 from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.config import load_client_tls, parse_address
 from huton.errors import HutonError
 from huton.raft.core import HANDLERS
 from huton.server.redis.command_table import listed_commands
 from huton.sim.exhaust.scopes import SCOPES
+from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S, wait_until
 from tools import command_tables
 
 ROOT: Final = Path(__file__).parents[2]
@@ -152,8 +153,6 @@ PORTS: Final = ("7420", "7421", "7422", "7430", "7431", "7432", "7440", "7441", 
 """The ports used in the pages, which the tests replace with free ones. The first three are an agent's defaults."""
 
 TOOLS: Final = ("redis-cli", "curl")
-TIMEOUT: Final = 60.0
-"""Seconds that one command may take."""
 
 
 @attrs.frozen
@@ -287,8 +286,9 @@ class Shell:
             f"touch {shlex.quote(str(done))}\n"
         )
         self._process.stdin.flush()
-        assert wait_for(lambda: done.exists() or self._process.poll() is not None, TIMEOUT), (
-            f"not done after {TIMEOUT:g} s:\n{commands}\n{err.read_text()}"
+        wait_until(
+            lambda: done.exists() or self._process.poll() is not None,
+            lambda: f"not done after {DEADLINE_S:g} s:\n{commands}\n{err.read_text()}",
         )
         assert self._process.poll() is None, f"the shell ended:\n{commands}\n{err.read_text()}"
         return out.read_text(), err.read_text(), not failed.read_text()
@@ -297,7 +297,7 @@ class Shell:
         """Stop the background jobs and the shell."""
         assert self._process.stdin is not None
         try:
-            self._process.communicate("trap - ERR; jobs -p | xargs -r kill; wait; exit\n", timeout=20)
+            self._process.communicate("trap - ERR; jobs -p | xargs -r kill; wait; exit\n", timeout=DEADLINE_S)
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
@@ -332,7 +332,7 @@ def wait_for_agents(shell: Shell, commands: str) -> None:
                 return False
             return True
 
-        assert wait_for(serves, TIMEOUT, interval=0.1), f"agent is not ready: {command}"
+        wait_until(serves, lambda: f"agent is not ready: {command}")
 
 
 def wait_for_survivors(shell: Shell) -> None:
@@ -349,7 +349,7 @@ def wait_for_survivors(shell: Shell) -> None:
 
     for port in PORTS[2::3]:
         client = HttpClient(parse_address(f"127.0.0.1:{shell.localize(port)}"))
-        assert wait_for(partial(serves, client), TIMEOUT, interval=0.1), f"the agent on port {port} did not recover"
+        wait_until(partial(serves, client), lambda: f"the agent on port {port} did not recover")
 
 
 def run_block(shell: Shell, block: Block, output: Block | None) -> None:
@@ -415,7 +415,7 @@ def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
 @pytest.mark.timeout(600)
 def test_the_queue_tutorial_finds_its_bug(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Write the tutorial's files, and run its test before and after the fix."""
-    monkeypatch.setitem(globals(), "TIMEOUT", 280.0)
+    monkeypatch.setitem(globals(), "DEADLINE_S", 280.0)
     with open_shell(tmp_path) as shell:
         for block in blocks_of(QUEUE_SEARCH[0]):
             if block.key == QUEUE_SEARCH:

@@ -16,7 +16,8 @@ import pytest
 import huton
 from huton.cli.client.local_node import LocalNodeClient
 from huton.rpc.shared_directory import LOG_FILE, SOCKET_FILE, SharedDirectory, inspection_socket_location
-from tests.rpc.test_shared import DEADLINE_S, make_config, owner_pid, wait_for
+from tests.rpc.test_shared import make_config, owner_pid, wait_for
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 

@@ -13,10 +13,9 @@ import pytest
 
 import huton
 from huton.rpc.shared_directory import AGENT_FILE, OWNER_FILE
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
-
-TIMEOUT_S = 60.0
 
 
 @contextmanager
@@ -37,7 +36,7 @@ def test_programs_share_the_directory_of_an_agent(tmp_path: Path) -> None:
     """Programs wait for a restarting agent, and start their own node only once its marker file is removed."""
     path = tmp_path / "one"
 
-    def config(timeout: float = TIMEOUT_S) -> huton.Config:
+    def config(timeout: float = DEADLINE_S) -> huton.Config:
         return huton.Config(
             name="one", data_dir=path, bind="127.0.0.1:0", expect=1, shared=True, request_timeout=timeout
         )

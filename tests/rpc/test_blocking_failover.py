@@ -18,6 +18,7 @@ from huton.rpc.known_members import KnownMembers
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import ClientWelcome
 from tests.rpc.test_failover_nodes import Nodes, wait_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -47,7 +48,7 @@ def test_a_race_prefers_a_member_in_contact_and_closes_the_other_connections() -
 
     def dial(address: str) -> Connection:
         if address == "slow":
-            race_ended.wait(60)
+            race_ended.wait(DEADLINE_S)
         welcome = ClientWelcome(2, 0, "", "", 100, (), "cluster", address != "cut off")
         return Connection(sockets[address], FrameReader(FRAME_BYTES_MAX), welcome)
 

@@ -14,11 +14,11 @@ import pytest
 import trio
 
 import huton
-from huton.cli.agent_process import free_addresses
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import ClientHello, ClientReply, NodeRequest, decode_client_frame, encode_client_frame
 from tests.node.test_tls import make_tls
 from tests.rpc.contract import check_node
+from tests.support.agents import free_addresses
 
 pytestmark = pytest.mark.real_time
 

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 import huton
-from huton.cli.agent_process import free_addresses
 from huton.kv.commands import (
     Append,
     Command,
@@ -36,6 +35,7 @@ from huton.wire.rpc import (
     encode_client_frame,
 )
 from tests.node.test_tls import make_tls
+from tests.support.agents import free_addresses
 
 pytestmark = pytest.mark.real_time
 

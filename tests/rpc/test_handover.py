@@ -19,7 +19,8 @@ import pytest
 import huton
 from huton.rpc import shared_directory
 from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
-from tests.rpc.test_shared import DEADLINE_S, owner_pid, wait_for
+from tests.rpc.test_shared import owner_pid, wait_for
+from tests.support.waiting import DEADLINE_S
 from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]

@@ -19,11 +19,9 @@ import pytest
 import huton
 from huton.rpc.shared_directory import OWNER_FILE, SOCKET_FILE
 from tests.rpc.contract import check_node
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
-
-DEADLINE_S = 120.0
-"""A busy machine may take long to start a process."""
 
 
 def make_config(path: Path, *, timeout: float = DEADLINE_S, shared: bool = True) -> huton.Config:
@@ -160,7 +158,7 @@ with huton.sync.open_node(config) as node, node.lock("left", ttl=1) as lock, nod
     os._exit(0)
 """
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program, str(path)]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert result.stderr == ""
 
     with node.lock("left", timeout=DEADLINE_S) as lock:
@@ -186,7 +184,7 @@ assert [os.wait()[1] for _ in range(2)] == [0, 0]
 print(bucket.increment("n"))
 """
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program, str(path)]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
 
     assert (result.stdout, result.stderr) == ("3\n", "")
 

@@ -30,7 +30,8 @@ from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.bridge.test_single_command import make_every_call
 from tests.node.test_tls import make_tls
 from tests.rpc.test_handover import open_directory
-from tests.rpc.test_shared import DEADLINE_S, owner_pid, wait_for
+from tests.rpc.test_shared import owner_pid, wait_for
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

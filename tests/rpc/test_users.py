@@ -16,7 +16,8 @@ import pytest
 import huton
 from huton.rpc.shared_directory import inspection_socket_location
 from huton.storage.permissions import inherit_access_recursively
-from tests.rpc.test_shared import DEADLINE_S, make_config, owner_pid, wait_for
+from tests.rpc.test_shared import make_config, owner_pid, wait_for
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users"), pytest.mark.real_time]
 

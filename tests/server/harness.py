@@ -25,7 +25,8 @@ from huton.config import Address
 from huton.node.system import system_env
 from huton.server.http.server import serve_http
 from huton.server.redis.server import serve_resp
-from tests.node.cluster import DEADLINE_S, LocalCluster, local_cluster
+from tests.node.cluster import LocalCluster, local_cluster
+from tests.support.waiting import DEADLINE_S
 
 __all__ = ["Servers", "in_thread", "open_servers", "read_until"]
 

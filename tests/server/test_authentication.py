@@ -19,6 +19,7 @@ from huton.server.redis import client_io as resp_client
 from huton.server.redis import resp as resp_protocol
 from huton.server.redis import server as resp
 from tests.server.harness import Servers, in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -133,7 +134,7 @@ async def test_request_without_valid_token_gets_401(
 
     def ask(servers: Servers) -> None:
         address = servers.http["n1"]
-        connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
+        connection = http.client.HTTPConnection(address.host, address.port, timeout=DEADLINE_S)
         connection.request(method, path, b"v" if method == "PUT" else None, headers)
         response = connection.getresponse()
         body = json.loads(response.read())

@@ -23,16 +23,16 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 import huton
-from huton.cli.agent_process import free_addresses, wait_for
 from huton.config import Address, load_tls
-from tests.support.command import TIMEOUT
+from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 
 def status(url: str, method: str = "GET", tls: ssl.SSLContext | None = None, **headers: str) -> int:
     try:
-        with urlopen(Request(url, method=method, headers=headers), timeout=TIMEOUT, context=tls) as response:
+        with urlopen(Request(url, method=method, headers=headers), timeout=DEADLINE_S, context=tls) as response:
             return response.status
     except HTTPError as error:
         with error:
@@ -40,7 +40,7 @@ def status(url: str, method: str = "GET", tls: ssl.SSLContext | None = None, **h
 
 
 def redis_client(address: Address, **options: Any) -> redis.Redis:
-    return redis.Redis(address.host, address.port, socket_timeout=TIMEOUT, retry=Retry(NoBackoff(), 0), **options)
+    return redis.Redis(address.host, address.port, socket_timeout=DEADLINE_S, retry=Retry(NoBackoff(), 0), **options)
 
 
 def test_ports_serve_the_programs_data_and_close_with_the_node(tmp_path: Path) -> None:
@@ -124,7 +124,7 @@ def test_standby_of_a_shared_node_takes_over_the_ports(tmp_path: Path) -> None:
         assert read() == b"v"
         os.kill(int(re.search(r" (\d+) INFO .* opened", (tmp_path / "shared.log").read_text())[1]), signal.SIGKILL)
         db.bucket("0").set("k", b"after")
-        assert wait_for(lambda: read() == b"after", TIMEOUT)
+        wait_until(lambda: read() == b"after")
 
 
 @pytest.mark.slow
@@ -134,4 +134,4 @@ def test_node_without_ports_loads_no_server_code(tmp_path: Path) -> None:
         "print([name for name in sys.modules if name.startswith(('huton.server', 'h11', 'prom', 'huton.api.backup'))])"
     )
 
-    assert subprocess.check_output([sys.executable, "-c", program, tmp_path], timeout=TIMEOUT) == b"[]\n"
+    assert subprocess.check_output([sys.executable, "-c", program, tmp_path], timeout=DEADLINE_S) == b"[]\n"

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.cli.agent_process import make_agents, stop_on_exit
 from huton.server.systemd import notify
-from tests.support.command import TIMEOUT
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -20,7 +20,7 @@ def listen(name: str) -> socket.socket:
     """Bind a notification socket, as a service manager does. *name* is the value of NOTIFY_SOCKET."""
     manager = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     manager.bind(f"\0{name[1:]}" if name.startswith("@") else name)
-    manager.settimeout(TIMEOUT)
+    manager.settimeout(DEADLINE_S)
     return manager
 
 

@@ -18,7 +18,6 @@ import pytest
 import trio
 import trustme
 
-from huton.cli.agent_process import free_addresses, wait_for
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, Config, load_client_tls
 from huton.errors import HutonError
@@ -26,8 +25,9 @@ from huton.node.system import system_env
 from huton.server import tls_reload
 from huton.server.tls_reload import CertificateFiles, CertificateReloader
 from tests.base.test_tls import handshake
-from tests.node.cluster import until
-from tests.support.command import TIMEOUT, huton
+from tests.support.agents import free_addresses
+from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, until, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -60,7 +60,7 @@ def agent(
     program = [sys.executable, "-m", "huton", *command.split(), *options]
     with (directory / "log").open("wb") as log, subprocess.Popen(program, stdin=stdin, stderr=log) as process:
         try:
-            assert wait_for(lambda: "ready:" in (directory / "log").read_text(), TIMEOUT)
+            wait_until(lambda: "ready:" in (directory / "log").read_text())
             yield process, http
         finally:
             process.kill()
@@ -76,12 +76,12 @@ def test_sighup_reloads_certificates(tmp_path: Path) -> None:
         before.status()
         write(tmp_path, new)
         process.send_signal(signal.SIGHUP)
-        assert wait_for(lambda: "reloaded the certificates" in (tmp_path / "log").read_text(), TIMEOUT)
+        wait_until(lambda: "reloaded the certificates" in (tmp_path / "log").read_text())
         HttpClient(http, load_client_tls(files.ca)).status()
         with pytest.raises(HutonError):
             before.status()
         process.send_signal(signal.SIGTERM)
-        assert process.wait(TIMEOUT) == 0
+        assert process.wait(DEADLINE_S) == 0
 
 
 @pytest.mark.slow
@@ -104,12 +104,12 @@ def test_sighup_stops_the_agent_only_if_its_terminal_closed(tmp_path: Path) -> N
     ours, theirs = pty.openpty()
     with agent(tmp_path, stdin=theirs) as (process, http):
         process.send_signal(signal.SIGHUP)
-        assert wait_for(lambda: "no certificates to reload" in (tmp_path / "log").read_text(), TIMEOUT)
+        wait_until(lambda: "no certificates to reload" in (tmp_path / "log").read_text())
         HttpClient(http).status()
         os.close(theirs)
         os.close(ours)
         process.send_signal(signal.SIGHUP)
-        assert process.wait(TIMEOUT) == 0
+        assert process.wait(DEADLINE_S) == 0
 
 
 @pytest.mark.anyio

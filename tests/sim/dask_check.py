@@ -19,10 +19,9 @@ from pathlib import Path
 import pytest
 from distributed import Client
 
-from huton.cli.agent_process import wait_for
 from huton.sim.mutation.mutants import PACKAGE_DIR, find_mutants, mutated_package
+from tests.support.waiting import DEADLINE_S, wait_until
 
-TIMEOUT_S = 200.0
 LOOPBACK_ONLY = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")
 CAMPAIGN = ("--time", "1s", "--explain", "0", "--jobs", "1", "--journal", "journal")
 
@@ -36,7 +35,7 @@ class Cluster:
         self.scheduler = self._start(
             "distributed.cli.dask_scheduler", *LOOPBACK_ONLY, "--port", "0", "--scheduler-file", str(file)
         )
-        assert wait_for(lambda: file.exists() and file.read_text().endswith("}"), TIMEOUT_S)
+        wait_until(lambda: file.exists() and file.read_text().endswith("}"))
         self.address: str = json.loads(file.read_text())["address"]
 
     def _start(
@@ -56,7 +55,7 @@ class Cluster:
             before = client.nthreads().keys()
             options = (*LOOPBACK_ONLY, "--no-nanny", "--nthreads", str(threads))
             process = self._start("distributed.cli.dask_worker", self.address, *options, code=code)
-            assert wait_for(lambda: bool(client.nthreads().keys() - before), TIMEOUT_S)
+            wait_until(lambda: bool(client.nthreads().keys() - before))
             (address,) = client.nthreads().keys() - before
         return process, address
 
@@ -73,13 +72,13 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 def finish(campaign: subprocess.Popen[str]) -> tuple[int, str, str]:
     """Return the exit code, the output and the error output of *campaign*."""
-    output, errors = campaign.communicate(timeout=TIMEOUT_S)
+    output, errors = campaign.communicate(timeout=DEADLINE_S)
     return campaign.returncode, output, errors
 
 
 def wait_for_reports(directory: Path, count: int) -> None:
     journal = directory / "journal"
-    assert wait_for(lambda: journal.exists() and journal.read_text().count("\n") > count, TIMEOUT_S)
+    wait_until(lambda: journal.exists() and journal.read_text().count("\n") > count)
 
 
 def files_in(directory: Path) -> dict[Path, bytes]:
@@ -94,7 +93,7 @@ def test_results_equal_those_of_one_machine_although_a_worker_is_killed(cluster:
         remote = cluster.campaign("remote", "--seeds", "40", "--dask", cluster.address, code=code)
         wait_for_reports(tmp_path / "remote", 2)
         with Client(cluster.address, set_as_default=False) as client:
-            assert wait_for(lambda: bool(client.processing()[victim_address]), TIMEOUT_S)
+            wait_until(lambda: bool(client.processing()[victim_address]))
         victim.kill()
         result = finish(remote)
 
@@ -164,7 +163,7 @@ def test_unreachable_scheduler_is_reported(scheme: str, cause: str, tmp_path: Pa
         reserved.bind(("127.0.0.1", 0))
         address = f"{scheme}://127.0.0.1:{reserved.getsockname()[1]}"
         command = [sys.executable, "-m", "huton.sim", "campaign", "--seeds", "1", "--dask", address]
-        process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
+        process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE_S)
 
     assert process.returncode == 8
     assert process.stderr.startswith(f"Error: cannot connect to a Dask scheduler at {address}")

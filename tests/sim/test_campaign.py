@@ -9,7 +9,6 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.cli.agent_process import wait_for
 from huton.sim.campaign import (
     COVERAGE_TIME_MIN_NS,
     SEEDS_PER_CHUNK,
@@ -25,6 +24,7 @@ from huton.sim.faults.kinds import COMPARISON_FAULTS
 from huton.sim.options import TIERS
 from huton.sim.runner import RunReport, simulate
 from huton.sim.schedule import FAULTS, SECOND, TIER_BY_FAULT
+from tests.support.waiting import wait_until
 
 SHORT = 2 * SECOND
 
@@ -185,8 +185,8 @@ def test_no_worker_outlives_a_campaign_that_is_killed(tmp_path: Path) -> None:
 
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as campaign:
         # Two workers, plus the resource tracker of multiprocessing.
-        assert wait_for(lambda: len(workers(campaign.pid)) >= 3, 60)
+        wait_until(lambda: len(workers(campaign.pid)) >= 3)
         left = workers(campaign.pid)
         campaign.kill()
 
-    assert wait_for(lambda: not any(map(runs, left)), 60)
+    wait_until(lambda: not any(map(runs, left)))

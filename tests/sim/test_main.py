@@ -24,6 +24,7 @@ from huton.sim.mutation.mutants import mutated_package, read_mutant
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import simulate
 from huton.sim.schedule import SECOND, read_schedule
+from tests.support.waiting import DEADLINE_S
 
 PACKAGE = Path(huton.__file__).parent
 MUTANT = Path(__file__).parents[1] / "mutants" / "R3-acknowledge-before-durable.toml"
@@ -49,7 +50,7 @@ def run_cli_in_copy(directory: Path, *arguments: str | Path) -> subprocess.Compl
     command = [sys.executable, "-m", "huton.sim", *map(str, arguments)]
     environment = {**os.environ, "PYTHONPATH": str(directory)}
     return subprocess.run(
-        command, cwd=directory, env=environment, capture_output=True, text=True, check=False, timeout=60
+        command, cwd=directory, env=environment, capture_output=True, text=True, check=False, timeout=DEADLINE_S
     )
 
 

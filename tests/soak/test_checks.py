@@ -20,6 +20,7 @@ from tests.soak.histories import Increment, Window, check_window, unsettled
 from tests.soak.peer_proxy import Links
 from tests.soak.report import Report
 from tests.soak.watchdog import StallDetector
+from tests.support.waiting import DEADLINE_S
 
 # ------------------------------------------------------------------ availability
 
@@ -171,7 +172,7 @@ def links() -> Iterator[tuple[Links, Address, socket.socket]]:
     with closing(Links()) as links, socket.create_server(("127.0.0.1", 0)) as member:
         with socket.create_server(("127.0.0.1", 0)) as probe:
             proxy_address = Address("127.0.0.1", probe.getsockname()[1])
-        member.settimeout(10)
+        member.settimeout(DEADLINE_S)
         links.open("b", proxy_address, Address("127.0.0.1", member.getsockname()[1]))
         yield links, proxy_address, member
 
@@ -222,5 +223,5 @@ def test_a_silent_connection_delivers_later(links: tuple[Links, Address, socket.
             other.settimeout(0.1)
             with pytest.raises(TimeoutError):
                 other.recv(1)
-        other.settimeout(10)
+        other.settimeout(DEADLINE_S)
         assert other.recv(4, socket.MSG_WAITALL) == b"more"

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from huton.cli.agent_process import wait_for
 from tests.soak import clients, keys
 from tests.soak.clients import RedisClient
 from tests.soak.keys import KeyPool
 from tests.soak.report import Report
+from tests.support.waiting import wait_until
 
 
 class Store:
@@ -123,7 +123,7 @@ def use(store: Store, answers: float) -> Report:
         client = RedisClient(0, cluster, key_pool, report, seed=1, interval_s=0.001)
         client.connect = lambda _: store
         client.start()
-        assert wait_for(lambda: bool(report.findings) or client.answered > answers, 60)
+        wait_until(lambda: bool(report.findings) or client.answered > answers)
         client.stop.set()
         client.join()
         for key in key_pool.remaining_keys():

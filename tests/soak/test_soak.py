@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import stop_on_exit, wait_for
 from tests.soak.cluster import Cluster, Member
 from tests.soak.report import Report
 from tests.soak.soak import Options, soak
 from tests.soak.watchdog import StallDetector, Watchdog
+from tests.support.agents import stop_on_exit
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc, and all of 127.0.0.0/8"),
@@ -52,7 +53,7 @@ def test_an_unexpected_exit_is_reported(tmp_path: Path) -> None:
     member = member_that_is("sys.exit('no more')", cluster)
     cluster.start(member)
 
-    assert wait_for(lambda: bool(report.findings), 10)
+    wait_until(lambda: bool(report.findings))
     watch.stop.set()
     watch.join()
     member.wait()

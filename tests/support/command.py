@@ -6,9 +6,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping
-from typing import Final
 
-TIMEOUT: Final = 30.0
+from tests.support.waiting import DEADLINE_S
 
 
 def huton(
@@ -20,7 +19,7 @@ def huton(
         [sys.executable, "-m", "huton", *arguments],
         input=stdin,
         capture_output=True,
-        timeout=TIMEOUT,
+        timeout=DEADLINE_S,
         env={**clean, **(environment or {})},
         check=False,
     )

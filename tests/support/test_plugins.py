@@ -1,4 +1,4 @@
-"""Neither a retry nor a skip can hide a failure from the gate."""
+"""The pytest plugins: neither a retry nor a skip can hide a failure, and stalls reach every process of a test."""
 
 from __future__ import annotations
 
@@ -8,29 +8,45 @@ import sys
 from pathlib import Path
 
 import pytest
-import trio
 
-from huton.cli.agent_process import wait_for
-from huton.errors import LockTaken
-from tests.support.retries import is_timeout
+from huton.errors import NoLeader, OutcomeUnknown
+from tests.support.timing import TIMING_TESTS_MAX, is_outage
 
 TESTS = """
-import pytest
+import pytest, huton
 
-@pytest.mark.real_time
-def test_timeout():
-    raise TimeoutError
+@pytest.mark.timing
+def test_too_slow():
+    assert 2 < 1
 
-{marker}
+@pytest.mark.{marker}
 def test_other():
     {body}
 """
 
+STALLED = """
+import signal, sys, pytest
+from subprocess import PIPE, Popen
 
-def run_pytest(directory, source, plugin, **variables):
+# Leaves its parent, and prints once it has been resumed.
+DAEMON = "import os; from signal import *; pthread_sigmask(0, {SIGCONT}); os.fork() or print(sigwait({SIGCONT}))"
+
+@pytest.mark.real_time
+def test_it():
+    with Popen(["sleep", "600"]) as paused, Popen([sys.executable, "-c", DAEMON], stdout=PIPE) as daemon:
+        paused.send_signal(signal.SIGSTOP)
+        try:
+            assert daemon.stdout.read()
+            assert ") T " in open(f"/proc/{paused.pid}/stat").read()
+        finally:
+            paused.kill()
+"""
+
+
+def run_pytest(directory, source, plugin, *arguments, **variables):
     (directory / "test_it.py").write_text(source)
     variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parents[2])}
-    command = [sys.executable, "-m", "pytest", "-p", f"tests.support.{plugin}"]
+    command = [sys.executable, "-m", "pytest", "-p", "xdist", "-p", f"tests.support.{plugin}", *arguments]
     return subprocess.run(command, cwd=directory, env=os.environ | variables, capture_output=True, text=True)
 
 
@@ -38,38 +54,53 @@ def run_pytest(directory, source, plugin, **variables):
 @pytest.mark.parametrize(
     ("marker", "body", "retried"),
     [
-        ("", "pass", "test_it.py::test_timeout\n"),
-        ("", "raise TimeoutError", None),
-        ("@pytest.mark.real_time", "assert 1 == 2", None),
+        ("real_time", "pass", "test_it.py::test_too_slow\n"),
+        ("real_time", "raise TimeoutError", None),
+        ("timing", "raise huton.NoLeader", None),
     ],
 )
-def test_only_timeouts_on_the_real_clock_are_retried(tmp_path, marker, body, retried):
+def test_only_timing_tests_are_retried(tmp_path, marker, body, retried):
     """One failure of another kind is enough to rule out a retry."""
     retry_file = tmp_path / "retry.txt"
 
-    done = run_pytest(tmp_path, TESTS.format(marker=marker, body=body), "retries", PYTEST_RETRY_FILE=str(retry_file))
+    done = run_pytest(tmp_path, TESTS.format(marker=marker, body=body), "timing", PYTEST_RETRY_FILE=str(retry_file))
 
     assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout
     assert (retry_file.read_text() if retry_file.exists() else None) == retried
 
 
-def test_a_poll_that_reaches_its_deadline_is_a_timeout():
-    with pytest.raises(AssertionError) as caught:
-        assert wait_for(bool, 0)
-
-    assert is_timeout(caught.value)
-
-
-def test_a_timeout_does_not_excuse_a_wrong_value():
-    with pytest.raises(AssertionError) as wrong:
-        assert len("one") == 1
+def test_an_outage_is_found_in_groups_and_causes():
     during_cleanup = TimeoutError()
-    during_cleanup.__context__ = wrong.value
+    during_cleanup.__context__ = OutcomeUnknown("lost")
 
-    assert is_timeout(ExceptionGroup("", [trio.TooSlowError()]))
-    assert not is_timeout(ExceptionGroup("", [trio.TooSlowError(), wrong.value]))
-    assert not is_timeout(during_cleanup)
-    assert not is_timeout(LockTaken("held"))
+    assert is_outage(ExceptionGroup("", [TimeoutError(), NoLeader("none")]))
+    assert is_outage(during_cleanup)
+    assert not is_outage(ExceptionGroup("", [TimeoutError()]))
+
+
+@pytest.mark.slow
+def test_timing_tests_do_not_run_in_parallel(tmp_path):
+    done = run_pytest(tmp_path, TESTS.format(marker="real_time", body="pass"), "timing", "-n1")
+
+    assert (done.returncode, "1 passed" in done.stdout) == (0, True), done.stdout
+
+
+@pytest.mark.slow
+def test_timing_tests_are_limited(tmp_path):
+    cases = f"pytest.mark.parametrize('n', range({TIMING_TESTS_MAX + 1}))"
+
+    done = run_pytest(tmp_path, f"import pytest\n@pytest.mark.timing\n@{cases}\ndef test_it(n): pass", "timing")
+
+    assert "expected at most 100 timing tests, got 101" in done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+def test_stalls_reach_a_daemon_and_leave_a_paused_process_paused(tmp_path):
+    done = run_pytest(tmp_path, STALLED, "stalls", "--stalls", "1")
+
+    assert done.returncode == 0, done.stdout
+    assert " stalls in 1 tests" in done.stdout
 
 
 @pytest.mark.slow

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 import huton
-from huton.cli.agent_process import wait_for
 from huton.tasks import Tasks
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -98,4 +98,4 @@ def test_cancelling_the_worker_releases_its_runs(tasks, library):
     library.run(main if library is trio else main())
 
     assert run.info().status == "ready"
-    assert wait_for(lambda: tasks.node.queue("tasks/default").counts().ready == 1, 60)
+    wait_until(lambda: tasks.node.queue("tasks/default").counts().ready == 1)

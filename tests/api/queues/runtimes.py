@@ -18,8 +18,7 @@ import trio
 
 import huton
 from tests.backend.fake_backend import run_now
-
-DEADLINE_S = 30
+from tests.support.waiting import DEADLINE_S
 
 
 class Blocking:
@@ -108,7 +107,7 @@ class Trio(Runtime):
 
     def run(self, open_node, scenario):
         async def main():
-            with trio.fail_after(2 * DEADLINE_S):
+            with trio.fail_after(DEADLINE_S):
                 async with open_node(self.module) as node:
                     await scenario(self, node)
 
@@ -142,7 +141,7 @@ class Asyncio(Trio):
 
     def run(self, open_node, scenario):
         async def main():
-            async with asyncio.timeout(2 * DEADLINE_S), open_node(self.module) as node:
+            async with asyncio.timeout(DEADLINE_S), open_node(self.module) as node:
                 await scenario(self, node)
 
         asyncio.run(main())

@@ -10,6 +10,7 @@ import trio
 
 import huton
 from huton.backend.transactions.transaction_buffer import TransactionBuffer
+from tests.support.waiting import DEADLINE_S
 
 
 @pytest.mark.real_time
@@ -21,7 +22,7 @@ def test_block_that_ends_while_the_cancelled_commit_is_pending_retries_the_job(t
 
         async def lose_commit(buffer):
             loop.call_soon_threadsafe(is_submitting.set)
-            with trio.fail_after(30, shield=True):
+            with trio.fail_after(DEADLINE_S, shield=True):
                 while not has_left:
                     await trio.sleep(0.001)
             raise huton.OutcomeUnknown("lost")

@@ -16,9 +16,10 @@ import trio
 import huton
 from huton.errors import InvalidRequest, LeaseLost, NotUpgraded, WrongProcess
 from huton.kv.queues.fields import QUEUES_SINCE
-from tests.api.queues.runtimes import DEADLINE_S, RUNTIMES
-from tests.node.cluster import local_cluster, until
+from tests.api.queues.runtimes import RUNTIMES
+from tests.node.cluster import local_cluster
 from tests.support.forking import forked_child
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.real_time
 

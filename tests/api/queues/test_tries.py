@@ -18,7 +18,8 @@ import trio
 import huton
 from huton.backend.leases import job_ledger
 from huton.testing import open_cluster
-from tests.api.queues.runtimes import DEADLINE_S, RUNTIMES
+from tests.api.queues.runtimes import RUNTIMES
+from tests.support.waiting import DEADLINE_S
 
 each_runtime = pytest.mark.parametrize("rt", RUNTIMES.values(), ids=RUNTIMES)
 TRIO = RUNTIMES["trio"]

@@ -24,6 +24,7 @@ from huton.kv.coordination.locks import scan_locks
 from huton.kv.queries import TurnsQuery
 from huton.server.http.locks import locks_json
 from huton.testing import SyncCluster
+from tests.support.waiting import DEADLINE_S
 
 LATENCY_S = 0.4
 """The allowance for the writes that hand a turn over. With seed 1, a write takes about 40 ms."""
@@ -204,7 +205,7 @@ def test_slow_function_gets_a_turn_that_is_long_enough() -> None:
         await trio.sleep(1.5 * TURN_S)
 
     async def slow_caller(node: Any) -> None:
-        with trio.fail_after(10):
+        with trio.fail_after(DEADLINE_S):
             await node.transact(slow_add)
         commits.total = 0
 
@@ -441,7 +442,7 @@ def test_closing_the_node_ends_the_wait_for_a_turn(tmp_path: Path) -> None:
             await keep_committing(node, commits)
 
     async def main() -> None:
-        with trio.fail_after(30):
+        with trio.fail_after(DEADLINE_S):
             async with trio.open_nursery() as nursery, huton.open_node(config) as node:
                 for _ in range(8):
                     nursery.start_soon(caller, node)

@@ -13,30 +13,31 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.cli.client.http_client import KeyValuePair
-from tests.support.command import TIMEOUT, huton
+from tests.support.agents import Agent, make_agents, stop_on_exit
+from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
     """A single-node agent process with 1,000 keys."""
     (child,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
         child.client.set_many("b", [KeyValuePair(b"%05d" % number, bytes(100)) for number in range(1_000)])
         yield child
 
 
-def run_huton(agent: AgentProcess, *arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+def run_huton(agent: Agent, *arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
     return huton(*arguments, stdin=stdin, environment={"HUTON_HTTP": str(agent.http)})
 
 
 @pytest.mark.slow
-def test_backup_replaces_file_only_when_complete(agent: AgentProcess, tmp_path: Path) -> None:
+def test_backup_replaces_file_only_when_complete(agent: Agent, tmp_path: Path) -> None:
     """The new file has mode 0600, and a symlink to it is preserved."""
     file, link = tmp_path / "old", tmp_path / "link"
     file.write_bytes(b"old")
@@ -54,7 +55,7 @@ def test_backup_replaces_file_only_when_complete(agent: AgentProcess, tmp_path: 
 
 
 @pytest.mark.slow
-def test_backup_and_verify_work_through_pipes(agent: AgentProcess) -> None:
+def test_backup_and_verify_work_through_pipes(agent: Agent) -> None:
     """A backup can be written to standard output and verified from standard input."""
     backup = run_huton(agent, "backup", "--local", "-")
     assert backup.stderr == b""
@@ -67,7 +68,7 @@ def test_backup_and_verify_work_through_pipes(agent: AgentProcess) -> None:
 
 
 @pytest.mark.slow
-def test_unwritable_target_exits_with_code_2(agent: AgentProcess, tmp_path: Path) -> None:
+def test_unwritable_target_exits_with_code_2(agent: Agent, tmp_path: Path) -> None:
     """The message names the file and the reason."""
     done = run_huton(agent, "backup", str(tmp_path / "nowhere" / "file"))
     assert done.returncode == 2
@@ -77,7 +78,7 @@ def test_unwritable_target_exits_with_code_2(agent: AgentProcess, tmp_path: Path
 
 
 @pytest.mark.slow
-def test_backup_to_dev_stdout_or_stderr_is_valid(agent: AgentProcess) -> None:
+def test_backup_to_dev_stdout_or_stderr_is_valid(agent: Agent) -> None:
     """The stream contains only the backup, with no summary line."""
     for name in ("/dev/stdout", "/dev/stderr"):
         done = run_huton(agent, "backup", name)
@@ -89,7 +90,7 @@ def test_backup_to_dev_stdout_or_stderr_is_valid(agent: AgentProcess) -> None:
 def running_backup(target: str, response: bytes) -> Iterator[tuple[subprocess.Popen[bytes], socket.socket]]:
     """Run ``huton backup`` against a server that sends *response* and keeps the connection open."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(TIMEOUT)
+        server.settimeout(DEADLINE_S)
         command = [sys.executable, "-m", "huton", "backup", target, f"--address=127.0.0.1:{server.getsockname()[1]}"]
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
         with process, server.accept()[0] as connection:
@@ -101,9 +102,9 @@ def running_backup(target: str, response: bytes) -> Iterator[tuple[subprocess.Po
 @pytest.mark.slow
 def test_sigterm_leaves_no_partial_file(tmp_path: Path) -> None:
     with running_backup(str(tmp_path / "night"), b"HTTP/1.1 200 OK\r\n\r\nhuton-backup 1\n") as (process, _):
-        assert wait_for(lambda: any(tmp_path.iterdir()), TIMEOUT)
+        wait_until(lambda: any(tmp_path.iterdir()))
         process.terminate()
-        assert b"SIGTERM" in process.communicate(timeout=TIMEOUT)[1]
+        assert b"SIGTERM" in process.communicate(timeout=DEADLINE_S)[1]
 
     assert process.returncode == -signal.SIGTERM
     assert list(tmp_path.iterdir()) == []
@@ -112,7 +113,7 @@ def test_sigterm_leaves_no_partial_file(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("to_file", [True, False])
 @pytest.mark.parametrize("chunked", [True, False])
-def test_truncated_transfer_is_reported(agent: AgentProcess, tmp_path: Path, to_file: bool, chunked: bool) -> None:
+def test_truncated_transfer_is_reported(agent: Agent, tmp_path: Path, to_file: bool, chunked: bool) -> None:
     """Truncation is detected even if the response looks complete, as it can behind a proxy."""
     part = b"".join(agent.client.backup())[:-9]
     body = b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" % (len(part), part) if chunked else b"\r\n" + part
@@ -121,7 +122,7 @@ def test_truncated_transfer_is_reported(agent: AgentProcess, tmp_path: Path, to_
         connection,
     ):
         connection.shutdown(socket.SHUT_WR)
-        assert (b"interrupted" if chunked else b"at byte") in process.communicate(timeout=TIMEOUT)[1]
+        assert (b"interrupted" if chunked else b"at byte") in process.communicate(timeout=DEADLINE_S)[1]
 
     assert process.returncode == (3 if chunked else 2)
     assert list(tmp_path.iterdir()) == []

@@ -10,10 +10,11 @@ import pytest
 from click.testing import CliRunner
 
 from huton.cli import main
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.cli.client.http_client import HttpClient, KeyValuePair
 from huton.errors import InvalidRequest, OutcomeUnknown
-from tests.support.command import TIMEOUT, huton
+from tests.support.agents import Agent, make_agents, stop_on_exit
+from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -22,22 +23,22 @@ BYTES = {b"\x00": bytes(range(256)), b"a\r\nb": "grüße\r\n".encode(), b'", ;\t
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
     """A single-node agent process."""
     (child,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(TIMEOUT)
+        child.wait_ready(DEADLINE_S)
         yield child
 
 
-def run_huton(agent: AgentProcess, *arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+def run_huton(agent: Agent, *arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
     return huton(*arguments, stdin=stdin, environment={"HUTON_HTTP": str(agent.http)})
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [["--format", "csv"], ["--format", "tsv"], ["--format", "jsonl"]])
-def test_export_and_import_round_trip(options: list[str], agent: AgentProcess) -> None:
+def test_export_and_import_round_trip(options: list[str], agent: Agent) -> None:
     """Keys and values survive byte for byte, across several pages, and keep their TTLs."""
     many = {b"%05d" % number: b"%d" % number for number in range(2_500)}
     agent.client.set_many("old", [KeyValuePair(key, value) for key, value in {**many, **BYTES}.items()])
@@ -54,11 +55,11 @@ def test_export_and_import_round_trip(options: list[str], agent: AgentProcess) -
     assert 900 < (copy.pop(b"long").ttl or 0) <= 1000
     assert {key: pair.value for key, pair in copy.items()} == {**many, **BYTES}
     assert {pair.ttl for pair in copy.values()} == {None}
-    assert wait_for(lambda: agent.client.get(options[-1], b"brief") is None, TIMEOUT)
+    wait_until(lambda: agent.client.get(options[-1], b"brief") is None)
 
 
 @pytest.mark.slow
-def test_bad_row_stops_import_after_writing_earlier_rows(agent: AgentProcess, tmp_path: Path) -> None:
+def test_bad_row_stops_import_after_writing_earlier_rows(agent: Agent, tmp_path: Path) -> None:
     """The reader or the agent rejects the row. The message gives its line and the number of rows written."""
     rows = [f"k{number:04},v" for number in range(1_500)]
     for bad, reason in ((",v", "key is empty"), ("x" * 8193 + ",v", "expected a key of 1 to 8192 bytes, got 8193")):
@@ -74,7 +75,7 @@ def test_bad_row_stops_import_after_writing_earlier_rows(agent: AgentProcess, tm
 
 
 @pytest.mark.slow
-def test_import_reports_unusable_input_or_agent(agent: AgentProcess, tmp_path: Path) -> None:
+def test_import_reports_unusable_input_or_agent(agent: Agent, tmp_path: Path) -> None:
     """Covers a missing file, a directory, empty input and an unreachable agent."""
     assert b"nowhere: No such file" in run_huton(agent, "import", "nowhere").stderr
     assert b"is a directory" in run_huton(agent, "import", str(tmp_path)).stderr

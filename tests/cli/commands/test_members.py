@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
-from tests.support.command import TIMEOUT, huton
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.real_time
 def test_member_joins_leads_and_is_removed(tmp_path: Path) -> None:
     """Follows docs/membership.md and checks the output of each command."""
     (one,) = make_agents(["one"], tmp_path)
-    two = AgentProcess("two", *free_addresses(3), (one.peer,), 0, tmp_path, joins=True)
+    two = Agent("two", *free_addresses(3), (one.peer,), 0, tmp_path, joins=True)
     environment = {"HUTON_HTTP": str(one.http)}
 
     def members(*words: str) -> bytes:
@@ -26,12 +27,12 @@ def test_member_joins_leads_and_is_removed(tmp_path: Path) -> None:
 
     with stop_on_exit([one, two]):
         one.start()
-        one.wait_ready(TIMEOUT)
+        one.wait_ready(DEADLINE_S)
         two.start()
-        two.wait_ready(TIMEOUT)
+        two.wait_ready(DEADLINE_S)
 
         lines = f"one  {one.peer}  voter  leader\ntwo  {two.peer}  voter  up to date\n".encode()
-        assert wait_for(lambda: members() == lines, TIMEOUT), members()
+        wait_until(lambda: members() == lines, lambda: members())
         assert huton("transfer", "two", environment=environment).stdout == b"the leader is two\n"
         assert members("promote", "two") == b"two becomes a voter once it has caught up\n"
         assert members("remove", "three") == (b"exit 2: Error: there is no member 'three'; the members are one, two\n")
@@ -51,8 +52,8 @@ def test_hung_member_is_shown_as_silent(tmp_path: Path) -> None:
         for child in children:
             child.start()
         for child in children:
-            child.wait_ready(TIMEOUT)
-        assert wait_for(lambda: children[0].client.status()["leader"] is not None, TIMEOUT)
+            child.wait_ready(DEADLINE_S)
+        wait_until(lambda: children[0].client.status()["leader"] is not None)
         leader = str(children[0].client.status()["leader"])
         hung = next(child for child in children if child.name != leader)
         asked = next(child for child in children if child.name not in (leader, hung.name))
@@ -63,6 +64,6 @@ def test_hung_member_is_shown_as_silent(tmp_path: Path) -> None:
             (line,) = (line for line in result.stdout.decode().splitlines() if line.startswith(hung.name))
             return line
 
-        assert wait_for(lambda: "  silent for " in state(), TIMEOUT), state()
+        wait_until(lambda: "  silent for " in state(), lambda: state())
         hung.signal(signal.SIGCONT)
-        assert wait_for(lambda: state().endswith("  up to date"), TIMEOUT), state()
+        wait_until(lambda: state().endswith("  up to date"), lambda: state())

@@ -23,13 +23,14 @@ from click.testing import CliRunner, Result
 
 import huton
 from huton.cli import main
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from huton.cli.client.http_client import NodeClient
 from huton.cli.redis_copy import values
 from huton.cli.redis_copy.copier import Copier
 from huton.cli.redis_copy.stores import BucketStore, RedisStore
 from huton.config import Address
 from tests.repository.test_docs import blocks_of
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 PROGRAM = shutil.which(os.environ.get("REDIS_SERVER", "redis-server"))
 DAY_MS = 86_400_000
@@ -48,14 +49,14 @@ def run_redis(directory: Path, *options: str, port_option: str = "--port") -> It
     command = [PROGRAM, "--bind", address.host, "--port", "0", port_option, str(address.port), "--save", "", *options]
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL) as process:
         try:
-            assert wait_for(lambda: is_listening(address), 60)
+            wait_until(lambda: is_listening(address))
             yield address
         finally:
             process.kill()
 
 
 def raw_client(address: Address) -> redis.Redis:
-    client = redis.Redis(address.host, address.port, protocol=2, socket_timeout=60)
+    client = redis.Redis(address.host, address.port, protocol=2, socket_timeout=DEADLINE_S)
     client.response_callbacks.clear()
     return client
 
@@ -64,7 +65,7 @@ def raw_client(address: Address) -> redis.Redis:
 class Ends:
     """A Redis and an agent, and the command that copies between them."""
 
-    agent: AgentProcess
+    agent: Agent
     address: Address
     source: redis.Redis
     target: redis.Redis

@@ -9,12 +9,13 @@ import pytest
 from click.testing import CliRunner
 
 from huton.cli import main
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from huton.cli.client.http_client import HttpClient
 from huton.config import Config
 from huton.errors import HutonError
 from huton.sync import open_node
-from tests.support.command import TIMEOUT, huton
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -41,7 +42,7 @@ def test_status_wait_times_out_with_reason(tmp_path: Path) -> None:
     lonely, _ = make_agents(["one", "two"], tmp_path)
     with stop_on_exit([lonely]):
         lonely.start()
-        assert wait_for(lambda: is_responding(lonely), TIMEOUT)
+        wait_until(lambda: is_responding(lonely))
         for address, reason in ((unreachable, "cannot connect to "), (lonely.http, "one is not in a cluster yet")):
             result = huton("status", "--wait", "--timeout", "0.5", "--address", str(address))
 
@@ -51,7 +52,7 @@ def test_status_wait_times_out_with_reason(tmp_path: Path) -> None:
         assert b"\nstate      joining: " in huton("status", "--address", str(lonely.http)).stdout
 
 
-def is_responding(child: AgentProcess) -> bool:
+def is_responding(child: Agent) -> bool:
     try:
         return bool(child.client.status())
     except HutonError:
@@ -65,13 +66,13 @@ def test_status_shows_killed_member(tmp_path: Path) -> None:
     with stop_on_exit([one, two]):
         one.start()
         two.start()
-        one.wait_ready(TIMEOUT)
+        one.wait_ready(DEADLINE_S)
         two.kill()
 
         def shown() -> bytes:
             return huton("status", environment={"HUTON_HTTP": str(one.http)}).stdout
 
-        assert wait_for(lambda: shown().endswith(f"{two.peer}  does not answer\n".encode()), TIMEOUT), shown()
+        wait_until(lambda: shown().endswith(f"{two.peer}  does not answer\n".encode()), lambda: shown())
         result = huton("status", "--wait", "--timeout", "0.5", environment={"HUTON_HTTP": str(one.http)})
         assert result.stderr == b"Error: not ready after 0.5 s: one cannot reach two\n"
 

@@ -23,6 +23,7 @@ from tests.access.harness import http, open_secured, secret
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.jobs import add_run, apply
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -88,7 +89,7 @@ def test_workflow_that_is_retried_in_a_closed_directory_resumes(tmp_path):
     with huton.sync.open(tmp_path) as node, tasks.use(node):
         assert {entry.ttl for entry in node.bucket("tasks").scan(failed)} == {float("inf")}
         tasks.work(burst=True)
-        assert (tasks.run(failed).result(60), calls) == ("fixed", ["charge", "fixed"])
+        assert (tasks.run(failed).result(DEADLINE_S), calls) == ("fixed", ["charge", "fixed"])
 
 
 @pytest.mark.slow

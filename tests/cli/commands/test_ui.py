@@ -18,10 +18,9 @@ from click.testing import CliRunner
 
 import huton
 from huton.cli import main
-from huton.cli.agent_process import wait_for
 from huton.cli.client.local_node import LocalNodeClient
 from huton.cli.ui_server import UiServer
-from tests.support.command import TIMEOUT
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -49,7 +48,7 @@ def server(db: huton.sync.Node, data_dir: Path) -> Iterator[UiServer]:
 
 
 def send(port: int, path: str, method: str = "GET", headers: dict[str, str] | None = None) -> HTTPResponse:
-    connection = HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)
+    connection = HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
     connection.request(method, path, headers=headers or {})
     return connection.getresponse()
 
@@ -107,7 +106,7 @@ def test_watch_is_streamed_until_the_browser_leaves(server: UiServer, db: huton.
         assert any(b"streamed" in line for line in stream)
         db.bucket("b").delete("later")
         assert db.metrics().watches == 1
-    assert wait_for(lambda: db.metrics().watches == 0, TIMEOUT)
+    wait_until(lambda: db.metrics().watches == 0)
 
 
 def test_node_that_is_down_is_reported(server: UiServer, tmp_path: Path) -> None:
@@ -126,6 +125,6 @@ def test_command_prints_its_url_and_stops_on_ctrl_c(db: huton.sync.Node, data_di
             with closing(send(int(url[1]), KEY, headers={"Authorization": f"Bearer {url[2]}"})) as response:
                 assert response.read() == b"private"
             process.send_signal(signal.SIGINT)
-            assert process.wait(TIMEOUT) == 0
+            assert process.wait(DEADLINE_S) == 0
         finally:
             process.kill()

@@ -17,10 +17,10 @@ from click.testing import CliRunner
 from huton.cli import main
 from huton.cli.agent_process import wait_for
 from huton.tasks import TaskFailed
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-TIMEOUT_S = 90
 
 SHOP = """
 import asyncio, ctypes, multiprocessing, os, subprocess, time, trio
@@ -97,7 +97,7 @@ def start(shop, tmp_path, monkeypatch):
 
 
 def until(condition):
-    if not wait_for(condition, TIMEOUT_S, interval=0.1):
+    if not wait_for(condition, DEADLINE_S, interval=0.1):
         raise TimeoutError
 
 
@@ -116,7 +116,7 @@ def test_children_that_crash_hang_or_have_run_enough_jobs_are_replaced(shop, sta
     pids = [shop.pid.enqueue() for _ in range(3)]
     crash, limited = shop.crash.enqueue(), shop.limited.enqueue()
 
-    assert start("--pool processes --max-jobs 2 --burst").wait(TIMEOUT_S) == 0
+    assert start("--pool processes --max-jobs 2 --burst").wait(DEADLINE_S) == 0
 
     first, second, third = (run.result() for run in pids)
     assert first == second != third
@@ -147,7 +147,7 @@ def test_a_signal_to_all_processes_lets_the_running_task_finish(shop, start):
     until(lambda: "received SIGTERM" in worker.log())
     Path("go").touch()
 
-    assert worker.wait(TIMEOUT_S) == 0
+    assert worker.wait(DEADLINE_S) == 0
     assert (running.info().status, waiting.info().status) == ("successful", "ready")
     assert terminated.result() == -signal.SIGTERM
 
@@ -159,7 +159,7 @@ def test_the_worker_exits_after_the_grace_period(shop, start, pool, loop):
 
     worker.send_signal(signal.SIGINT)
 
-    assert worker.wait(TIMEOUT_S) == 0
+    assert worker.wait(DEADLINE_S) == 0
     assert (run.info().status, run.info().errors) == ("ready", [])
     assert "Traceback" not in worker.log()
 
@@ -172,14 +172,14 @@ def test_cancelling_a_run_kills_its_process(shop, start):
 
     run.cancel()
 
-    assert shop.pid.enqueue().result(timeout=TIMEOUT_S)
+    assert shop.pid.enqueue().result(timeout=DEADLINE_S)
     assert not any(map(is_alive, pids))
 
 
 @pytest.mark.long
 def test_a_child_that_cannot_start_uses_no_try(shop, start):
     worker = start("--pool processes")
-    child = shop.pid.enqueue().result(timeout=TIMEOUT_S)
+    child = shop.pid.enqueue().result(timeout=DEADLINE_S)
     shop.path.write_text("broken")
     os.kill(child, signal.SIGKILL)
     until(lambda: not is_alive(child))
@@ -188,7 +188,7 @@ def test_a_child_that_cannot_start_uses_no_try(shop, start):
     until(lambda: "cannot start a child process: cannot import shop" in worker.log())
     shop.path.write_text(SHOP)
 
-    assert run.result(timeout=TIMEOUT_S) != child
+    assert run.result(timeout=DEADLINE_S) != child
 
 
 def test_a_signal_to_the_worker_and_its_reloader_counts_once(shop, start):
@@ -201,7 +201,7 @@ def test_a_signal_to_the_worker_and_its_reloader_counts_once(shop, start):
     os.kill(child.result(), signal.SIGTERM)
     Path("go").touch()
 
-    assert (reloader.wait(TIMEOUT_S), running.info().status) == (0, "successful")
+    assert (reloader.wait(DEADLINE_S), running.info().status) == (0, "successful")
 
 
 def test_a_second_signal_to_the_reloader_ends_the_worker_at_once(shop, start):
@@ -213,7 +213,7 @@ def test_a_second_signal_to_the_reloader_ends_the_worker_at_once(shop, start):
     until(lambda: "received SIGTERM" in reloader.log())
     reloader.terminate()
 
-    assert reloader.wait(TIMEOUT_S) == -signal.SIGTERM
+    assert reloader.wait(DEADLINE_S) == -signal.SIGTERM
     until(lambda: not is_alive(child.result()))
 
 
@@ -224,10 +224,10 @@ def test_reloading_survives_an_error_and_runs_a_task_that_was_unknown(shop, star
     shop.path.write_text("def broken(")
     until(lambda: "restarts when a file changes" in worker.log())
     shop.path.write_text(f"{SHOP}\ntasks.task(pid.function, name='new')")
-    child = run.result(timeout=TIMEOUT_S)
+    child = run.result(timeout=DEADLINE_S)
     worker.terminate()
 
-    assert (worker.wait(TIMEOUT_S), is_alive(child)) == (0, False)
+    assert (worker.wait(DEADLINE_S), is_alive(child)) == (0, False)
 
 
 @pytest.mark.parametrize(

@@ -9,15 +9,12 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import Final
 
 import pytest
 
-from huton.cli.agent_process import wait_for
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
-
-TIMEOUT_S: Final = 90.0
 
 
 def start_demo(directory: Path, *options: str) -> subprocess.Popen[str]:
@@ -40,7 +37,7 @@ def agents(directory: Path) -> list[str]:
 def test_tour_completes_and_cleans_up(tmp_path: Path) -> None:
     """With ``--once``, the demo shows a failover without data loss, prints client commands and exits."""
     with start_demo(tmp_path, "--once") as demo:
-        text, _ = demo.communicate(timeout=TIMEOUT_S)
+        text, _ = demo.communicate(timeout=DEADLINE_S)
 
     assert demo.returncode == 0, text
     assert re.search(r"✓ .* in \d+\.\d s; (alpha|beta|gamma) is the leader", text)
@@ -83,12 +80,12 @@ def test_agents_exit_when_demo_is_killed(number: signal.Signals, tmp_path: Path)
     """The agents exit after both SIGTERM and SIGKILL of the demo; SIGTERM also removes their data."""
     with start_demo(tmp_path) as demo:
         try:
-            assert wait_for(lambda: len(agents(tmp_path)) == 3, TIMEOUT_S)
+            wait_until(lambda: len(agents(tmp_path)) == 3)
         finally:
             demo.send_signal(number)
-            demo.communicate(timeout=TIMEOUT_S)
+            demo.communicate(timeout=DEADLINE_S)
 
-        assert wait_for(lambda: agents(tmp_path) == [], TIMEOUT_S)
+        wait_until(lambda: agents(tmp_path) == [])
     if number is signal.SIGTERM:
         assert demo.returncode == 130
         assert list(tmp_path.iterdir()) == []
@@ -107,7 +104,7 @@ def test_demo_serves_until_ctrl_c(tmp_path: Path) -> None:
         finally:
             os.write(terminal, b"\x03")
             read_until(terminal, b"removed their data")
-            demo.wait(TIMEOUT_S)
+            demo.wait(DEADLINE_S)
     os.close(terminal)
 
     assert answers[:3] == [b"hello"] * 3
@@ -122,7 +119,7 @@ def test_demo_exits_after_tour_without_terminal(tmp_path: Path) -> None:
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
 
     demo = subprocess.run(
-        command, env=environment, capture_output=True, timeout=TIMEOUT_S, start_new_session=True, check=False
+        command, env=environment, capture_output=True, timeout=DEADLINE_S, start_new_session=True, check=False
     )
 
     assert demo.returncode == 0, demo.stdout

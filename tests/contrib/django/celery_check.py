@@ -9,8 +9,8 @@ from typing import Final
 import pytest
 
 import huton
-from huton.cli.agent_process import wait_for
-from tests.contrib.django.servers import TIMEOUT_S, running, start
+from tests.contrib.django.servers import running, start
+from tests.support.waiting import DEADLINE_S, wait_until
 
 APP: Final = "tests.contrib.django.celery_app"
 
@@ -20,7 +20,7 @@ def test_prefork_workers_share_the_cache(open_before_fork: str, tmp_path: Path) 
     """Each worker process is replaced after five tasks."""
     (tmp_path / "queue").mkdir()
     send = f"python -c 'from {APP} import count; [count.delay() for _ in range(20)]'"
-    assert start(send, tmp_path, OPEN_BEFORE_FORK="").wait(TIMEOUT_S) == 0
+    assert start(send, tmp_path, OPEN_BEFORE_FORK="").wait(DEADLINE_S) == 0
 
     worker = f"celery --app {APP} worker --pool prefork --concurrency 2 --max-tasks-per-child 5 --without-mingle"
     with (
@@ -28,5 +28,5 @@ def test_prefork_workers_share_the_cache(open_before_fork: str, tmp_path: Path) 
         huton.sync.open(tmp_path / "data/django") as node,
     ):
         cache = node.bucket("django")
-        assert wait_for(lambda: cache.get(":1:tasks") == b"20", TIMEOUT_S)
+        wait_until(lambda: cache.get(":1:tasks") == b"20")
         assert len(pickle.loads(cache.get(":1:pids", b""))) >= 4

@@ -22,9 +22,10 @@ from threading import Event
 from typing import Final
 
 import huton
-from huton.cli.agent_process import free_addresses, wait_for
+from huton.cli.agent_process import free_addresses
 from huton.config import Address
-from tests.contrib.django.servers import TIMEOUT_S, User, kill_group, kill_node, node_pid, start, wait_until_serving
+from tests.contrib.django.servers import User, kill_group, kill_node, node_pid, start, wait_until_serving
+from tests.support.waiting import DEADLINE_S, wait_until
 
 USERS: Final = 12
 REQUESTS_PER_PHASE: Final = 30
@@ -109,7 +110,7 @@ def wait_for_progress(visitors: list[Visitor], runs: list[Future[None]]) -> None
                 run.result()
         return all(len(visitor.totals) >= goal for visitor, goal in zip(visitors, goals, strict=True))
 
-    assert wait_for(has_progressed, TIMEOUT_S), "the site stopped serving"
+    wait_until(has_progressed, "the site stopped serving")
 
 
 def main(rounds: int = 4) -> None:
@@ -122,7 +123,7 @@ def main(rounds: int = 4) -> None:
             stack.callback(machine.kill)
         for machine in machines:
             machine.wait_until_serving()
-        assert wait_for(lambda: User().request(machines[0].web, "/invoice")[0].status == 200, TIMEOUT_S)
+        wait_until(lambda: User().request(machines[0].web, "/invoice")[0].status == 200)
         client = stack.enter_context(huton.sync.connect(peers))
         pool = stack.enter_context(ThreadPoolExecutor(USERS))
         stack.callback(done.set)
@@ -131,7 +132,7 @@ def main(rounds: int = 4) -> None:
         wait_for_progress(visitors, runs)
 
         for number in range(rounds):
-            client.wait_ready(timeout=TIMEOUT_S)
+            client.wait_ready(timeout=DEADLINE_S)
             [leader] = [machine for machine in machines if machine.name == client.status().leader]
             if number % 2:
                 print(f"killing the node process of the leader {leader.name}", flush=True)

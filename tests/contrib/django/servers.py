@@ -15,13 +15,12 @@ from http.cookies import SimpleCookie
 from pathlib import Path
 from typing import Any, Final
 
-from huton.cli.agent_process import wait_for
 from huton.config import Address
 from huton.rpc.shared_directory import OWNER_FILE
+from tests.support.waiting import DEADLINE_S, wait_until
 
 ROOT: Final = Path(__file__).parents[3]
 SITE: Final = ROOT / "examples/django_site"
-TIMEOUT_S: Final = 120.0
 
 
 class User:
@@ -31,7 +30,7 @@ class User:
         self.cookies = SimpleCookie()
 
     def request(self, server: Address, path: str) -> tuple[http.client.HTTPResponse, bytes]:
-        connection = http.client.HTTPConnection(server.host, server.port, timeout=TIMEOUT_S)
+        connection = http.client.HTTPConnection(server.host, server.port, timeout=DEADLINE_S)
         try:
             cookies = "; ".join(f"{name}={cookie.value}" for name, cookie in self.cookies.items())
             connection.request("GET", path, headers={"Cookie": cookies})
@@ -74,7 +73,7 @@ def wait_until_serving(process: subprocess.Popen[bytes], server: Address) -> Non
             return User().request(server, "/missing")[0].status == 404
         return False
 
-    assert wait_for(answers, TIMEOUT_S, interval=0.1)
+    wait_until(answers)
 
 
 def kill_group(group: int) -> None:
@@ -103,7 +102,7 @@ def running(command: str, directory: Path, **variables: str) -> Iterator[subproc
     try:
         yield process
         process.terminate()
-        process.wait(TIMEOUT_S)
+        process.wait(DEADLINE_S)
         assert "Traceback" not in (directory / "server.log").read_text()
     except BaseException as error:
         error.add_note((directory / "server.log").read_text()[-4000:])

@@ -23,12 +23,12 @@ from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 
 import huton
-from huton.cli.agent_process import free_addresses
 from huton.contrib.django import HutonCache, aget_node, encoding, get_node
 from huton.kv import limits
 from huton.kv.buckets import SetSizeLimit
 from huton.kv.commands import COMMAND_SINCE
 from huton.raft.types import DATA_VERSION
+from tests.support.agents import free_addresses
 from tests.support.full_store import SMALL_QUOTA, fill
 
 pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")]

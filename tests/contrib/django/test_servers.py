@@ -10,9 +10,10 @@ from typing import Final
 
 import pytest
 
-from huton.cli.agent_process import free_addresses, wait_for
 from huton.config import Address
-from tests.contrib.django.servers import ROOT, SITE, TIMEOUT_S, User, running, start, wait_until_serving
+from tests.contrib.django.servers import ROOT, SITE, User, running, start, wait_until_serving
+from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.skipif(not Path("/proc/self").exists(), reason="needs /proc")]
 
@@ -100,7 +101,7 @@ def test_a_session_survives_the_autoreloader(tmp_path: Path) -> None:
                 urls.write_text(source)  # Repeatedly, because the reloader misses a change before its first scan.
             return log.count("development server at") > 1
 
-        assert wait_for(has_reloaded, TIMEOUT_S, interval=3)
+        wait_until(has_reloaded)
         wait_until_serving(process, server)
         assert user.get(server, "/again") == {"yours": 2, "all": 2}
 
@@ -111,7 +112,7 @@ def test_the_test_runner_gets_temporary_directories(options: str, tmp_path: Path
     """The example's two test classes would fail if they ran at the same time in one cache."""
     (temporary := tmp_path / "tmp").mkdir()
 
-    code = start(f"{TEST} {options}", tmp_path, TMPDIR=str(temporary)).wait(TIMEOUT_S)
+    code = start(f"{TEST} {options}", tmp_path, TMPDIR=str(temporary)).wait(DEADLINE_S)
 
     output = (tmp_path / "server.log").read_text()
     assert (code, "Ran 2 tests" in output, "Traceback" in output) == (0, True, False), output
@@ -126,7 +127,7 @@ def test_tests_can_choose_their_location(tmp_path: Path) -> None:
         "from settings import *\nCACHES['default']['TEST'] = {'LOCATION': Path('data/chosen').absolute()}"
     )
 
-    assert start(f"{TEST} --settings chosen --pythonpath .", tmp_path).wait(TIMEOUT_S) == 0
+    assert start(f"{TEST} --settings chosen --pythonpath .", tmp_path).wait(DEADLINE_S) == 0
 
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["chosen"]
 
@@ -136,7 +137,7 @@ def test_tests_can_choose_their_location(tmp_path: Path) -> None:
 def test_manage_check_reports_a_wrong_setting(tmp_path: Path) -> None:
     (tmp_path / "wrong.py").write_text("from settings import *\nCACHES['default']['OPTIONS'] = {'size_limt': 1}")
 
-    code = start("django check --settings wrong --pythonpath .", tmp_path).wait(TIMEOUT_S)
+    code = start("django check --settings wrong --pythonpath .", tmp_path).wait(DEADLINE_S)
 
     expected = (
         "CACHES['default']: (huton.E001) OPTIONS: 'size_limt' is not an option for a data directory; did you mean"

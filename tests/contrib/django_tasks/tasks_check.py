@@ -32,7 +32,6 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils import timezone
 
 import huton
-from huton.cli.agent_process import free_addresses, wait_for
 from huton.contrib.django import HutonTaskBackend, get_node
 from huton.contrib.django.task_backend.options import parse_task_options
 from huton.contrib.django.task_backend.worker import WorkerLost
@@ -40,11 +39,12 @@ from huton.runs.records import State, keys_of
 from huton.tasks import TaskCancelled, Tasks, TaskTimeout
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block
+from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 SHOP = "tests.contrib.django_tasks.shop"
-TIMEOUT_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +101,7 @@ def until(result, status, attempts=1):
         result.refresh()
         return (result.status, result.attempts) == (status, attempts)
 
-    assert wait_for(reached, TIMEOUT_S, interval=0.05), result
+    wait_until(reached, lambda: result)
     return result
 
 
@@ -166,7 +166,7 @@ def test_the_ttl_begins_when_the_task_finishes(shop):
     burst("--backend", "forgetful", "--queue", "any")
 
     assert shop.seen == [()]
-    assert wait_for(lambda: get_node().bucket("forgetful").count() == 0, TIMEOUT_S, interval=0.1)
+    wait_until(lambda: get_node().bucket("forgetful").count() == 0)
     with pytest.raises(TaskResultDoesNotExist):
         result.refresh()
 
@@ -300,7 +300,7 @@ def test_an_unknown_task_waits_for_a_newer_worker_and_uses_no_try(shop, monkeypa
 
     assert (run(result).status, result.attempts, jobs()) == ("READY", 0, 1)
     monkeypatch.undo()
-    assert wait_for(lambda: run(result).is_finished, TIMEOUT_S, interval=0.3)
+    wait_until(lambda: run(result).is_finished)
     assert (result.status, result.attempts, result.errors) == ("SUCCESSFUL", 1, [])
 
 
@@ -367,7 +367,7 @@ def test_the_async_pool_has_one_event_loop(shop):
 
 def test_a_periodic_task_is_enqueued_with_its_arguments(shop):
     with with_options(periodic={"tick": {"task": f"{SHOP}.tasks.echo", "args": ["tick"], "every": 1}}):
-        assert wait_for(lambda: burst() or shop.seen, TIMEOUT_S, interval=0.3)
+        wait_until(lambda: burst() or shop.seen)
 
     assert shop.seen[0] == ("tick",)
 
@@ -517,11 +517,11 @@ def test_a_signal_lets_running_tasks_finish(shop, start, number):
         until(result, "RUNNING")
 
     worker.send_signal(number)
-    assert wait_for(lambda: f"received {number.name}" in worker.log(), TIMEOUT_S)
+    wait_until(lambda: f"received {number.name}" in worker.log())
     time.sleep(0.3)
     (settings.BASE_DIR / number.name).touch()
 
-    assert worker.wait(TIMEOUT_S) == 0
+    assert worker.wait(DEADLINE_S) == 0
     assert [shop.wait_for_file.get_result(it.id).status for it in results] == ["SUCCESSFUL", "SUCCESSFUL", "READY"]
     assert f"INFO {SHOP}.tasks.wait_for_file[{results[0].id}] succeeded in " in worker.log()
     assert "Traceback" not in worker.log()
@@ -530,7 +530,7 @@ def test_a_signal_lets_running_tasks_finish(shop, start, number):
 def test_the_process_pool_survives_tasks_that_crash_or_hang(shop, start):
     results = [shop.kill_worker.enqueue(), shop.overrun.enqueue(), shop.describe.enqueue(1)]
 
-    assert start("--pool", "processes", "--burst").wait(2 * TIMEOUT_S) == 0
+    assert start("--pool", "processes", "--burst").wait(DEADLINE_S) == 0
 
     assert jobs() == 0
     assert [(run(it).status, [error.exception_class for error in it.errors]) for it in results] == [
@@ -558,7 +558,7 @@ def test_tasks_that_outlast_the_grace_period_are_ready_again(shop, start, pool):
 
     worker.terminate()
 
-    assert worker.wait(TIMEOUT_S) == 0
+    assert worker.wait(DEADLINE_S) == 0
     assert [until(result, "READY").errors for result in results] == [[], []]
     (settings.BASE_DIR / pool).touch()
     assert [(run(it).return_value, it.attempts, it.errors) for it in results] == [(os.getpid(), 2, [])] * 2
@@ -567,7 +567,7 @@ def test_tasks_that_outlast_the_grace_period_are_ready_again(shop, start, pool):
 def test_a_signal_that_does_not_interrupt_the_main_thread_stops_the_worker(shop, start):
     shop.signal_own_thread.enqueue()
 
-    assert start().wait(TIMEOUT_S) == 0
+    assert start().wait(DEADLINE_S) == 0
 
 
 def test_a_second_signal_ends_the_worker(shop, start):
@@ -575,17 +575,17 @@ def test_a_second_signal_ends_the_worker(shop, start):
     until(result, "RUNNING")
 
     worker.terminate()
-    assert wait_for(lambda: "received SIGTERM" in worker.log(), TIMEOUT_S)
+    wait_until(lambda: "received SIGTERM" in worker.log())
     worker.send_signal(signal.SIGINT)
 
-    assert worker.wait(10) == -signal.SIGINT
+    assert worker.wait(DEADLINE_S) == -signal.SIGINT
 
 
 def test_another_worker_runs_the_task_of_a_killed_worker(shop, start):
     result, first = shop.wait_for_file.using(backend="brief").enqueue("killed"), start("--backend", "brief")
     until(result, "RUNNING")
     second = start("--backend", "brief")
-    assert wait_for(lambda: " started on " in second.log(), TIMEOUT_S)
+    wait_until(lambda: " started on " in second.log())
     time.sleep(3)  # The first worker renews its lease.
     until(result, "RUNNING")
 
@@ -601,11 +601,11 @@ def test_another_worker_runs_the_task_of_a_killed_worker(shop, start):
 def test_a_task_that_kills_its_workers_fails_after_its_tries(shop, start):
     result = shop.kill_worker.using(backend="brief").enqueue()
     for _ in range(2):
-        assert start("--backend", "brief").wait(TIMEOUT_S) == -signal.SIGKILL
+        assert start("--backend", "brief").wait(DEADLINE_S) == -signal.SIGKILL
     survivor = start("--backend", "brief")
 
     assert [error.exception_class for error in until(result, "FAILED", attempts=2).errors] == [WorkerLost] * 2
-    assert wait_for(lambda: jobs() == 0, TIMEOUT_S)
+    wait_until(lambda: jobs() == 0)
     assert survivor.poll() is None
 
 
@@ -619,7 +619,7 @@ def test_the_neighbors_of_a_task_that_kills_its_workers_succeed(shop, start):
             workers.append(start("--backend", "brief", "--concurrency", "4"))
         return jobs() == 0
 
-    assert wait_for(supervise, 3 * TIMEOUT_S, interval=0.2)
+    wait_until(supervise)
     for result in results:
         result.refresh()
     assert [(it.task.name, it.attempts) for it in results if it.status != "SUCCESSFUL"] == [("kill_worker", 2)] * 2
@@ -628,7 +628,7 @@ def test_the_neighbors_of_a_task_that_kills_its_workers_succeed(shop, start):
 def test_a_refusal_by_huton_is_not_an_error_of_the_task(shop):
     result = shop.refused.using(backend="brief").enqueue(2)
 
-    assert wait_for(lambda: run(result).is_finished, TIMEOUT_S, interval=0.3)
+    wait_until(lambda: run(result).is_finished)
     assert (result.status, result.errors, shop.seen) == ("SUCCESSFUL", [], [1, 1, 1])
 
 
@@ -660,11 +660,11 @@ def test_a_paused_worker_cannot_overwrite_the_result(shop, start):
     until(result, "RUNNING")
     paused.send_signal(signal.SIGSTOP)
     (settings.BASE_DIR / "paused").touch()
-    assert wait_for(lambda: run(result).is_finished, TIMEOUT_S, interval=0.3)
+    wait_until(lambda: run(result).is_finished)
 
     paused.send_signal(signal.SIGCONT)
 
-    assert wait_for(lambda: "lost its lease" in paused.log(), TIMEOUT_S)
+    wait_until(lambda: "lost its lease" in paused.log())
     assert until(result, "SUCCESSFUL", attempts=2).return_value == os.getpid()
     assert until(shop.echo.using(backend="brief").enqueue(), "SUCCESSFUL")
 
@@ -674,10 +674,10 @@ def test_every_task_finishes_while_a_worker_and_the_node_are_killed(shop, start)
     results = [shop.count.using(backend="brief").enqueue(number) for number in range(400)]
     workers = [start("--backend", "brief", "--concurrency", "4") for _ in range(2)]
 
-    assert wait_for(lambda: "succeeded" in workers[0].log(), TIMEOUT_S, interval=0.01)
+    wait_until(lambda: "succeeded" in workers[0].log())
     workers[0].kill()
     os.kill(node_pid(settings.BASE_DIR / "huton"), signal.SIGKILL)
-    assert wait_for(lambda: jobs() == 0, TIMEOUT_S, interval=0.2)
+    wait_until(lambda: jobs() == 0)
 
     for result in results:
         result.refresh()
@@ -694,11 +694,11 @@ def test_an_outage_while_a_task_finishes_does_not_repeat_it(shop, start):
     os.kill(node, signal.SIGSTOP)
     try:
         (settings.BASE_DIR / "outage").touch()
-        assert wait_for(lambda: "is waiting for huton" in worker.log(), 25)
+        wait_until(lambda: "is waiting for huton" in worker.log())
     finally:
         os.kill(node, signal.SIGCONT)
 
-    assert wait_for(lambda: "succeeded" in worker.log() and jobs() == 0, TIMEOUT_S)
+    wait_until(lambda: "succeeded" in worker.log() and jobs() == 0)
     assert until(result, "SUCCESSFUL").errors == []
 
 
@@ -736,7 +736,7 @@ def test_a_remote_client_needs_only_a_credential_for_the_bucket(shop, tmp_path):
     remote = {**settings.HUTON, "LOCATION": str(address), "OPTIONS": {"token": "a secret for tests"}}
 
     with huton.sync.open_node(config) as node, override_settings(TASKS={"default": remote}):
-        node.wait_ready(timeout=TIMEOUT_S)
+        node.wait_ready(timeout=DEADLINE_S)
         assert run(shop.divide.enqueue(4)).return_value == 0.25
         assert node.bucket("django.tasks").count() == 3
         task_backends["default"].get_node().close()
@@ -749,7 +749,7 @@ def test_forked_web_workers_enqueue_through_an_inherited_node(shop, start):
     wait_until_serving(server, address)
     ids = [User().get(address, "/enqueue")["id"] for _ in range(5)]
     server.terminate()
-    server.wait(TIMEOUT_S)
+    server.wait(DEADLINE_S)
     burst()
 
     assert len({shop.echo.get_result(each).return_value[0][0] for each in ids}) == 3

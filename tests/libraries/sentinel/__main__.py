@@ -24,7 +24,8 @@ from huton.cli.agent_process import wait_for
 from tests.libraries.environments import Environment, prepare
 from tests.libraries.expectations import Expectation
 from tests.queues.applications import code_blocks
-from tests.queues.brokers import TIMEOUT_S, Failure, open_huton
+from tests.queues.brokers import Failure, open_huton
+from tests.support.waiting import DEADLINE_S, wait_until
 
 HERE: Final = Path(__file__).parent
 PACKAGES: Final = {"client.py": ("celery[redis]", "rq", "django-redis"), "client.js": ("ioredis",)}
@@ -99,7 +100,7 @@ def _wait_ready(ports: Sequence[int], login: Mapping[str, Any]) -> None:
             return not client.sentinel_master("huton")["is_sdown"]
         return False
 
-    assert wait_for(lambda: all(map(names_itself, ports)), TIMEOUT_S, interval=0.5), "the agents are not ready"
+    wait_until(lambda: all(map(names_itself, ports)), "the agents are not ready")
 
 
 @contextmanager
@@ -131,7 +132,7 @@ def _send(clients: Mapping[str, subprocess.Popen[bytes]], directory: Path, line:
         process.stdin.write(f"{line}\n".encode())
     for library in clients:
         log = directory / f"{library}.log"
-        if not wait_for(lambda log=log: f"passed {line}" in log.read_text(), TIMEOUT_S, interval=0.1):
+        if not wait_for(lambda log=log: f"passed {line}" in log.read_text(), DEADLINE_S, interval=0.1):
             raise click.ClickException(f"{line}: {library} did not resume:\n{log.read_text()[-4000:]}")
     click.echo(f"{line}: all clients work after {time.monotonic() - started:.1f} s")
 

@@ -23,9 +23,10 @@ from huton.node.recovery.force_new_cluster import (
 from huton.node.recovery.probe import probe_members
 from huton.storage.lmdb_verify import open_file_tree
 from huton.storage.salvage import SalvagedDirectory
-from tests.node.cluster import DEADLINE_S, local_cluster, local_contents, single_node_config, until, write
+from tests.node.cluster import local_cluster, local_contents, single_node_config, write
 from tests.node.test_tls import make_tls
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

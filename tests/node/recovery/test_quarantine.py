@@ -15,8 +15,9 @@ from huton.node.recovery import repair, startup
 from huton.node.recovery.force_new_cluster import open_salvaged_directories
 from huton.replica import Replica
 from huton.server.http.diagnostics import diagnose
-from tests.node.cluster import LocalCluster, local_cluster, until, write
+from tests.node.cluster import LocalCluster, local_cluster, write
 from tests.support.command import huton
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 

@@ -16,15 +16,8 @@ from huton.node.driver import ReplicaDriver
 from huton.raft.events import Timeout
 from huton.storage.lmdb_pages import BRANCH, NODE, Page
 from huton.storage.lmdb_verify import open_file_tree
-from tests.node.cluster import (
-    DEADLINE_S,
-    local_cluster,
-    local_contents,
-    single_node_config,
-    until,
-    wait_caught_up,
-    write,
-)
+from tests.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -35,8 +35,8 @@ from huton.wire import (
     encode_handshake,
     encode_message,
 )
-from tests.node.cluster import DEADLINE_S, until
 from tests.node.transport.harness import CLUSTER, RecordingNode
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

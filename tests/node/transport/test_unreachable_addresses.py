@@ -9,8 +9,9 @@ import pytest
 from huton.errors import InvalidRequest
 from huton.peers import AddressBook
 from huton.wire import MemberAddress
-from tests.node.cluster import LocalCluster, local_cluster, until, wait_caught_up
+from tests.node.cluster import LocalCluster, local_cluster, wait_caught_up
 from tests.storage.harness import open_lmdb_storage
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -17,6 +17,7 @@ from huton.errors import InvalidRequest
 from huton.server.common import lingering_close
 from huton.server.http import server as http_server
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -68,7 +69,7 @@ async def test_tls_connection_ends_with_close_notify(
 
     def ask() -> bytes:
         with (
-            socket.create_connection((address.host, address.port), timeout=20) as plain,
+            socket.create_connection((address.host, address.port), timeout=DEADLINE_S) as plain,
             client.wrap_socket(plain, server_hostname=address.host, suppress_ragged_eofs=False) as stream,
         ):
             stream.sendall(b"PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999\r\n\r\n")
@@ -89,7 +90,7 @@ async def test_client_that_keeps_sending_is_disconnected(tmp_path: Path, monkeyp
     async with open_servers(tmp_path) as servers, await servers.connect_http() as stream:
         await stream.send_all(b"PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999\r\n\r\n")
         assert (await read_until(stream)).startswith(b"HTTP/1.1 413 ")
-        with trio.fail_after(20), pytest.raises(trio.BrokenResourceError):
+        with trio.fail_after(DEADLINE_S), pytest.raises(trio.BrokenResourceError):
             while True:
                 await stream.send_all(bytes(100_000))
 
@@ -108,7 +109,7 @@ async def test_idle_client_is_disconnected_while_draining(
         stream = plain if client is None else trio.SSLStream(plain, client, server_hostname="127.0.0.1")
         await stream.send_all(b"PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999\r\n\r\n")
         await read_until(stream, b"}\n")
-        with trio.fail_after(20), pytest.raises(trio.BrokenResourceError):
+        with trio.fail_after(DEADLINE_S), pytest.raises(trio.BrokenResourceError):
             for pause in count(1):
                 await trio.sleep(0.05 * pause)
                 await plain.send_all(b"?")

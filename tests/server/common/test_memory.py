@@ -21,8 +21,9 @@ from huton.server.common import listener, reply_budget
 from huton.server.common.listener import ClientSlot, ConnectionStats, listen
 from huton.server.common.reply_budget import ReplyBudget, get_reply_budget
 from huton.server.redis import client_io as resp_client
-from tests.node.cluster import single_node_config, until
+from tests.node.cluster import single_node_config
 from tests.server.harness import Servers, open_servers, read_until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -116,7 +117,7 @@ async def wait_until_only_client(servers: Servers) -> None:
     """Wait until all other clients of the Redis server have disconnected."""
     async with await servers.connect_resp() as stream:
         received = b""
-        with trio.fail_after(20):
+        with trio.fail_after(DEADLINE_S):
             while b"connected_clients:1\r\n" not in received:
                 await stream.send_all(b"INFO clients\r\n")
                 received = await stream.receive_some(1_000)

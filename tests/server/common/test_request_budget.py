@@ -19,8 +19,8 @@ from huton.server.common.request_budget import (
     get_request_budget,
 )
 from huton.server.redis.resp import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX, CommandParser
-from tests.node.cluster import until
 from tests.server.harness import Servers, open_servers, read_until
+from tests.support.waiting import DEADLINE_S, until
 
 VALUE = bytes(300_000)
 
@@ -62,7 +62,7 @@ async def test_stalled_requests_are_bounded_and_complete_request_is_served(
         budget = get_request_budget()
         for stream in stuck:
             nursery.start_soon(stream.send_all, request[: len(request) // 2])
-        with trio.fail_after(20):
+        with trio.fail_after(DEADLINE_S):
             while budget.size < 3 * len(VALUE):
                 await trio.sleep(0.01)
         assert budget.size <= 1_000_000
@@ -70,7 +70,7 @@ async def test_stalled_requests_are_bounded_and_complete_request_is_served(
         async with await servers.connect_resp() as other:
             await other.send_all(b"PING\r\n")
             assert await read_until(other, b"\r\n") == b"+PONG\r\n"
-        with trio.fail_after(30):
+        with trio.fail_after(DEADLINE_S):
             assert (await client.receive_some(1_000)).startswith(answer)
         assert budget.size <= 1_000_000
         nursery.cancel_scope.cancel()

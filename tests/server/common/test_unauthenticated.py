@@ -11,6 +11,7 @@ import trio
 
 from huton.server.common import listener
 from tests.server.harness import Servers, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -82,7 +83,7 @@ async def test_authentication_deadline_is_not_extended_by_traffic(
     monkeypatch.setattr(listener, "AUTH_TIMEOUT_S", 1.0)
     monkeypatch.setattr("huton.server.redis.server.AUTH_TIMEOUT_S", 1.0)
     async with open_servers(tmp_path, password="p", token="t") as servers, await connect(servers, kind) as stream:
-        with trio.fail_after(20), pytest.raises((trio.BrokenResourceError, AssertionError)):
+        with trio.fail_after(DEADLINE_S), pytest.raises((trio.BrokenResourceError, AssertionError)):
             while True:
                 await stream.send_all(word)
                 with trio.move_on_after(0.1):

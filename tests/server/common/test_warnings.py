@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.server.harness import Servers, in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -23,7 +24,7 @@ AUTH_HEADERS = [
 
 
 def ask(servers: Servers, method: str, path: str, headers: dict[str, str]) -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection(servers.http["n1"].host, servers.http["n1"].port, timeout=30)
+    connection = http.client.HTTPConnection(servers.http["n1"].host, servers.http["n1"].port, timeout=DEADLINE_S)
     connection.request(method, path, headers=headers)
     response = connection.getresponse()
     answer = response.status, response.read()

@@ -22,6 +22,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from tests.support.waiting import DEADLINE_S
+
 __all__ = ["CHROMIUM", "Chromium"]
 
 CHROMIUM: Final = os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("chromium-browser")
@@ -32,8 +34,6 @@ FLAGS: Final = (
     *("--disable-component-update", "--disable-sync", "--remote-debugging-pipe"),
 )
 """Disable background traffic, so that the browser connects only to the page's server."""
-
-TIMEOUT_S: Final = 30.0
 
 
 class Chromium:
@@ -121,7 +121,7 @@ class Chromium:
 
     def wait_until(self, expression: str, holds: Callable[[Any], object] = bool) -> Any:
         """Poll *expression* until its value satisfies *holds*, and return that value."""
-        deadline = time.monotonic() + TIMEOUT_S
+        deadline = time.monotonic() + DEADLINE_S
         while not holds(value := self.run(expression)):
             assert time.monotonic() < deadline, (
                 expression,

@@ -9,20 +9,21 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit
 from huton.config import Address
 from huton.errors import ConfigError
 from huton.server.http.auth import allowed_hosts, is_allowed_host
 from huton.server.http.server import serve_http
 from tests.server import harness as helpers
 from tests.server.harness import in_thread, open_servers
+from tests.support.agents import Agent, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S
 
 LOOPBACK = Address("127.0.0.1", 7422)
 
 
 def ask(address: Address, host: str | None, path: str = "/v1/status", method: str = "GET") -> tuple[int, str]:
     """Send a request with the given ``Host`` header. Return the status and the error code, if any."""
-    connection = http.client.HTTPConnection(address.host, address.port, timeout=20)
+    connection = http.client.HTTPConnection(address.host, address.port, timeout=DEADLINE_S)
     connection.putrequest(method, path, skip_host=True)
     if host is not None:
         connection.putheader("Host", host)
@@ -125,9 +126,9 @@ async def test_token_disables_the_host_check(tmp_path: Path, monkeypatch: pytest
 @pytest.mark.real_time
 def test_agent_accepts_names_from_http_host_option(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The option can be repeated. An agent on loopback rejects other names."""
-    plain = AgentProcess.arguments
+    plain = Agent.arguments
     named = ["--http-host", "kv.example", "--http-host", "other.example"]
-    monkeypatch.setattr(AgentProcess, "arguments", lambda child: [*plain(child), *named])
+    monkeypatch.setattr(Agent, "arguments", lambda child: [*plain(child), *named])
     (child,) = make_agents(["named"], tmp_path)
     with stop_on_exit([child]):
         child.start()

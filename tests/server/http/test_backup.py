@@ -12,8 +12,9 @@ from huton.cli.client.http_client import HttpClient
 from huton.errors import NoLeader
 from huton.kv.backup import BackupReader
 from huton.server.http import server
-from tests.node.cluster import until, write
+from tests.node.cluster import write
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

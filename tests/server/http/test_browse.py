@@ -16,6 +16,7 @@ import trio
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.server.http.test_status_page import get
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -65,11 +66,11 @@ async def test_a_page_is_bounded_and_follows_changes(tmp_path: Path, monkeypatch
             assert [len(b64decode(entry["value"])) for entry in (page["entries"][0], page["selected"])] == [100, 200]
             assert (await servers.node.metrics()).watches == 1
             revision = await bucket.set("k000", b"y" * 100_000, ttl=60)
-            with trio.fail_after(30):
+            with trio.fail_after(DEADLINE_S):
                 selected = (await next_page())["selected"]
             assert (selected["mod_revision"], selected["size"]) == (revision, 100_000)
             assert (len(b64decode(selected["value"])), round(selected["ttl"], -2)) == (65536, 100)
-        with trio.fail_after(30):
+        with trio.fail_after(DEADLINE_S):
             while (await servers.node.metrics()).watches:
                 await bucket.set("k001", b"")
         async with open_pages(servers, "bucket=b&prefix=k&start=k050") as next_page:

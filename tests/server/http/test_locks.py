@@ -18,10 +18,10 @@ from huton.errors import LockLost
 from huton.kv.commands import Acquire, Release
 from huton.kv.coordination.locks import LockRecord, get_lock
 from huton.kv.results import ChangeResult
-from tests.node.cluster import DEADLINE_S, until
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.test_server import Client, run_with_client
 from tests.support.command import huton
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -12,12 +12,13 @@ from huton.config import Address
 from huton.server.http.routes import ROUTES
 from tests.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
 def ask(address: Address, method: str, target: str, token: str | None = None) -> tuple[int, dict[str, object]]:
-    connection = http.client.HTTPConnection(address.host, address.port, timeout=20)
+    connection = http.client.HTTPConnection(address.host, address.port, timeout=DEADLINE_S)
     connection.request(method, target, headers={} if token is None else {"Authorization": f"Bearer {token}"})
     response = connection.getresponse()
     body = json.loads(response.read() or b"{}")

@@ -25,8 +25,8 @@ from huton.config import Address
 from huton.errors import OutcomeUnknown
 from huton.server.http import keys
 from huton.server.http import server as http_server
-from tests.node.cluster import until
 from tests.server.harness import Servers, in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -39,7 +39,7 @@ class Client:
     """A persistent ``http.client`` connection."""
 
     def __init__(self, address: Address) -> None:
-        self._connection = http.client.HTTPConnection(address.host, address.port, timeout=20)
+        self._connection = http.client.HTTPConnection(address.host, address.port, timeout=DEADLINE_S)
 
     def __enter__(self) -> Client:
         return self
@@ -560,7 +560,7 @@ async def test_connection_over_the_limit_gets_503(tmp_path: Path, monkeypatch: p
                 assert (await read_until(probe)).startswith(b"HTTP/1.1 200 ")
         assert received.startswith(b"HTTP/1.1 503 ")
         assert json.loads(received.partition(b"\r\n\r\n")[2])["error"] == "overloaded"
-        with trio.fail_after(20):
+        with trio.fail_after(DEADLINE_S):
             while not received.startswith(b"HTTP/1.1 200 "):
                 async with await servers.connect_http() as third:
                     await third.send_all(status)

@@ -12,8 +12,8 @@ from huton.backend.server_context import ServerContext
 from huton.server.http import routes, server
 from huton.server.http.messages import Request, Response
 from huton.server.http.routes import Route
-from tests.node.cluster import until
 from tests.server.harness import open_servers, read_until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

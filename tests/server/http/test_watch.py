@@ -13,8 +13,8 @@ import trio
 
 from huton.cli.client.http_client import HttpClient
 from huton.server.http import server, watch
-from tests.node.cluster import DEADLINE_S, until
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -10,9 +10,10 @@ from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.kv import receipts
 from huton.server.redis import deliveries
 from huton.server.redis.commands import pops
-from tests.node.cluster import free_address, until
+from tests.node.cluster import free_address
 from tests.server.harness import read_until
 from tests.server.redis.commands.test_pops import EXCHANGES, open_clients
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -12,6 +12,7 @@ from huton.eventloop import slices
 from huton.server.redis import keep_alive
 from huton.server.redis.keep_alive import KEEP_ALIVE
 from tests.server.harness import open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -72,7 +73,7 @@ async def test_keep_alive_restarts_the_timeout_of_redis_asyncio(tmp_path, monkey
 
     async def write(port):
         url = f"redis://127.0.0.1:{port}"
-        async with redis.asyncio.from_url(url, connection_class=Connection, socket_timeout=30) as client:
+        async with redis.asyncio.from_url(url, connection_class=Connection, socket_timeout=DEADLINE_S) as client:
             return await client.eval("for i = 1, 2000 do redis.call('INCR', 'n') end return redis.call('GET', 'n')", 0)
 
     async with open_servers(tmp_path) as servers:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import Final
 
 import flask
 import pytest
@@ -20,43 +19,42 @@ from flask_caching import Cache
 from flask_session import Session
 from requests_cache.backends.redis import RedisDict
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.cli.demo.tour import find_leader
+from tests.support.agents import Agent, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-TIMEOUT_S: Final = 30.0
-
 
 @pytest.fixture(scope="module")
-def children(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[AgentProcess]]:
+def children(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Agent]]:
     children = make_agents("abc", tmp_path_factory.mktemp("cluster"))
     with stop_on_exit(children):
         yield children
 
 
 @pytest.fixture
-def leader(children: list[AgentProcess]) -> AgentProcess:
+def leader(children: list[Agent]) -> Agent:
     """Start all agents that are not running, and return the leader."""
     for child in children:
         if not child.running:
             child.start()
     for child in children:
-        child.wait_ready(TIMEOUT_S)
+        child.wait_ready(DEADLINE_S)
     return find_leader(children)
 
 
 @pytest.fixture
-def follower(children: list[AgentProcess], leader: AgentProcess) -> AgentProcess:
+def follower(children: list[Agent], leader: Agent) -> Agent:
     return next(child for child in children if child is not leader)
 
 
-def url(child: AgentProcess, bucket: int) -> str:
+def url(child: Agent, bucket: int) -> str:
     return f"redis://{child.resp}/{bucket}"
 
 
 @pytest.mark.slow
-def test_cachelib(leader: AgentProcess, follower: AgentProcess) -> None:
+def test_cachelib(leader: Agent, follower: Agent) -> None:
     """Every method of cachelib's RedisCache works."""
     cache = RedisCache(follower.resp.host, follower.resp.port, db=1, key_prefix="shop/")
     assert cache.set("pear", {"price": 3})
@@ -72,12 +70,12 @@ def test_cachelib(leader: AgentProcess, follower: AgentProcess) -> None:
     assert (cache.inc("sold", 3), cache.dec("sold")) == (3, 2)
     assert (cache.has("fig"), cache.delete("fig"), cache.delete("fig"), cache.has("fig")) == (True, True, False, False)
     assert (cache.delete_many("date", "fig"), cache.unlink("nut")) == (["date", "fig"], ["nut"])
-    assert wait_for(lambda: not cache.has("plum"), TIMEOUT_S)
+    wait_until(lambda: not cache.has("plum"))
     assert (cache.clear(), cache.has("pear")) == (True, False)
 
 
 @pytest.mark.slow
-def test_flask_caching(leader: AgentProcess, follower: AgentProcess) -> None:
+def test_flask_caching(leader: Agent, follower: Agent) -> None:
     """Views and functions stay cached across the failover, until they expire or are deleted."""
     app = flask.Flask(__name__)
     cache = Cache(app, config={"CACHE_TYPE": "RedisCache", "CACHE_REDIS_URL": url(follower, 2)})
@@ -105,13 +103,13 @@ def test_flask_caching(leader: AgentProcess, follower: AgentProcess) -> None:
     assert (browser.get("/page").text, square(7), square(8)) == ("page 1", (49, 3), (64, 4))
     cache.delete_memoized(square, 7)
     assert (square(7), square(8)) == ((49, 5), (64, 4))
-    assert wait_for(lambda: browser.get("/news").text != "news 2", TIMEOUT_S)
+    wait_until(lambda: browser.get("/news").text != "news 2")
     assert cache.clear()
     assert browser.get("/page").text != "page 1"
 
 
 @pytest.mark.slow
-def test_flask_session(leader: AgentProcess, follower: AgentProcess) -> None:
+def test_flask_session(leader: Agent, follower: Agent) -> None:
     """A user stays logged in across the failover, until the session expires."""
     app = flask.Flask(__name__)
     app.config.update(SESSION_TYPE="redis", SESSION_REDIS=redis.Redis.from_url(url(follower, 3)))
@@ -142,13 +140,13 @@ def test_flask_session(leader: AgentProcess, follower: AgentProcess) -> None:
     leader.kill()
 
     assert ada.get("/").text == "ada"
-    assert wait_for(lambda: alan.get("/").text == "None", TIMEOUT_S)
+    wait_until(lambda: alan.get("/").text == "None")
     ada.delete("/")
     assert ada.get("/").text == "None"
 
 
 @pytest.mark.slow
-def test_requests_cache(leader: AgentProcess, follower: AgentProcess) -> None:
+def test_requests_cache(leader: Agent, follower: Agent) -> None:
     """Responses are stored in huton. Redirects stay in memory, because the library uses a Redis hash for them."""
     backend = requests_cache.BaseCache()
     backend.responses = RedisDict("http", host=follower.resp.host, port=follower.resp.port, db=4, ttl_offset=0)
@@ -161,7 +159,7 @@ def test_requests_cache(leader: AgentProcess, follower: AgentProcess) -> None:
         leader.kill()
 
         assert (session.get(page).from_cache, session.get(page).content) == (True, b"text")
-        assert wait_for(lambda: len(backend.responses) == 1, TIMEOUT_S)
+        wait_until(lambda: len(backend.responses) == 1)
         assert not session.get(news).from_cache
         assert {response.url for response in backend.filter()} == {page, news}
         backend.delete(urls=[page])
@@ -171,7 +169,7 @@ def test_requests_cache(leader: AgentProcess, follower: AgentProcess) -> None:
 
 
 @pytest.mark.slow
-def test_django(leader: AgentProcess, follower: AgentProcess) -> None:
+def test_django(leader: Agent, follower: Agent) -> None:
     """All methods of Django's RedisCache work."""
     settings = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": url(follower, 5)}
     cache = CacheHandler({"default": settings})["default"]
@@ -196,5 +194,5 @@ def test_django(leader: AgentProcess, follower: AgentProcess) -> None:
     assert (cache.delete("fig"), cache.delete("fig")) == (True, False)
     cache.delete_many(["nut", "fig"])
     assert cache.get("nut", "none") == "none"
-    assert wait_for(lambda: "plum" not in cache, TIMEOUT_S)
+    wait_until(lambda: "plum" not in cache)
     assert (cache.clear(), cache.get("pear")) == (True, None)

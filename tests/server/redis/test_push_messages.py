@@ -12,8 +12,8 @@ import trustme
 
 from huton.server.redis import server, session
 from huton.server.redis.session import RedisSession
-from tests.node.cluster import DEADLINE_S
 from tests.server.harness import open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

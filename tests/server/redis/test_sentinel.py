@@ -18,8 +18,9 @@ from huton.kv import receipts
 from huton.replica.contact import ContactTracker
 from huton.server.redis import deliveries, discovery
 from huton.server.redis.commands import pops
-from tests.node.cluster import DEADLINE_S, free_address, until
+from tests.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -31,9 +31,9 @@ from huton.server.redis import server as resp
 from huton.server.redis.command_table import listed_commands
 from huton.server.redis.server_state import LOADING_NS, ServerState
 from tests.backend.fake_backend import FakeBackend
-from tests.node.cluster import until
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.redis.model import LONG_KEY, Model, pipelines
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -346,7 +346,7 @@ async def test_client_that_never_reads_is_disconnected(tmp_path: Path, monkeypat
         async with await servers.connect_resp() as silent, await servers.connect_resp() as asking:
             await silent.send_all(b"GET long\r\n" * 40)
             received = b""
-            with trio.fail_after(20):
+            with trio.fail_after(DEADLINE_S):
                 while b"connected_clients:1\r\n" not in received:
                     await asking.send_all(b"INFO clients\r\n")
                     received = await asking.receive_some(1_000)
@@ -490,7 +490,7 @@ async def test_a_cursor_belongs_to_its_bucket(tmp_path: Path) -> None:
 
 def run_tool(*command: object) -> Callable[[], subprocess.CompletedProcess[str]]:
     words = [str(word) for word in command]
-    return lambda: subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
+    return lambda: subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
 
 
 @needs_redis_tools
@@ -628,7 +628,7 @@ async def test_set_with_past_expiry_does_not_delete_a_later_write(tmp_path: Path
 
 def long_pipeline(servers: Servers) -> None:
     """Send a pipeline whose commands and replies both exceed the socket buffers, and only then read."""
-    with servers.redis(retry=None, socket_timeout=30) as client:
+    with servers.redis(retry=None, socket_timeout=DEADLINE_S) as client:
         pipeline = client.pipeline(transaction=False)
         for number in range(120):
             pipeline.set("long", bytes([number]) * 100_000).get("long")
@@ -660,7 +660,7 @@ async def test_client_that_only_sends_is_evicted_when_others_need_the_budget(
             nursery.cancel_scope.cancel()
 
         await trio.to_thread.run_sync(long_pipeline, servers)
-        with trio.fail_after(20), suppress(trio.BrokenResourceError):
+        with trio.fail_after(DEADLINE_S), suppress(trio.BrokenResourceError):
             while await idle.receive_some(1 << 20):
                 pass
 
@@ -678,7 +678,7 @@ async def test_connection_over_the_limit_gets_an_error(
             assert b"\r\nmaxclients:1\r\n" in await read_until(first, b"$10\r\nmaxclients\r\n$1\r\n1\r\n")
             async with await servers.connect_resp() as second:
                 assert await read_until(second) == b"-ERR max number of clients reached\r\n"
-        with trio.fail_after(20):
+        with trio.fail_after(DEADLINE_S):
             answer = b""
             while answer != b"+PONG\r\n":
                 async with await servers.connect_resp() as third:

@@ -15,8 +15,8 @@ from huton.kv.commands import COMMAND_SINCE, MARKS_SINCE, Delete, MarkAbsent, Se
 from huton.raft.types import DATA_VERSION
 from huton.server.redis.watch_tracking import KeyWatches
 from tests.backend.fake_backend import FakeBackend, run_now
-from tests.node.cluster import until
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -15,6 +15,7 @@ import pytest
 
 import huton
 from huton.testing import NotSimulated, open_cluster
+from tests.support.waiting import DEADLINE_S
 
 
 def run(program, *args, seed=1, **options) -> None:
@@ -82,7 +83,7 @@ def test_join_queue_and_event_wait_in_virtual_time() -> None:
 
     def program(node) -> None:
         items, never, began = queue.Queue(), threading.Event(), time.monotonic()
-        thread = threading.Thread(target=lambda: items.put(never.wait(20)))
+        thread = threading.Thread(target=lambda: items.put(never.wait(DEADLINE_S)))
         thread.start()
         thread.join(3)
         seen.extend([thread.is_alive(), items.get(), round(time.monotonic() - began)])
@@ -110,7 +111,7 @@ def test_threads_crash_with_their_member_and_end_with_the_run() -> None:
         cluster.kill("n1")
         cluster.sleep(5)
 
-    threads[0].join(10)
+    threads[0].join(DEADLINE_S)
     assert (len(ticks), threads[0].is_alive()) == (3, False)
 
 

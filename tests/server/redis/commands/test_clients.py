@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import redis
 
-from huton.cli.agent_process import wait_for
 from huton.server.redis.commands.clients import client as run_client
 from tests.access.harness import OWN, log_in, open_secured, resp
 from tests.server.harness import DEADLINE_S, in_thread, open_servers, read_until
 from tests.server.redis.test_connection import connect
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.anyio
 
@@ -25,7 +25,7 @@ async def test_list_describes_the_open_connections(tmp_path: Path) -> None:
 
         def ask() -> None:
             with servers.redis() as client:
-                assert wait_for(lambda: client.info()["blocked_clients"], DEADLINE_S)
+                wait_until(lambda: client.info()["blocked_clients"])
                 [found] = [each for each in client.client_list() if each["name"] == "waiter"]
                 assert [found[field] for field in ("addr", "db", "flags", "cmd")] == [address, "3", "b", "blpop"]
                 assert [each["addr"] for each in client.client_list(client_id=[found["id"], "1"])] == [address]
@@ -35,7 +35,7 @@ async def test_list_describes_the_open_connections(tmp_path: Path) -> None:
                     assert [(each["flags"], each["sub"]) for each in client.client_list("pubsub")] == [("P", "1")]
                     assert (len(client.client_list("normal")), client.client_list("replica")) == (2, [])
                     closed = [client.client_list("pubsub")[0]["id"]]
-                assert wait_for(lambda: not client.client_list(client_id=closed), DEADLINE_S)
+                wait_until(lambda: not client.client_list(client_id=closed))
                 for options, message in (
                     ("TYPE x", "Unknown client type"),
                     ("ID x", "Invalid client"),

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from huton.server.redis.client_io import StreamTransport
-from tests.node.cluster import DEADLINE_S
 from tests.server.harness import Servers, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

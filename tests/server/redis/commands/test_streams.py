@@ -18,6 +18,7 @@ from huton.backend.waiting import group_waiter
 from huton.cli.agent_process import wait_for
 from huton.eventloop import slices
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -62,7 +63,7 @@ async def test_one_entry_wakes_all_blocked_readers_on_another_node(tmp_path: Pat
             await wait_until_blocked(2)
             await in_thread(lambda: writer.xadd("log:other", {"n": "1"}))
             await in_thread(lambda: writer.xadd("log", {"new": "!"}, id="2-0"))
-            with trio.fail_after(30):
+            with trio.fail_after(DEADLINE_S):
                 for reader in readers:
                     expected = b"*1\r\n*2\r\n$3\r\nlog\r\n*1\r\n*2\r\n$3\r\n2-0\r\n*2\r\n$3\r\nnew\r\n$1\r\n!\r\n"
                     assert await read_until(reader, b"!\r\n") == expected
@@ -154,7 +155,7 @@ async def test_blocked_consumers_learn_that_their_group_is_gone(tmp_path: Path, 
                 await reader.send_all(b"XREADGROUP GROUP g ada BLOCK 0 STREAMS s >\r\n")
             assert await in_thread(lambda: wait_for(lambda: client.info()["blocked_clients"] == 2, 30))
             await in_thread(lambda: client.execute_command(*command.split()))
-            with trio.fail_after(30):
+            with trio.fail_after(DEADLINE_S):
                 for reader in readers:
                     error = await read_until(reader, b"\r\n")
                     assert error.startswith(b"-WRONGTYPE" if command.startswith("SET") else b"-NOGROUP")
@@ -169,7 +170,7 @@ def real_redis(tmp_path: Path) -> Iterator[redis.Redis]:
     command = ["redis-server", "--port", "0", "--unixsocket", path.name, "--save", "", "--loglevel", "warning"]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.DEVNULL) as server:
         try:
-            assert wait_for(path.exists, 30)
+            wait_until(path.exists)
             with redis.Redis(unix_socket_path=str(path), protocol=2) as client:
                 yield client
         finally:

@@ -11,10 +11,10 @@ import trio
 from huton.api.node import make_server_context
 from huton.errors import NoLeader, Overloaded, RequestError, SessionExpired, StorageFull
 from huton.node.backend import ReactorBackend
-from tests.node.cluster import DEADLINE_S, until
 from tests.server.harness import Servers, open_servers, read_until
 from tests.server.redis.scripting.test_known_scripts import INCR, INCR_IF_PRESENT
 from tests.server.redis.test_resp import packed
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
