@@ -17,7 +17,7 @@ from tests.support.ports import worker_ports
 
 pytest_plugins = [f"tests.support.{name}" for name in ("costs", "skips", "stalls", "steady_clock", "timing")]
 
-settings.register_profile("default", deadline=None)
+settings.register_profile("default", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("ci", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("ci" if os.environ.get("CI") else "default")
 
