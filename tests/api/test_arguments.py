@@ -27,6 +27,7 @@ from hypothesis import strategies as st
 import huton
 import huton.sync
 from huton.config import expand_home
+from tests.support.waiting import DEADLINE_S
 
 
 def fail(*_: object) -> Any:
@@ -267,12 +268,12 @@ def call(node: huton.sync.Node, kind: str, method: str, odd: dict[str, object]) 
 @pytest.fixture(scope="module", params=["embedded", "shared", "connect"])
 def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[huton.sync.Node]:
     path, shared = tmp_path_factory.mktemp("arguments"), request.param == "shared"
-    config = huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=shared, request_timeout=60)
+    config = huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=shared)
     with ExitStack() as stack:
         node = stack.enter_context(huton.sync.open_node(config))
         node.wait_ready()
         if request.param == "connect":
-            node = stack.enter_context(huton.sync.connect(node.address, request_timeout=60))
+            node = stack.enter_context(huton.sync.connect(node.address))
         yield node
 
 
@@ -298,6 +299,7 @@ def test_each_parameter_accepts_or_rejects_each_unusual_value(node: huton.sync.N
     ("kind", "method"), [each for each in ALL_METHODS if HANDLE.search(each[0]) or each[0] in QUEUES]
 )
 @pytest.mark.usefixtures("low_limits")
+@pytest.mark.real_time
 def test_collections_and_queues_accept_or_reject_each_unusual_value(
     node: huton.sync.Node, kind: str, method: str
 ) -> None:
@@ -318,6 +320,7 @@ values = leaves | st.lists(leaves, max_size=2) | st.dictionaries(st.sampled_from
 @pytest.mark.slow
 @settings(max_examples=100)
 @given(data=st.data())
+@pytest.mark.real_time
 def test_no_combination_of_arguments_stops_the_node(node: huton.sync.Node, data: st.DataObject) -> None:
     """Several parameters get odd values at once."""
     kind, method = data.draw(st.sampled_from(METHODS))
@@ -328,13 +331,14 @@ def test_no_combination_of_arguments_stops_the_node(node: huton.sync.Node, data:
     assert node.bucket("alive").set("k", b"")
 
 
+@pytest.mark.real_time
 def test_subclasses_of_built_in_types_are_accepted(node: huton.sync.Node) -> None:
     """Values such as numpy.bytes_ or StrEnum members behave like their built-in equivalents."""
     bucket = node.bucket(Str("subclasses"))
     revision = bucket.set(Bytes(b"k"), Bytes(b"1"), only_if=Word.ABSENT, ttl=Float(600))
     assert bucket.get(Str("k"), min_revision=Int(revision)) == b"1"
     assert bucket.increment(Word.ABSENT, Number.ONE) == 1
-    with node.lock(Bytes(b"subclasses"), label=Str("label"), timeout=Float(60)) as lock:
+    with node.lock(Bytes(b"subclasses"), label=Str("label"), timeout=Float(DEADLINE_S)) as lock:
         node.transact(lambda transaction: transaction.bucket("subclasses").set("k", Bytes(b"2")), holding=lock)
     assert [(entry.key, entry.value) for entry in bucket.scan(limit=Number.ONE, reverse=1)] == [(b"k", b"2")]
     assert bucket.delete(Bytes(b"k"), "absent") == 2
@@ -358,16 +362,20 @@ def test_subclasses_of_built_in_types_are_accepted(node: huton.sync.Node) -> Non
         lambda node: node.remove_member(1),
     ],
 )
+@pytest.mark.real_time
 def test_a_wrong_type_is_an_invalid_request(node: huton.sync.Node, wrong: Callable[[Any], object]) -> None:
     """Without validation, compiled code would raise TypeError for some of these arguments and convert the others."""
     with pytest.raises(huton.InvalidRequest):
         wrong(node)
 
 
+@pytest.mark.real_time
 def test_an_iterator_of_keys_may_call_the_node(node: huton.sync.Node) -> None:
     """A lazy iterator of keys runs in the caller's thread, not in the node's."""
     bucket = node.bucket("lazy")
-    assert bucket.get_many((key for key in "ab" if bucket.get(key, timeout=20) is None), timeout=30) == [None, None]
+    assert bucket.get_many(
+        (key for key in "ab" if bucket.get(key, timeout=DEADLINE_S) is None), timeout=DEADLINE_S
+    ) == [None, None]
 
 
 @pytest.mark.parametrize("setting", [field.name for field in attrs.fields(huton.Config)])
@@ -397,7 +405,7 @@ def test_settings_that_would_raise_inside_the_node_are_refused(setting: str) -> 
 def test_a_node_runs_with_settings_of_derived_types(tmp_path: Path) -> None:
     """Settings must be converted to built-in types: the node's name, for example, is encoded into commands."""
     config = huton.Config(name=Str("a"), data_dir=tmp_path, bind=Str("127.0.0.1:0"), expect=Number.ONE)
-    with huton.sync.open_node(attrs.evolve(config, request_timeout=Float(60))) as node, node.lock("l"):
+    with huton.sync.open_node(attrs.evolve(config, request_timeout=Float(DEADLINE_S))) as node, node.lock("l"):
         pass
 
 
@@ -405,7 +413,7 @@ def test_a_node_runs_with_settings_of_derived_types(tmp_path: Path) -> None:
 @pytest.mark.parametrize("request_timeout", [600, Float(1e300), 10**400], ids=["600", "1e300", "10**400"])
 def test_a_client_works_with_a_long_request_timeout(tmp_path: Path, request_timeout: float) -> None:
     """This includes waiting for a lock, although a member limits the duration of a long poll."""
-    config = huton.Config(name="a", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, request_timeout=60)
+    config = huton.Config(name="a", data_dir=tmp_path, bind="127.0.0.1:0", expect=1)
     with (
         huton.sync.open_node(config) as node,
         huton.sync.connect(node.address, request_timeout=request_timeout) as client,

@@ -16,9 +16,9 @@ from huton.kv.coordination.locks import get_lock
 from tests.node.cluster import single_node_config
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
-
+@pytest.mark.anyio
+@pytest.mark.real_time
 async def test_closing_a_node_releases_its_locks(tmp_path: Path) -> None:
     """A waiter on the same node does not acquire the lock during the shutdown."""
     async with trio.open_nursery() as nursery:

@@ -19,6 +19,7 @@ import huton
 from huton.prometheus import Collector
 from huton.testing import open_cluster, simulate
 from huton.testing.strategies import runs
+from tests.bridge.opening import endless_opening
 
 SHORT, LONG = timedelta(milliseconds=10), timedelta(minutes=2)
 
@@ -82,7 +83,7 @@ async def wait_for_each_timeout(node: Any) -> None:
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[huton.sync.Node]:
-    with huton.sync.open(tmp_path, shared=False, bind="127.0.0.1:0", request_timeout=120, timeout=LONG) as node:
+    with huton.sync.open(tmp_path, shared=False, bind="127.0.0.1:0", timeout=LONG) as node:
         yield node
 
 
@@ -114,7 +115,7 @@ def test_blocking_calls_take_a_timedelta(server: huton.sync.Node) -> None:
 
 @pytest.mark.real_time
 def test_opening_reports_its_timeout_in_seconds(tmp_path: Path) -> None:
-    with pytest.raises(TimeoutError, match="did not open within 0 s"):
+    with endless_opening(), pytest.raises(TimeoutError, match="did not open within 0 s"):
         huton.sync.open(tmp_path, shared=False, timeout=timedelta(0))
 
 

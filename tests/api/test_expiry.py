@@ -16,7 +16,7 @@ from huton.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, InvalidRequest, LockLost, NotUpgraded
 from tests.backend.fake_backend import FakeBackend
 from tests.node.cluster import local_cluster, single_node_config, wait_caught_up
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -27,17 +27,18 @@ async def test_key_expires_after_its_ttl(tmp_path: Path) -> None:
         await cluster.ready()
         bucket = cluster.node("n1").bucket("b")
         await bucket.set_many({"long": b"2", "longer": b"3"}, ttl=timedelta(hours=1))
-        started = trio.current_time()
-        await bucket.set("brief", b"1", ttl=0.3)
+        await bucket.set("brief", b"1", ttl=600)
         await wait_caught_up(cluster)
         assert [node.bucket("b").get_local("brief") for node in cluster.nodes.values()] == [b"1"] * 3
 
+        started = trio.current_time()
+        await bucket.set("brief", b"1", ttl=0.3)
         for node in cluster.nodes.values():
             await until(lambda node=node: node.bucket("b").get_local("brief") is None, "the key expires")
             assert trio.current_time() - started >= 0.3
             await until(lambda node=node: node.bucket("b").count_local() == 2, "the key is removed")
         assert [entry.key for entry in await bucket.scan()] == [b"long", b"longer"]
-        assert 3590 < (await cluster.node("n2").bucket("b").ttl("long") or 0) <= 3600
+        assert 3600 - DEADLINE_S < (await cluster.node("n2").bucket("b").ttl("long") or 0) <= 3600
 
 
 async def test_entries_report_their_remaining_ttl(tmp_path: Path) -> None:
@@ -45,7 +46,7 @@ async def test_entries_report_their_remaining_ttl(tmp_path: Path) -> None:
     async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
         bucket = node.bucket("b")
-        await bucket.set("brief", b"1", ttl=50)
+        await bucket.set("brief", b"1", ttl=5000)
         await bucket.set("endless", b"1")
         first = await bucket.get_entry("brief")
         assert first is not None
@@ -75,16 +76,16 @@ async def test_ttl_can_be_changed(tmp_path: Path) -> None:
         await node.wait_ready()
         bucket = node.bucket("b")
         assert (await bucket.ttl("k"), await bucket.expire("k", 5), await bucket.persist("k")) == (None, False, False)
-        revision = await bucket.set("k", b"1", ttl=50)
+        revision = await bucket.set("k", b"1", ttl=5000)
 
-        assert not await bucket.expire("k", 70, when="later")
-        assert await bucket.expire("k", 70, when="sooner", expected_revision=revision)
-        assert 60 < (await bucket.ttl("k") or 0) <= 70
+        assert not await bucket.expire("k", 7000, when="later")
+        assert await bucket.expire("k", 7000, when="sooner", expected_revision=revision)
+        assert 6000 < (await bucket.ttl("k") or 0) <= 7000
         await bucket.compare_and_set("k", b"2", expected_revision=revision, ttl="keep")
         assert await bucket.increment("k", ttl=5) == 3
-        assert 60 < (await bucket.ttl("k") or 0) <= 70
+        assert 6000 < (await bucket.ttl("k") or 0) <= 7000
         assert (await bucket.persist("k"), await bucket.persist("k"), await bucket.ttl("k")) == (True, False, inf)
-        await bucket.set("k", b"4", ttl=50)
+        await bucket.set("k", b"4", ttl=5000)
         await bucket.set("k", b"5")
         assert await bucket.ttl("k") == inf
 
@@ -132,7 +133,7 @@ async def test_increment_can_require_that_the_key_exists(tmp_path: Path) -> None
         bucket = node.bucket("b")
         with pytest.raises(CompareFailed, match="does not exist"):
             await bucket.increment("n", only_if="present")
-        assert await bucket.increment("n", ttl=100, only_if="absent") == 1
+        assert await bucket.increment("n", ttl=1000, only_if="absent") == 1
         with pytest.raises(CompareFailed, match="exists already"):
             await bucket.increment("n", only_if="absent")
 
@@ -147,4 +148,4 @@ async def test_increment_can_require_that_the_key_exists(tmp_path: Path) -> None
         assert await node.transact(lambda t: t.bucket("b").increment("n", only_if="present")) == 3
         with pytest.raises(CompareFailed, match="does not exist"):
             await node.transact(lambda t: t.bucket("b").increment("missing", only_if="present"))
-        assert [(entry.key, entry.ttl <= 100) for entry in await bucket.scan()] == [(b"n", True)]
+        assert [(entry.key, entry.ttl <= 1000) for entry in await bucket.scan()] == [(b"n", True)]

@@ -17,12 +17,12 @@ import trio
 import huton
 from huton.api.rate_limits import hit_command, submit_hit
 from huton.backend.submit import submit
-from huton.kv.coordination.semaphores import AcquirePermit
+from huton.kv.coordination.semaphores import AcquirePermit, scan_semaphores
 from huton.kv.results import LockResult
 from tests.api.test_expiry import FakeBackend
 from tests.node.cluster import single_node_config
 from tests.support.forking import forked_child
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.real_time
 
@@ -92,13 +92,20 @@ def test_a_caller_that_holds_all_permits_does_not_wait_for_itself(server: huton.
 
 
 def test_a_cancelled_asyncio_waiter_leaves_the_queue(server: huton.sync.Node) -> None:
+    def count_waiters() -> int:
+        replica = server._inner._backend.replica
+        return len(server._loop.run_sync(lambda: dict(scan_semaphores(replica.state())))[b"one"].queue)
+
     async def main() -> None:
         async with huton.aio.connect(server.address) as node:
             async with node.semaphore("one", 1, ttl=600):
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(asyncio.create_task(node.semaphore("one", 1).acquire()), 0.05)
-                await node.rate_limit("round trip", 1)
-            assert await node.semaphore("one", 1).acquire(timeout=0.5)
+                waiter = asyncio.create_task(node.semaphore("one", 1).acquire())
+                await until(count_waiters, "a place in the queue")
+                waiter.cancel()
+                with pytest.raises(asyncio.CancelledError):
+                    await waiter
+                await until(lambda: not count_waiters(), "an empty queue")
+            assert await node.semaphore("one", 1).acquire(timeout=0)
 
     asyncio.run(main())
 

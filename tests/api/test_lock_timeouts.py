@@ -116,3 +116,23 @@ async def test_a_lock_is_held_although_its_reply_took_longer_than_the_ttl(cluste
     cluster.pause("n3", 1.5)
     await trio.sleep(10)
     assert done
+
+
+@simulate(seeds=1)
+async def test_lease_expires_without_a_quorum(cluster: Cluster) -> None:
+    """Renewals fail, so the holder gives up the lock before another caller could acquire it."""
+
+    async def program(node: huton.Node) -> None:
+        started = trio.current_time()
+        with pytest.raises(huton.LockLost, match="could not be renewed"):
+            async with node.lock("job", ttl=6):
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    assert 5 < trio.current_time() - started < 6
+
+    await cluster.bucket("b").set("ready", b"")
+    cluster.start(program, on="n1")
+    await cluster.sleep(1)
+    cluster.kill(["n2", "n3"])
+    await cluster.finished()

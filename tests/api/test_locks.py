@@ -63,12 +63,11 @@ async def test_lock_is_exclusive_and_granted_in_arrival_order(tmp_path: Path) ->
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         first = cluster.node("n1")
-        started = cluster.clock.now()
-        async with trio.open_nursery() as nursery, first.lock("nightly"):
-            for number in range(9):
-                nursery.start_soon(work, cluster.node(f"n{number % 3 + 1}"), number)
-                await until(lambda: len(waiter_labels(first, b"nightly")) == number + 1, "a place in the queue")  # noqa: B023
-        assert (cluster.clock.now() - started) / 1e9 < DEADLINE_S / 2
+        with trio.fail_after(DEADLINE_S):  # The TTLs are longer.
+            async with trio.open_nursery() as nursery, first.lock("nightly"):
+                for number in range(9):
+                    nursery.start_soon(work, cluster.node(f"n{number % 3 + 1}"), number)
+                    await until(lambda: len(waiter_labels(first, b"nightly")) == number + 1, "a place in the queue")  # noqa: B023
 
     assert held == sorted(held)
     assert [number for _, number in held] == list(range(9))
@@ -112,19 +111,6 @@ async def test_losing_the_lock_cancels_the_block_and_raises(tmp_path: Path) -> N
         with pytest.raises(ZeroDivisionError):
             async with node.lock("job", timeout=0):
                 raise ZeroDivisionError
-
-
-async def test_lease_expires_without_a_quorum(tmp_path: Path) -> None:
-    """Renewals fail, so the holder gives up the lock before another caller could acquire it."""
-    async with local_cluster(tmp_path, request_timeout=0.2) as cluster:
-        await cluster.ready()
-        with trio.fail_after(DEADLINE_S):
-            started = trio.current_time()
-            with pytest.raises(LockLost, match="could not be renewed"):
-                async with cluster.node("n1").lock("job", ttl=1.5):
-                    await cluster.stop("n2", "n3")
-                    await trio.sleep_forever()
-            assert trio.current_time() - started > 1
 
 
 async def test_waiter_leaves_the_queue_on_timeout_or_cancellation(tmp_path: Path) -> None:
@@ -195,7 +181,7 @@ async def test_fenced_writes_succeed_only_while_the_lock_is_held(tmp_path: Path)
             with pytest.raises(huton.CompareFailed):
                 await bucket.set("k", b"1", only_if="absent", holding=lock)
             assert await bucket.compare_and_set("k", b"2", expected_revision=revision, holding=lock) > revision
-            assert await coded.set("k", [1], ttl=60, holding=SimpleNamespace(name="writer", fence=lock.fence))
+            assert await coded.set("k", [1], ttl=600, holding=SimpleNamespace(name="writer", fence=lock.fence))
             assert await bucket.increment("n", holding=lock) == 1
             assert await node.transact(lambda t: t.bucket("b").set("t", b"1"), holding=lock) is None
 

@@ -13,8 +13,7 @@ import pytest
 import trio
 
 import huton
-from tests.rpc.test_shared import wait_for
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -62,7 +61,7 @@ def test_calls_fail_from_the_first_write_on(tmp_path: Path, change, shared: bool
         for call in (bucket.get, bucket.get_local, bucket.scan, bucket.increment):
             with reports_loss():
                 call("k")
-        wait_for(lambda: not node_processes(tmp_path))
+        wait_until(lambda: not node_processes(tmp_path))
     finally:
         with suppress(huton.StorageError):
             node.close()
@@ -76,12 +75,12 @@ def test_waiting_calls_and_both_processes_end(tmp_path: Path) -> None:
         node.bucket("b").set("k", b"1")
         with node.bucket("b").watch() as watch, node.subscribe("news") as messages:
             waiting = [pool.submit(list, watch), pool.submit(list, messages), pool.submit(node.queue("q").work, print)]
-            wait_for(lambda: len(node_processes(tmp_path)) == 2)
+            wait_until(lambda: len(node_processes(tmp_path)) == 2)
             moved = move(path)
             for call in waiting:
                 with reports_loss(huton.HutonError):
                     call.result(DEADLINE_S)
-        wait_for(lambda: not node_processes(tmp_path))
+        wait_until(lambda: not node_processes(tmp_path))
     with open_directory(moved, shared=False) as node:
         assert node.bucket("b").get("k") == b"1"
 

@@ -58,7 +58,7 @@ def any_cache(request: pytest.FixtureRequest, embedded: huton.sync.Node):
 def test_a_result_is_computed_once_until_it_is_invalidated(any_cache) -> None:
     calls = []
 
-    @any_cache.memoize(ttl=timedelta(minutes=1))
+    @any_cache.memoize(ttl=timedelta(minutes=10))
     def pair(a: int, b: int = 2):
         """Return both numbers."""
         calls.append((a, b))
@@ -67,7 +67,7 @@ def test_a_result_is_computed_once_until_it_is_invalidated(any_cache) -> None:
     # The first caller gets the decoded result too, so a hit and a miss are indistinguishable.
     assert [pair(1), pair(1, 2), pair(b=2, a=1), pair(3)] == [[1, 2], [1, 2], [1, 2], [3, 2]]
     assert calls == [(1, 2), (3, 2)]
-    assert [50 < entry.ttl <= 60 for entry in any_cache.scan()] == [True, True]
+    assert [600 - DEADLINE_S < entry.ttl <= 600 for entry in any_cache.scan()] == [True, True]
     pair.invalidate(1)
     assert [pair(1), pair(3)] == [[1, 2], [3, 2]]
     assert calls[2:] == [(1, 2)]
@@ -99,7 +99,7 @@ def test_none_is_cached_and_exceptions_are_not(cache) -> None:
 def test_a_result_that_is_invalidated_during_its_computation_is_not_stored(any_cache, how: str) -> None:
     prices = [1, 2]
 
-    @any_cache.memoize(ttl=60, name="price")
+    @any_cache.memoize(ttl=600, name="price")
     def price():
         if len(prices) == 2:
             getattr(any_cache if how == "clear" else price, how)()
@@ -110,7 +110,7 @@ def test_a_result_that_is_invalidated_during_its_computation_is_not_stored(any_c
 
 @pytest.mark.real_time
 def test_invalidate_all_handles_many_results_and_spares_other_functions(cache) -> None:
-    short, long = (cache.memoize(ttl=60, name=name)(lambda: 1) for name in ("a", "a:b"))
+    short, long = (cache.memoize(ttl=600, name=name)(lambda: 1) for name in ("a", "a:b"))
     cache.set_many({f"a:{number:064x}": number for number in range(2500)})
     assert short() == long() == 1
     short.invalidate_all()
@@ -121,7 +121,7 @@ def test_invalidate_all_handles_many_results_and_spares_other_functions(cache) -
 def test_threads_share_one_computation(any_cache) -> None:
     calls, started = [], threading.Barrier(8)
 
-    @any_cache.memoize(ttl=60, name="report")
+    @any_cache.memoize(ttl=600, name="report")
     def report():
         calls.append(1)
         return len(calls)
@@ -139,7 +139,7 @@ def test_an_async_function_can_use_a_blocking_bucket_and_survives_cancellation(a
     async def main():
         started = asyncio.Event()
 
-        @any_cache.memoize(ttl=60, name="report")
+        @any_cache.memoize(ttl=600, name="report")
         async def report():
             if not started.is_set():
                 started.set()
@@ -160,7 +160,7 @@ def test_an_async_function_can_use_a_blocking_bucket_and_survives_cancellation(a
 
 @pytest.mark.real_time
 def test_a_waiter_times_out_and_a_call_does_not_wait_for_itself(cache) -> None:
-    @cache.memoize(ttl=60, timeout=0.01, name="report")
+    @cache.memoize(ttl=600, timeout=0.01, name="report")
     def report():
         with ThreadPoolExecutor(1) as pool, pytest.raises(huton.LockTaken, match="still computing"):
             pool.submit(report).result()
@@ -176,11 +176,11 @@ def test_methods_and_recursive_functions(cache) -> None:
     class Account:
         number = 7
 
-        @cache.memoize(ttl=60, key=lambda self, year: (self.number, year))
+        @cache.memoize(ttl=600, key=lambda self, year: (self.number, year))
         def total(self, year):
             return [self.number, year, fibonacci(10)]
 
-    @cache.memoize(ttl=60)
+    @cache.memoize(ttl=600)
     def fibonacci(n):
         return n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2)
 
@@ -196,7 +196,7 @@ def test_a_forked_child_does_not_wait_for_its_copy_of_the_parents_computation(sh
             report(1)
         assert report(2) == 2
 
-    @shared.bucket("forks", codec="json").memoize(ttl=60, timeout=0.05, name="report")
+    @shared.bucket("forks", codec="json").memoize(ttl=600, timeout=0.05, name="report")
     def report(number):
         if number == 1:
             with forked_child(child):
@@ -238,7 +238,7 @@ def test_closures_share_results_only_if_they_capture_the_same(cache) -> None:
     calls = 0
 
     def loader(tenant):
-        @cache.memoize(ttl=60)
+        @cache.memoize(ttl=600)
         def load():
             nonlocal calls
             calls += 1
@@ -260,7 +260,7 @@ def test_closures_share_results_only_if_they_capture_the_same(cache) -> None:
 def test_a_call_without_a_safe_key_runs_uncached_with_one_warning(cache, kind) -> None:
     rows = kind([1, 2])
 
-    @cache.memoize(ttl=60)
+    @cache.memoize(ttl=600)
     def read():
         return (rows.pop(0) if isinstance(rows, list) else next(rows),)
 
@@ -276,11 +276,11 @@ def test_invalidate_works_through_an_instance(cache) -> None:
     class Account:
         number: int
 
-        @cache.memoize(ttl=60)
+        @cache.memoize(ttl=600)
         def balance(self, year=2027):
             return year
 
-        @cache.memoize(ttl=60)
+        @cache.memoize(ttl=600)
         async def limit(this):  # noqa: N805  # the name must not matter
             return 1
 
@@ -307,7 +307,7 @@ def test_invalidate_works_through_an_instance(cache) -> None:
 def test_invalidate_works_on_a_method_below_another_decorator(cache, above) -> None:
     class Bank:
         @above
-        @cache.memoize(ttl=60, key=lambda _, year=2027: year)
+        @cache.memoize(ttl=600, key=lambda _, year=2027: year)
         def rate(self, year=2027):
             return year
 
@@ -318,7 +318,7 @@ def test_invalidate_works_on_a_method_below_another_decorator(cache, above) -> N
 
 @pytest.mark.real_time
 def test_a_result_that_does_not_decode_is_replaced(any_cache) -> None:
-    memoizer = any_cache.memoize(ttl=60, name="f")
+    memoizer = any_cache.memoize(ttl=600, name="f")
     memoizer._with_coder(None)(lambda: b"not JSON")()
     assert [memoizer(lambda: 1)(), memoizer(lambda: 2)()] == [1, 1]
 
@@ -327,7 +327,7 @@ def test_a_result_that_does_not_decode_is_replaced(any_cache) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "size_limit"), [(9 << 20, 1 << 20), (20_000, 10_000)])
 def test_a_result_that_is_too_large_is_returned(any_cache, caplog, size: int, size_limit: int | None) -> None:
-    memoizer = any_cache.memoize(ttl=60, name="f")
+    memoizer = any_cache.memoize(ttl=600, name="f")
     memoizer._with_coder(None)(lambda: b"an older result")()
     [key], large = any_cache, memoizer(lambda: "x" * size)
     any_cache.set_size_limit(size_limit)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import os
 import threading
-import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -21,7 +20,7 @@ import huton.testing
 from huton.api.mirror import Mirror
 from huton.backend.changes import Batch, Change
 from tests.node.cluster import single_node_config
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -141,10 +140,7 @@ def test_an_unreferenced_mirror_closes_its_watch(embedded: huton.sync.Node) -> N
     del mirror
     gc.collect()
 
-    deadline = time.monotonic() + DEADLINE_S
-    while inner._watch.is_open:
-        assert time.monotonic() < deadline
-        embedded.bucket("b").count()
+    wait_until(lambda: not inner._watch.is_open)
 
 
 class ScriptedWatch:

@@ -15,6 +15,7 @@ from huton.kv.queries import COLLECTIONS_RPC_VERSION
 from huton.rpc import server
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.support.mixed_bucket import MIXED, fill
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -41,7 +42,11 @@ async def test_reads_describe_collections(tmp_path: Path, backend: str) -> None:
             assert await bucket.get_many([key for key, _, _ in MIXED]) == entries
             entry = await bucket.get_entry("hash")
             assert entry is not None
-            assert (entry, 900 < entry.ttl <= 1_000, "length=4" in repr(entry)) == (copy.copy(entries[1]), True, True)
+            assert (entry, 1_000 - DEADLINE_S < entry.ttl <= 1_000, "length=4" in repr(entry)) == (
+                copy.copy(entries[1]),
+                True,
+                True,
+            )
             with pytest.raises(huton.WrongType, match="holds a hash"):
                 _ = entry.value
             with pytest.raises(huton.WrongType, match="holds a list"):
@@ -83,7 +88,7 @@ async def test_watches_and_mirrors(tmp_path: Path, backend: str) -> None:
             assert dict(mirror) == {b"a": 1, b"m": 2}
             for command, expected in [
                 ("RPUSH list x", ("changed", None, None, "list", 5)),
-                ("EXPIRE list 100", ("changed", None, None, "list", 5)),
+                ("EXPIRE list 1000", ("changed", None, None, "list", 5)),
                 ("SUNIONSTORE m set", ("changed", None, 2, "set", 4)),
                 ("DEL hash", ("deleted", None, None, None, None)),
                 ("SET zset 3", ("set", 3, None, None, None)),

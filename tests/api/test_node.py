@@ -331,11 +331,11 @@ async def test_requests_time_out_without_a_quorum(tmp_path: Path) -> None:
 
 
 async def test_short_request_timeout_wakes_the_sleeping_node(tmp_path: Path) -> None:
-    """A request with a 0.2 s timeout does not wait for the node's 60 s election timer."""
+    """A request with a 0.2 s timeout does not wait for the node's much longer election timer."""
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.stop()
-        slow_elections = attrs.evolve(cluster.configs["n1"], election_timeout=60.0, request_timeout=0.2)
+        slow_elections = attrs.evolve(cluster.configs["n1"], election_timeout=5 * DEADLINE_S, request_timeout=0.2)
         async with open_node(slow_elections) as node:
             await trio.testing.wait_all_tasks_blocked()
 

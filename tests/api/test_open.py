@@ -23,7 +23,7 @@ from huton.config import Settings
 from huton.rpc.shared_directory import OWNER_FILE
 from tests.node.cluster import free_address
 from tests.support.archives import extract
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -203,11 +203,11 @@ def test_star_import_keeps_the_built_in_open(module: str) -> None:
     assert "open" not in names
 
 
-RACER = """
+RACER = f"""
 import sys, huton, huton.sync
 sys.stdin.read()
 for _ in range(2):
-    with huton.sync.open(sys.argv[1]) as db:
+    with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}) as db:
         print(db.status().cluster_id, db.bucket("race").increment("count"))
 """
 
@@ -237,7 +237,7 @@ def test_directory_becomes_the_first_member_of_a_cluster(tmp_path: Path) -> None
         name: subprocess.Popen(
             [
                 *(sys.executable, "-m", "huton", "agent", "--name", name, "--data-dir", tmp_path / name),
-                *("--bind", address, "--resp", "off", "--http", "off"),
+                *("--bind", address, "--resp", "off", "--http", "off", "--request-timeout", str(DEADLINE_S)),
                 *(["--shared"] if name == "main" else ["--join", addresses["main"]]),
             ]
         )
@@ -247,13 +247,7 @@ def test_directory_becomes_the_first_member_of_a_cluster(tmp_path: Path) -> None
         with huton.sync.connect(addresses["b"], request_timeout=DEADLINE_S) as client:
             client.wait_ready(timeout=DEADLINE_S)
             with huton.sync.open(tmp_path / "main") as db:
-
-                async def wait_for_voters() -> None:
-                    with trio.fail_after(DEADLINE_S):
-                        while [member.part for member in db.members()] != ["voter"] * 3:
-                            await trio.sleep(0.05)
-
-                trio.run(wait_for_voters)
+                wait_until(lambda: [member.part for member in db.members()] == ["voter"] * 3)
                 db.bucket("users").set("alan", b"1912")
             agents["main"].kill()
             assert [entry.key for entry in client.bucket("users").scan()] == [b"ada", b"alan"]

@@ -12,6 +12,7 @@ import huton.sync
 from huton.testing import open_cluster, simulate
 from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S
 from huton.testing.simulated_node import VirtualClock
+from tests.support.waiting import DEADLINE_S
 
 EVERYWHERE = ("n1", "n2", "n3")
 
@@ -159,12 +160,12 @@ def test_schedule_stops_with_its_block_and_can_start_again():
 def test_every_runtime_and_backend(runtime, backend, tmp_path):
     async def take_async(opened):
         async with opened as node, node.queue("q", codec="json").periodic("p", [1], every=0.1, priority=7) as periodic:
-            job = await node.queue("q", codec="json").take(timeout=10)
+            job = await node.queue("q", codec="json").take(timeout=DEADLINE_S)
             return job.value, job.priority, await periodic.reset()
 
     def take(opened):
         with opened as node, node.queue("q", codec="json").periodic("p", [1], every=0.1, priority=7) as periodic:
-            job = node.queue("q", codec="json").take(timeout=10)
+            job = node.queue("q", codec="json").take(timeout=DEADLINE_S)
             return job.value, job.priority, periodic.reset()
 
     def check(open_node):

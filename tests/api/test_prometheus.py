@@ -10,16 +10,17 @@ import trio
 
 import huton
 from huton.prometheus import Collector
+from tests.support.waiting import DEADLINE_S
 
 prometheus = pytest.importorskip("prometheus_client")
 
 pytestmark = pytest.mark.real_time
 
 
-def make_registry(*paths: Path, **options: float) -> Any:
+def make_registry(*paths: Path, timeout: float = DEADLINE_S) -> Any:
     registry = prometheus.CollectorRegistry()
     prometheus.Gauge("own", "The program's own metric.", registry=registry).set(7)
-    registry.register(Collector(*paths, **options))
+    registry.register(Collector(*paths, timeout=timeout))
     return registry
 
 

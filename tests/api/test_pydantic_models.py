@@ -79,7 +79,7 @@ def test_models_are_jobs_and_memoized_arguments_and_results(pydantic, tmp_path) 
     sites[-1]._owner = "ada"
     with huton.sync.open(tmp_path, shared=False) as node:
 
-        @node.bucket("cache", type=Site).memoize(ttl=60)
+        @node.bucket("cache", type=Site).memoize(ttl=600)
         def copy(site):
             calls.append(site)
             return site
@@ -88,7 +88,7 @@ def test_models_are_jobs_and_memoized_arguments_and_results(pydantic, tmp_path) 
         assert calls == sites
 
         class Counter(pydantic.BaseModel):
-            @node.bucket("cache", codec="json").memoize(ttl=60)
+            @node.bucket("cache", codec="json").memoize(ttl=600)
             def count(self):
                 return 1
 
@@ -101,6 +101,7 @@ def test_models_are_jobs_and_memoized_arguments_and_results(pydantic, tmp_path) 
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 def test_huton_imports_none_of_the_libraries() -> None:
     program = "import sys, huton.api.memoize; assert not {'pydantic', 'numpy', 'pandas'} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

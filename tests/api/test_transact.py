@@ -12,16 +12,18 @@ import pytest
 
 import huton
 
+pytestmark = pytest.mark.real_time
+
 
 def make_config(path: Path, *, shared: bool = False) -> huton.Config:
-    return huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=shared, request_timeout=60)
+    return huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=shared)
 
 
 @pytest.fixture(scope="module", params=["embedded", "shared", "connect"])
 def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[huton.sync.Node]:
     with huton.sync.open_node(make_config(tmp_path_factory.mktemp("node"), shared=request.param == "shared")) as node:
         if request.param == "connect":
-            with huton.sync.connect(node.address, request_timeout=60) as client:
+            with huton.sync.connect(node.address) as client:
                 yield client
         else:
             yield node
@@ -44,7 +46,6 @@ async def write_and_yield_async(transaction: Any, key: str) -> Any:
     yield write(transaction, key)
 
 
-@pytest.mark.real_time
 def test_a_nested_call_is_refused_in_a_thread(node: huton.sync.Node) -> None:
     """Neither transaction writes, and the thread can call transact again afterwards."""
 
@@ -82,7 +83,6 @@ def test_a_thread_refuses_awaitables_and_generators(node: huton.sync.Node, funct
     assert node.bucket("b").get("never") is None
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("backend", ["trio", "asyncio"])
 def test_in_tasks(tmp_path: Path, backend: str) -> None:
     """Plain and async functions work, a nested call is refused, and a task that the function starts is independent."""

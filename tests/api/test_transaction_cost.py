@@ -60,10 +60,10 @@ def test_unrelated_changes_do_not_check_earlier_reads_again(read: Callable[..., 
 @pytest.mark.real_time
 def test_a_client_does_not_send_its_earlier_reads_again(tmp_path: Path, checked: list[int]) -> None:
     """The client still detects a change to a key that it read earlier."""
-    config = huton.Config(name="a", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, request_timeout=60)
+    config = huton.Config(name="a", data_dir=tmp_path, bind="127.0.0.1:0", expect=1)
     with (
         huton.sync.open_node(config) as node,
-        huton.sync.connect(node.address, request_timeout=60) as client,
+        huton.sync.connect(node.address) as client,
         client.transaction() as transaction,
     ):
         inside = transaction.bucket("b")

@@ -24,12 +24,12 @@ pytestmark = [
 @asynccontextmanager
 async def open_node(path: Path, mode: str) -> AsyncIterator[huton.Node]:
     shared = mode == "shared"
-    config = huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=shared, request_timeout=60)
+    config = huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=shared)
     async with AsyncExitStack() as stack:
         if mode == "connect":
             # In another thread, since a client's reads in a view or a transaction block this one.
             address = stack.enter_context(huton.sync.open_node(config)).address
-            node = await stack.enter_async_context(huton.connect(address, request_timeout=60))
+            node = await stack.enter_async_context(huton.connect(address))
         else:
             node = await stack.enter_async_context(huton.open_node(config))
         await node.wait_ready()
@@ -41,7 +41,7 @@ async def test_bucket_and_node_calls_are_checkpoints(tmp_path: Path, mode: str) 
     async with open_node(tmp_path, mode) as node:
         for bucket, value in ((node.bucket("bytes"), b"1"), (node.bucket("json", codec="json"), 1)):
             revision = await bucket.set("k", value)
-            usual = {"key": "k", "keys": ["k"], "value": value, "items": {"k": value}, "ttl": 60, "n_bytes": None}
+            usual = {"key": "k", "keys": ["k"], "value": value, "items": {"k": value}, "ttl": 600, "n_bytes": None}
             for name, method in inspect.getmembers(bucket, inspect.iscoroutinefunction):
                 if name.startswith("_"):
                     continue

@@ -11,17 +11,14 @@ import trio
 from huton import Config, InvalidRequest, NoLeader, Overloaded, ViewExpired, open_node
 from huton.node.read_snapshots import VIEWS_MAX
 from tests.node.cluster import free_address, local_cluster, local_contents, single_node_config, wait_caught_up, write
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
-
-AGES: dict[str, Any] = {"view_age_max": 600.0}
-"""Settings with which no view expires during a test."""
 
 
 async def test_view_is_unaffected_by_later_writes(tmp_path: Path) -> None:
     """This holds for every read method."""
-    async with open_node(single_node_config(tmp_path, **AGES)) as node:
+    async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
         bucket = node.bucket("b")
         await bucket.set_many({b"k1": b"old", b"k2": b"old"})
@@ -50,7 +47,7 @@ async def test_view_is_unaffected_by_later_writes(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_view_survives_checkpoints(tmp_path: Path) -> None:
     """The view's data is in memory when it opens, and later checkpoints write newer data to disk."""
-    async with open_node(single_node_config(tmp_path, checkpoint_bytes=50_000, **AGES)) as node:
+    async with open_node(single_node_config(tmp_path, checkpoint_bytes=50_000)) as node:
         await node.wait_ready()
         views = []
         for begin in range(0, 2000, 400):
@@ -67,7 +64,7 @@ async def test_view_survives_checkpoints(tmp_path: Path) -> None:
 async def test_view_survives_snapshot_installation(tmp_path: Path) -> None:
     """The replaced state is deleted only after the view is closed."""
     tiny: dict[str, Any] = {"checkpoint_bytes": 50_000, "log_entries_kept": 10, "log_bytes_kept": 0}
-    async with local_cluster(tmp_path, **tiny, **AGES) as cluster:
+    async with local_cluster(tmp_path, **tiny) as cluster:
         await cluster.ready()
         await write(cluster.node("n1"), 100)
         await wait_caught_up(cluster)
@@ -95,14 +92,11 @@ async def test_view_expires_after_view_age_max(tmp_path: Path) -> None:
     async with open_node(single_node_config(tmp_path, view_age_max=0.05)) as node:
         await node.wait_ready()
         await node.bucket("b").set(b"k", b"v")
-        view = node.view()
-        bucket = view.bucket("b")
-        assert bucket.get(b"k") == b"v"
+        started, view = trio.current_time(), node.view()
 
-        with trio.fail_after(DEADLINE_S), pytest.raises(ViewExpired, match=r"0\.05 seconds"):
-            while True:
-                bucket.get(b"k")
-                await trio.sleep(0.01)
+        with pytest.raises(ViewExpired, match=r"0\.05 seconds"):
+            await until(lambda: view.bucket("b").get(b"k") != b"v", "ViewExpired")
+        assert trio.current_time() - started >= 0.05
         with pytest.raises(ViewExpired):
             view.buckets()
         view.close()
@@ -110,7 +104,7 @@ async def test_view_expires_after_view_age_max(tmp_path: Path) -> None:
 
 async def test_view_closes_with_its_block_or_its_node(tmp_path: Path) -> None:
     """Closing one view does not affect another."""
-    async with open_node(single_node_config(tmp_path, **AGES)) as node:
+    async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
         with node.view() as closed:
             pass
@@ -128,7 +122,7 @@ async def test_view_closes_with_its_block_or_its_node(tmp_path: Path) -> None:
 
 async def test_views_are_bounded(tmp_path: Path) -> None:
     """A view beyond the limit raises Overloaded, and closing one frees a slot."""
-    async with open_node(single_node_config(tmp_path, **AGES)) as node:
+    async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
         views = [node.view() for _ in range(VIEWS_MAX)]
         with pytest.raises(Overloaded, match="64 views are open"):

@@ -19,7 +19,7 @@ from huton.api.open import open_node
 from huton.api.watch import ThreadConsumer
 from huton.backend.changes import Batch, Change
 from tests.node.cluster import local_cluster, single_node_config
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S, until, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -258,8 +258,7 @@ def test_asyncio_tasks_that_share_a_watch_get_each_batch_once(tmp_path: Path) ->
                 for way, received in zip((iterate, iterate, ask_shortly, ask_shortly), seen, strict=True):
                     tasks.create_task(way(changes, received))
                 written = [await jobs.set(f"{number}", b"") for number in range(100)]
-                while {revision for received in seen for revision in received} != set(written):
-                    await asyncio.sleep(0.01)
+                await until(lambda: {revision for received in seen for revision in received} == set(written))
             assert sorted(revision for received in seen for revision in received) == written
             assert [sorted(received) for received in seen] == seen
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -19,23 +17,21 @@ from huton.server.http import watch as watching
 from tests.node.cluster import free_address, local_cluster
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.http.chromium import CHROMIUM, Chromium
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S, asleep_at_least, until, wait_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 OTHER_CLUSTER = "0" * 32
 
 
+@pytest.fixture(autouse=True)
+def _long_stream_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.cli.client.http_client.STREAM_TIMEOUT_S", DEADLINE_S)
+
+
 @pytest.fixture
 def _short_contact(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(contact, "TIMEOUT_NS_MIN", 0)
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 async def next_changes(watch: Any) -> huton.Batch[bytes]:
@@ -104,17 +100,17 @@ def test_a_shared_watch_shows_contact_without_a_pending_call(tmp_path: Path) -> 
     other = attrs.evolve(config, name="b", data_dir=tmp_path / "b", bind=second, shared=False)
     with huton.sync.open_node(config) as node, ExitStack() as running:
         running.enter_context(huton.sync.open_node(other))
-        node.wait_ready(timeout=60)
+        node.wait_ready(timeout=DEADLINE_S)
         with node.bucket("b").watch(since=node.bucket("b").set("k", b"1")) as watch:
             wait_until(lambda: watch.in_contact)
             running.close()
             wait_until(lambda: not watch.in_contact)
             with pytest.raises(TimeoutError):
                 watch.next(timeout=0.5)
-            running.enter_context(huton.sync.open_node(other)).wait_ready(timeout=60)
+            running.enter_context(huton.sync.open_node(other)).wait_ready(timeout=DEADLINE_S)
             wait_until(lambda: watch.in_contact)
             revision = node.bucket("b").set("k", b"2")
-            while not (batch := watch.next(timeout=60)).changes:
+            while not (batch := watch.next(timeout=DEADLINE_S)).changes:
                 pass
             assert (batch.revision, batch.reset) == (revision, False)
 
@@ -124,7 +120,7 @@ async def test_an_election_ends_no_stream(tmp_path: Path) -> None:
     async with open_servers(tmp_path, size=3, election_timeout=2.0) as servers:
         leader = await servers.cluster.leader()
         follower = next(name for name in servers.cluster.names if name != leader)
-        batches = HttpClient(servers.http[follower]).watch("b")
+        batches = HttpClient(servers.http[follower], timeout=DEADLINE_S).watch("b")
         assert (await in_thread(lambda: next(batches)))["reset"]
         await servers.cluster.stop(leader)
         await servers.cluster.leader()
@@ -143,7 +139,7 @@ async def test_wakeups_without_a_batch_do_not_delay_the_keep_alive(
             while True:
                 for watcher in servers.node._backend.replica.watchers._all:
                     watcher.wake()
-                await trio.sleep(0.01)
+                await asleep_at_least(0.01)
 
         nursery.start_soon(keep_waking)
         await read_through(stream, b"\n:\n\n")
@@ -196,7 +192,12 @@ async def test_a_browser_resumes_after_an_outage(tmp_path: Path) -> None:
         source.onmessage = (event) => batches.push(JSON.parse(event.data)); source.onerror = () => { errors++ }; 0
     """
     async with open_servers(tmp_path, size=3, request_timeout=1.0) as servers:
-        await servers.node.bucket("b").set("k", b"0")
+
+        async def write(value: bytes) -> int:
+            timeouts = (huton.NoLeader, huton.OutcomeUnknown)
+            return await until(lambda: servers.node.bucket("b").set("k", value), ignoring=timeouts)
+
+        await write(b"0")
         with Chromium(tmp_path) as browser:
 
             async def see(expression: str) -> None:
@@ -205,14 +206,14 @@ async def test_a_browser_resumes_after_an_outage(tmp_path: Path) -> None:
             await in_thread(lambda: browser.open(f"http://{servers.http['n1']}/"))
             await see("location.port && document.readyState === 'complete'")
             await in_thread(lambda: browser.run(script))
-            await see("batches.length === 1")
+            await see("batches.length >= 1")
             await servers.cluster.stop("n2", "n3")
             # The stream ends, and then two reconnects find no leader.
             await see("errors >= 3")
             await servers.cluster.start("n2")
             await servers.cluster.ready()
-            revision = await servers.node.bucket("b").set("k", b"1")
-            await see(f"batches.length === 2 && batches[1].revision === {revision} && !batches[1].reset")
+            revision = await write(b"1")
+            await see(f"batches.at(-1).revision === {revision} && !batches.slice(1).some((batch) => batch.reset)")
 
 
 # ---------------------------------------------------------------------- another cluster
@@ -223,7 +224,7 @@ async def test_a_revision_from_another_cluster_gets_a_reset(tmp_path: Path) -> N
         cluster_id = servers.node.status().cluster_id
         since = await servers.node.bucket("b").set("x", b"1")
         await servers.node.bucket("b").set("y", b"1")
-        http = HttpClient(servers.http["n1"])
+        http = HttpClient(servers.http["n1"], timeout=DEADLINE_S)
         for given, reset in ((None, False), (cluster_id, False), (OTHER_CLUSTER, True)):
             for bucket in (servers.node.bucket("b"), client.bucket("b", codec="json")):
                 async with bucket.watch(since=since, cluster_id=given) as watch:

@@ -17,7 +17,7 @@ import huton
 from huton.aio import Bucket, Node, open_node
 from huton.kv.backup import BackupReader
 from tests.node.cluster import free_address, single_node_config
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least
 
 pytestmark = pytest.mark.real_time
 
@@ -86,7 +86,7 @@ def test_a_cancelled_block_closes_its_node(tmp_path: Path) -> None:
     async def main() -> None:
         for delay in (0, 0.001, 0.003, 0.01, 0.03, 0.1):
             task = asyncio.create_task(hold())
-            await asyncio.sleep(delay)
+            await asleep_at_least(delay)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -143,13 +143,13 @@ def test_node_failure_cancels_the_block_and_raises(tmp_path: Path) -> None:
     async def main() -> None:
         async def clean_up_badly(delay: float) -> None:
             try:
-                await asyncio.sleep(delay)
+                await asleep_at_least(delay)
             finally:
                 raise LookupError("the block's own")
 
         async def ignore(delay: float) -> None:
             with suppress(asyncio.CancelledError):
-                await asyncio.sleep(delay)
+                await asleep_at_least(delay)
 
         for wait in (asyncio.sleep, clean_up_badly, ignore, None):
             with pytest.raises(huton.NameTaken, match="another node"):

@@ -17,7 +17,7 @@ PROGRAM = f"""
 import sys
 import huton.sync
 
-with huton.sync.open(sys.argv[1]) as node:
+with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}) as node:
     node.bucket("b").set("k", b"v")
     assert node.bucket("b").get("k") == b"v"
 print([name for name in {UNNEEDED!r} if name in sys.modules])

@@ -15,6 +15,7 @@ import trio
 
 import huton
 from tests.bridge.test_pickling import close_received_connections  # noqa: F401  # a fixture
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -39,7 +40,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[huton.Address]
     with ThreadPoolExecutor(1) as pool:
         pool.submit(trio.run, serve)
         try:
-            yield started.get(timeout=60)
+            yield started.get(timeout=DEADLINE_S)
         finally:
             done.set()
 
@@ -106,7 +107,7 @@ def test_a_pop_waits_for_an_element(node: huton.sync.Node) -> None:
         ranking.pop_min(timeout=0.05)
 
     with ThreadPoolExecutor(1) as pool:
-        waiting = pool.submit(ranking.pop_max, timeout=30)
+        waiting = pool.submit(ranking.pop_max, timeout=DEADLINE_S)
         ranking["a"] = 1.5
         assert waiting.result() == ("a", 1.5)
 
@@ -116,7 +117,7 @@ def test_update_does_not_take_a_field_for_its_timeout(server: huton.sync.Node) -
 
     with pytest.raises(huton.InvalidRequest, match="timeout= is ambiguous"):
         fields.update(retries=3, timeout=30)
-    fields.update({"timeout": 30}, timeout=10)
+    fields.update({"timeout": 30}, timeout=DEADLINE_S)
     assert fields.copy() == {b"timeout": 30}
 
 
@@ -139,6 +140,6 @@ def test_event_loops(address: huton.Address, runtime: str) -> None:
         async with (huton if runtime == "trio" else huton.aio).connect(address) as node:
             queue = node.bucket(runtime, codec="json").as_deque("q")
             await queue.extend(range(4))
-            return [await queue.popleft(timeout=5), await node.transact(take), [each async for each in queue]]
+            return [await queue.popleft(timeout=DEADLINE_S), await node.transact(take), [each async for each in queue]]
 
     assert (trio.run(main) if runtime == "trio" else asyncio.run(main())) == [0, 3, [1, 2]]

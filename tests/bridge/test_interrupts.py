@@ -6,9 +6,9 @@ Each test runs its block once per line that the caller executes in huton, and in
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -21,7 +21,7 @@ import huton
 from huton.node.core import NodeCore
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.node.cluster import single_node_config
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import until, wait_until
 
 SLOW = pytest.mark.slow
 
@@ -102,6 +102,12 @@ class Trial:
         }
         return [name for name, is_open in found.items() if is_open]
 
+    def is_clean(self) -> bool:
+        return not self.left_open()
+
+    def describe(self, injection: Injection) -> str:
+        return f"the cleanup of {self.left_open()} after an interrupt at {injection.where}"
+
 
 def run_blocking(trial: Trial) -> None:
     if trial.kind == "acquire":
@@ -143,24 +149,15 @@ def test_threads(config: huton.Config, server: Any, kind: str) -> None:
                 trial.manager.release()
             if kind == "term":
                 trial.manager.close()
-            deadline = time.monotonic() + DEADLINE_S
             node.buckets()  # After this round trip, all requests from the block have reached the node.
-            while found := trial.left_open():
-                assert time.monotonic() < deadline, f"{found} left open by an interrupt at {injection.where}"
-                time.sleep(0.001)
+            wait_until(trial.is_clean, partial(trial.describe, injection))
             if injection.where is None:
                 break
         assert number > LINES_MIN
         assert node.lock("job").acquire(timeout=0)
 
 
-async def sweep(
-    node: Any,
-    server: Any,
-    kind: str,
-    run: Callable[[Trial, int], Awaitable[Injection]],
-    sleep: Callable[[float], Awaitable[None]],
-) -> None:
+async def sweep(node: Any, server: Any, kind: str, run: Callable[[Trial, int], Awaitable[Injection]]) -> None:
     await node.wait_ready()
     for number in count():
         trial = Trial(node, server, kind)
@@ -169,11 +166,8 @@ async def sweep(
             await trial.manager.release()
         if kind == "term":
             await trial.manager.aclose()
-        deadline = time.monotonic() + DEADLINE_S
         await node.buckets()
-        while found := trial.left_open():
-            assert time.monotonic() < deadline, f"{found} left open by an interrupt at {injection.where}"
-            await sleep(0.001)
+        await until(trial.is_clean, partial(trial.describe, injection))
         if injection.where is None:
             break
     assert number > LINES_MIN
@@ -201,7 +195,7 @@ def test_asyncio(config: huton.Config, server: Any, kind: str, cancel: bool) -> 
 
     async def main() -> None:
         async with open_subject(huton.aio, config, server) as node:
-            await sweep(node, server, kind, run, asyncio.sleep)
+            await sweep(node, server, kind, run)
 
     asyncio.run(main())
 
@@ -230,6 +224,6 @@ def test_trio(config: huton.Config, server: Any, kind: str, cancel: bool) -> Non
 
     async def main() -> None:
         async with open_subject(huton, config, server) as node:
-            await sweep(node, server, kind, run, trio.sleep)
+            await sweep(node, server, kind, run)
 
     trio.run(main)

@@ -15,6 +15,7 @@ import huton.aio
 import huton.sync
 from huton.config import Config
 from tests.node.cluster import single_node_config
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -38,12 +39,12 @@ def on_asyncio(config: Config, times: int) -> None:
     asyncio.run(main())
 
 
-def count_resources() -> tuple[int, int, Counter[str]]:
+def count_resources() -> Counter[str]:
     """Return the numbers of open files, of threads, and of huton and trio objects by type."""
     gc.collect()
     kinds = (type(found) for found in gc.get_objects())
     ours = Counter(kind.__qualname__ for kind in kinds if str(kind.__module__).partition(".")[0] in ("huton", "trio"))
-    return len(list(FILES.iterdir())), threading.active_count(), ours
+    return ours + Counter(files=len(list(FILES.iterdir())), threads=threading.active_count())
 
 
 @pytest.mark.slow
@@ -52,12 +53,12 @@ def count_resources() -> tuple[int, int, Counter[str]]:
 def test_repeated_opening_leaks_nothing(use: Callable[[Config, int], None], tmp_path: Path) -> None:
     """The test counts files, threads and objects."""
     use(single_node_config(tmp_path), 2)
-    before = count_resources()
+    before = count_resources() + Counter(threads=1)
 
     use(single_node_config(tmp_path), 10)
 
-    files, threads, objects = count_resources()
-    assert files <= before[0]
+    def leaks() -> Counter[str]:
+        return count_resources() - before
+
     # trio keeps an idle worker thread for 10 s.
-    assert threads <= before[1] + 1
-    assert objects - before[2] == Counter()
+    wait_until(lambda: not leaks(), leaks)

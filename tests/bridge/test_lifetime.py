@@ -14,7 +14,8 @@ import pytest
 
 import huton
 from tests.node.cluster import free_address
-from tests.rpc.test_shared import make_config, wait_for
+from tests.rpc.test_shared import make_config
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -46,12 +47,12 @@ def test_any_object_of_a_node_keeps_it_open(kind: str, tmp_path: Path) -> None:
     use(kept)
 
     del kept
-    wait_for(lambda: is_closed(tmp_path))
+    wait_until(lambda: is_closed(tmp_path))
 
 
 def test_a_watch_keeps_a_connection_open(tmp_path: Path) -> None:
     with huton.sync.open_node(make_config(tmp_path, shared=False)) as node:
-        watch = huton.sync.connect(str(node.address), request_timeout=120).__enter__().bucket("b").watch()
+        watch = huton.sync.connect(str(node.address)).__enter__().bucket("b").watch()
         gc.collect()
 
         with watch:
@@ -60,14 +61,14 @@ def test_a_watch_keeps_a_connection_open(tmp_path: Path) -> None:
 
 def test_a_client_works_with_and_without_a_block(tmp_path: Path) -> None:
     async def on_asyncio(address: str) -> None:
-        client = await huton.aio.connect(address, request_timeout=120)
+        client = await huton.aio.connect(address)
         assert await client.bucket("b").increment("n") == 4
         await client.close()
         with pytest.raises(huton.Closed):
             await client.bucket("b").get("n")
 
     with huton.sync.open(tmp_path, shared=False, bind="127.0.0.1:0") as node:
-        client = huton.sync.connect(node.address, request_timeout=120)
+        client = huton.sync.connect(node.address)
         assert client.bucket("b").increment("n") == 1
         client.close()
         for expected in (2, 3):
@@ -80,7 +81,7 @@ def test_a_client_works_with_and_without_a_block(tmp_path: Path) -> None:
 
 def test_a_client_can_be_created_before_its_cluster_is_up(tmp_path: Path) -> None:
     address = free_address()
-    client, unused = (huton.sync.connect(address, request_timeout=120) for _ in range(2))
+    client, unused = (huton.sync.connect(address) for _ in range(2))
     assert "not connected" in repr(client)
     unused.close()
 
@@ -107,7 +108,7 @@ def test_an_asyncio_node_outlives_the_event_loop_that_opened_it(tmp_path: Path) 
     assert asyncio.run(bucket.increment("n")) == 1
 
     del bucket
-    wait_for(lambda: is_closed(tmp_path))
+    wait_until(lambda: is_closed(tmp_path))
 
 
 def test_last_reference_may_be_dropped_in_the_loop_thread(tmp_path: Path) -> None:
@@ -117,7 +118,7 @@ def test_last_reference_may_be_dropped_in_the_loop_thread(tmp_path: Path) -> Non
     with huton.sync.open_node(make_config(tmp_path / "other", shared=False)) as other:
         other._loop.run_sync(nodes.clear)
 
-    wait_for(lambda: is_closed(tmp_path))
+    wait_until(lambda: is_closed(tmp_path))
 
 
 def test_a_context_manager_is_entered_once_at_a_time(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from huton.kv.commands import Release
 from huton.kv.results import ChangeResult
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.node.cluster import single_node_config
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -92,13 +92,13 @@ def test_cancelled_acquire_does_not_keep_the_lock(tmp_path: Path) -> None:
                 task = asyncio.create_task(node.lock("job").acquire())
                 for _ in range(wait):
                     await asyncio.sleep(0)
-                await asyncio.sleep(0.001 * (wait % 3))
+                await asleep_at_least(0.001 * (wait % 3))
                 taken = task.done()
                 task.cancel()
                 with suppress(asyncio.CancelledError):
                     await task
                 if not taken:
-                    async with node.lock("job", timeout=5):
+                    async with node.lock("job", timeout=DEADLINE_S):
                         pass
                 else:
                     return
@@ -135,14 +135,13 @@ def test_locks_in_threads(tmp_path: Path) -> None:
 
         with pytest.raises(huton.LockLost), node.lock("job", ttl=0.3) as lock:
             threads.call(node._loop, None, steal, lock._inner)
-            while True:
-                lock.check()
+            wait_until(lock.check, "LockLost")
 
         for term in node.lead("scheduler"):
             with term:
                 term.check()
             break
-        with node.lock("scheduler", timeout=5):
+        with node.lock("scheduler", timeout=DEADLINE_S):
             pass
 
 

@@ -11,11 +11,9 @@ import trio
 
 import huton
 from huton.api.memoize_store import Computation
-from huton.backend import write_behind
+from tests.support.waiting import asleep_at_least, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
-
-SETTINGS = {"shared": False, "request_timeout": 60}
 
 
 @pytest.fixture
@@ -23,18 +21,17 @@ def may_save(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     event, save = threading.Event(), Computation.save
 
     async def delayed_save(computation: Computation, data: bytes) -> None:
-        while not event.is_set():
-            await trio.sleep(0.05)
+        await until(event.is_set)
+        await asleep_at_least(0.05)  # A caller that did not wait for the write would overtake it.
         await save(computation, data)
 
     monkeypatch.setattr(Computation, "save", delayed_save)
-    monkeypatch.setattr(write_behind, "CLOSE_TIMEOUT_S", 60)
     return event
 
 
 @pytest.mark.parametrize("invalidates", [False, True])
 def test_the_next_call_waits_for_the_write(tmp_path: Path, may_save: threading.Event, invalidates: bool) -> None:
-    with huton.sync.open(tmp_path, **SETTINGS) as node:
+    with huton.sync.open(tmp_path, shared=False) as node:
         numbers = count()
         memoize = node.bucket("b", codec="json").memoize(ttl=None, name="f", lease=600, write_behind=True)
         function = memoize(lambda: next(numbers))
@@ -47,7 +44,7 @@ def test_the_next_call_waits_for_the_write(tmp_path: Path, may_save: threading.E
 
 def test_closing_waits_and_failures_are_counted(tmp_path: Path, may_save: threading.Event) -> None:
     async def main() -> None:
-        async with huton.open(tmp_path, **SETTINGS) as node:
+        async with huton.open(tmp_path, shared=False) as node:
             await node.bucket("b").set_size_limit(10_000)
 
             @node.bucket("b").memoize(ttl=None, name="f", lease=600, write_behind=True)
@@ -58,7 +55,7 @@ def test_closing_waits_and_failures_are_counted(tmp_path: Path, may_save: thread
             await zeros(20_000)
             may_save.set()
         assert zeros.skipped_writes() == 1
-        async with huton.open(tmp_path, **SETTINGS) as node:
+        async with huton.open(tmp_path, shared=False) as node:
             assert b"\0" in [entry.value for entry in await node.bucket("b").scan()]
 
     trio.run(main)

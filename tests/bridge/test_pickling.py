@@ -124,7 +124,7 @@ def test_trio_objects_work_in_any_trio_run(node: huton.sync.Node) -> None:
 
     async def use(received: huton.Node) -> bytes | None:
         bucket = received.bucket("b")
-        async with received.lock("lock", timeout=5) as lock, bucket.watch() as changes:
+        async with received.lock("lock", timeout=DEADLINE_S) as lock, bucket.watch() as changes:
             await changes.next()
             await received.transact(lambda transaction: transaction.bucket("b").increment("k"), holding=lock)
             with trio.move_on_after(0):
@@ -146,7 +146,7 @@ def test_trio_node_takes_turns_in_two_trio_runs_at_once(node: huton.sync.Node) -
             await received.bucket("b").increment("k")
         else:
             in_turn.set()
-            await trio.to_thread.run_sync(other_run_ended.wait, 10)
+            await trio.to_thread.run_sync(other_run_ended.wait, DEADLINE_S)
 
     with ThreadPoolExecutor(1) as pool:
         first_run = pool.submit(trio.run, received.transact, increment)

@@ -15,14 +15,14 @@ from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
-HEAD = """
+HEAD = f"""
 import asyncio, atexit, contextlib, os, signal, sys, threading
 # Registered first, so it runs last: the threads can still report after their node has been closed.
 threads = []
 atexit.register(lambda: [thread.join() for thread in threads])
-import huton, huton.aio, huton.sync
+import attrs, huton, huton.aio, huton.sync
 
-config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1)
+config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, request_timeout={DEADLINE_S})
 """
 
 
@@ -121,7 +121,13 @@ asyncio.run(main())
 }
 
 
-ALONE = 'config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=2, peers="127.0.0.1:9")'
+ALONE = """
+import socket
+silent_peer = socket.socket()
+silent_peer.bind(("127.0.0.1", 0))
+atexit.register(silent_peer.close)
+config = attrs.evolve(config, expect=2, peers="%s:%d" % silent_peer.getsockname())
+"""
 """The config of a two-node cluster that never bootstraps, so that the program would wait forever."""
 
 
@@ -176,7 +182,7 @@ with huton.sync.open_node(config) as node:
                 print("answered", call("k"))
             except huton.WrongProcess as error:
                 print(error)
-        own = huton.Config(name="two", data_dir=sys.argv[1] + "-child", bind="127.0.0.1:0", expect=1)
+        own = attrs.evolve(config, name="two", data_dir=sys.argv[1] + "-child")
         with huton.sync.open_node(own) as second:
             second.wait_ready()
             second.bucket("b").set("k", b"child")
@@ -206,7 +212,7 @@ with huton.sync.open_node(config) as node:
     bucket.set("k", b"parent")
     view = node.view()
     if ctypes.PyDLL(None).fork() == 0:
-        own = huton.Config(name="two", data_dir=sys.argv[1] + "-child", bind="127.0.0.1:0", expect=1)
+        own = attrs.evolve(config, name="two", data_dir=sys.argv[1] + "-child")
         async def on_asyncio():
             async with huton.aio.open_node(own):
                 pass
@@ -234,10 +240,10 @@ with huton.sync.open_node(config) as node:
 
 RESTARTED = """
 import ctypes, subprocess
-config = huton.Config(name="one", data_dir=sys.argv[1], bind=sys.argv[2], expect=1)
+config = attrs.evolve(config, bind=sys.argv[2])
 if sys.argv[3] == "again":
-    with huton.sync.open_node(config, timeout=20) as node:
-        print(node.bucket("b").increment("n", timeout=20))
+    with huton.sync.open_node(config) as node:
+        print(node.bucket("b").increment("n"))
     sys.exit()
 stack = contextlib.ExitStack()
 node = stack.enter_context(huton.sync.open_node(config))

@@ -23,13 +23,13 @@ pytestmark = pytest.mark.real_time
 
 
 def config(path: Path, expect: int = 1) -> huton.Config:
-    return huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=expect, request_timeout=60)
+    return huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=expect)
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[huton.sync.Node]:
     with huton.sync.open_node(config(tmp_path)) as node:
-        node.wait_ready(timeout=30)
+        node.wait_ready(timeout=DEADLINE_S)
         yield node
 
 
@@ -43,7 +43,7 @@ def answer_next_write(node: huton.sync.Node, monkeypatch: pytest.MonkeyPatch, er
 
 def make_every_call(node: huton.sync.Node) -> None:
     bucket, queue = node.bucket("all"), node.queue("q")
-    revision = bucket.compare_and_set("k", b"", expected_revision=bucket.set("k", b"", ttl=600, timeout=60))
+    revision = bucket.compare_and_set("k", b"", expected_revision=bucket.set("k", b"", ttl=600, timeout=DEADLINE_S))
     with pytest.raises(huton.CompareFailed):
         bucket.set("k", b"", only_if="absent")
     bucket.compare_and_delete("k", expected_revision=revision)
@@ -113,14 +113,14 @@ def test_closing_the_node_ends_every_writer_and_keeps_acknowledged_writes(tmp_pa
 
     with ThreadPoolExecutor(4) as pool:
         with huton.sync.open_node(config(tmp_path)) as node:
-            node.wait_ready(timeout=30)
+            node.wait_ready(timeout=DEADLINE_S)
             writers = {key: pool.submit(write_until_closed, node.bucket("b"), key) for key in "abcd"}
             for _ in range(20):
                 node.bucket("b").set("other", b"")
         acknowledged = {key: writer.result(DEADLINE_S) for key, writer in writers.items()}
 
     with huton.sync.open_node(config(tmp_path)) as node:
-        node.wait_ready(timeout=30)
+        node.wait_ready(timeout=DEADLINE_S)
         for key, number in acknowledged.items():
             assert int(node.bucket("b").get(key, b"-1")) in (number, number + 1)
 
@@ -131,7 +131,7 @@ def test_an_error_in_the_node_stops_only_that_node(node: huton.sync.Node, tmp_pa
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError), huton.sync.open_node(config(tmp_path / "other")) as other:
-        other.wait_ready(timeout=30)
+        other.wait_ready(timeout=DEADLINE_S)
         other._inner._backend.thread_writer._start_batch = fail
         with suppress(huton.HutonError):
             other.bucket("b").set("k", b"")

@@ -15,6 +15,7 @@ import huton
 from huton.bridge.trio_thread import LoopCall, TrioLoop
 from huton.kv.backup import BackupReader
 from huton.sync import Node, open_node
+from tests.bridge.opening import endless_opening
 from tests.node.cluster import free_address, single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -101,6 +102,7 @@ def test_blocking_calls_time_out(tmp_path: Path) -> None:
 def test_opening_times_out(tmp_path: Path) -> None:
     """The error does not mention writes, and the node can be opened afterwards."""
     with (
+        endless_opening(),
         pytest.raises(TimeoutError, match=r"^the node did not open within 0 s"),
         open_node(single_node_config(tmp_path), timeout=0),
     ):

@@ -23,9 +23,9 @@ pytestmark = pytest.mark.real_time
 @pytest.mark.slow
 def test_opening_fails_without_file_descriptors_and_recovers(tmp_path: Path) -> None:
     """Opening raises 'Too many open files' instead of hanging, and does not block later attempts."""
-    program = """
+    program = f"""
 import resource, sys, huton.sync
-config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1)
+config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, request_timeout={DEADLINE_S})
 soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 for _ in range(2):
     resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))

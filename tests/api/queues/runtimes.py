@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -18,7 +17,7 @@ import trio
 
 import huton
 from tests.backend.fake_backend import run_now
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least, sleep_at_least, until, wait_until
 
 
 class Blocking:
@@ -73,12 +72,10 @@ class Runtime:
 
     async def until(self, condition):
         """Wait until *condition*, a plain or async function, returns a true value."""
-        for _ in range(DEADLINE_S * 100):
-            result = condition()
-            if await result if inspect.isawaitable(result) else result:
-                return
-            await self.sleep(0.01)
-        raise AssertionError("the condition was not met in time")
+        await until(condition)
+
+    async def sleep(self, seconds):
+        await asleep_at_least(seconds)
 
     async def wait_for_loss(self, job):
         """Do what a long job does: get cancelled, or check the lease."""
@@ -90,9 +87,6 @@ class Trio(Runtime):
 
     module = huton
     Event = trio.Event
-
-    async def sleep(self, seconds):
-        await trio.sleep(seconds)
 
     async def gather(self, *functions):
         async with trio.open_nursery() as nursery:
@@ -126,9 +120,6 @@ class Asyncio(Trio):
     module = huton.aio
     Event = asyncio.Event
 
-    async def sleep(self, seconds):
-        await asyncio.sleep(seconds)
-
     async def gather(self, *functions):
         await asyncio.gather(*(function() for function in functions))
 
@@ -154,8 +145,11 @@ class Threads(Runtime):
     can_cancel = False
     Event = threading.Event
 
+    async def until(self, condition):
+        wait_until(lambda: run_now(result) if inspect.isawaitable(result := condition()) else result)
+
     async def sleep(self, seconds):
-        time.sleep(seconds)  # noqa: ASYNC251  # there is no event loop
+        sleep_at_least(seconds)
 
     async def gather(self, *functions):
         with ThreadPoolExecutor(len(functions)) as pool:

@@ -10,7 +10,7 @@ import trio
 
 import huton
 from huton.backend.transactions.transaction_buffer import TransactionBuffer
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import until
 
 
 @pytest.mark.real_time
@@ -22,9 +22,8 @@ def test_block_that_ends_while_the_cancelled_commit_is_pending_retries_the_job(t
 
         async def lose_commit(buffer):
             loop.call_soon_threadsafe(is_submitting.set)
-            with trio.fail_after(DEADLINE_S, shield=True):
-                while not has_left:
-                    await trio.sleep(0.001)
+            with trio.CancelScope(shield=True):
+                await until(lambda: has_left)
             raise huton.OutcomeUnknown("lost")
 
         monkeypatch.setattr(TransactionBuffer, "_submit", lose_commit)

@@ -6,7 +6,6 @@ import asyncio
 import pickle
 import signal
 import threading
-import time
 from functools import partial
 from math import inf, nan
 
@@ -19,7 +18,7 @@ from huton.kv.queues.fields import QUEUES_SINCE
 from tests.api.queues.runtimes import RUNTIMES
 from tests.node.cluster import local_cluster
 from tests.support.forking import forked_child
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -112,7 +111,7 @@ def test_async_worker_calls_plain_functions_and_refuses_other_events(node, queue
 
 def test_cancellation_of_another_task_is_a_failed_try(node, queue):
     async def handle(job):
-        task = asyncio.create_task(asyncio.sleep(60))
+        task = asyncio.create_task(asyncio.sleep(DEADLINE_S))
         task.cancel()
         await task
 
@@ -127,18 +126,20 @@ async def test_job_that_blocks_the_event_loop_uses_its_tries(tmp_path):
     async with huton.open(tmp_path, shared=False) as node:
         queue = node.queue("q", lease=0.05, tries=2)
         await queue.put(b"")
-        with trio.fail_after(DEADLINE_S):
-            while not await queue.dead():
-                await queue.work(lambda job: time.sleep(0.0498), burst=True)
+
+        async def work():
+            await queue.work(lambda job: sleep_at_least(0.0498), burst=True)
+            return await queue.dead()
+
+        await until(work, "a dead job")
 
 
 def test_interrupt_lets_the_running_job_finish(queue):
     def handle(job):
-        while not job._inner._lease.ledger.has_receivers:
-            time.sleep(0.01)
+        ledger = job._inner._lease.ledger
+        wait_until(lambda: ledger.has_receivers)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
-        while job._inner._lease.ledger.has_receivers:  # The idle slot leaves when the worker stops.
-            time.sleep(0.01)
+        wait_until(lambda: not ledger.has_receivers)  # The idle slot leaves when the worker stops.
 
     queue.put(b"")
     with pytest.raises(KeyboardInterrupt):

@@ -14,8 +14,6 @@ from huton.errors import Conflict, LeaseLost
 from huton.testing import open_cluster
 from tests.api.queues.runtimes import RUNTIMES
 
-pytestmark = pytest.mark.real_time
-
 SHORT_LEASE = 0.6
 """For tests that delete a leased job. The worker learns of that from its next renewal."""
 
@@ -42,7 +40,10 @@ def shared_directory(tmp_path_factory):
 
 
 @pytest.fixture(
-    params=["simulated", "connect", *(pytest.param(each, marks=pytest.mark.slow) for each in ("embedded", "shared"))]
+    params=[
+        "simulated",
+        *(pytest.param(each, marks=pytest.mark.real_time) for each in ("connect", "embedded", "shared")),
+    ]
 )
 def run(request, tmp_path):
     """A function that runs a scenario on a runtime."""
@@ -265,18 +266,25 @@ async def worker_waits_for_a_function_that_has_finished_its_job(rt, node, name):
         if job.value == b"first":
             await queue.put(b"second")
 
+    async def use_grace(job):
+        await job.ack()
+        stop.set()
+        await rt.sleep(0.05)
+        events.append(job.value)
+
     async def outlast_grace(job):
         await job.ack()
         stop.set()
-        await rt.sleep(0.01)
-        events.append(job.value)
         await rt.until(ended.is_set)
+        events.append(job.value)
 
     await queue.work(handle, concurrency=2, burst=True)
-    await queue.put(b"third")
-    await queue.work(outlast_grace, stop=stop, grace=0.5)
-    ended.set()
+    await queue.put_many([b"third", b"fourth"])
+    await queue.work(use_grace, stop=stop)
+    stop = rt.Event()
+    await queue.work(outlast_grace, stop=stop, grace=0.01)
     assert events == [b"first", b"second", b"third"]
+    ended.set()
 
 
 @scenario

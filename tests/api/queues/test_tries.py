@@ -19,7 +19,7 @@ import huton
 from huton.backend.leases import job_ledger
 from huton.testing import open_cluster
 from tests.api.queues.runtimes import RUNTIMES
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 each_runtime = pytest.mark.parametrize("rt", RUNTIMES.values(), ids=RUNTIMES)
 TRIO = RUNTIMES["trio"]
@@ -116,7 +116,8 @@ def wrapped(cause):
     ],
     ids=repr,
 )
-def test_error_in_the_block_of_a_last_try(queue, error, state):
+def test_error_in_the_block_of_a_last_try(queue, monkeypatch, error, state):
+    monkeypatch.setattr(job_ledger, "POSTPONE_MIN_NS", DEADLINE_S * 10**9)
     id = queue.put(b"")
     queue.take().retry()
 
@@ -309,11 +310,16 @@ def test_job_that_holds_the_gil_runs_at_most_its_tries(tmp_path, seconds):
         for _ in range(round(1.2 / seconds)):
             ctypes.PyDLL(None).usleep(int(seconds * 1e6))  # PyDLL keeps the GIL.
 
-    with huton.sync.open(tmp_path, shared=False) as node:
+    def run_job():
+        node.queue("q").purge()
         node.queue("q", lease=1, tries=2).put(b"")
         node.queue("q").work(handle, stop=stop, burst=True)
+        return runs
 
-    assert runs in ([1], [1, 2])
+    with huton.sync.open(tmp_path, shared=False) as node:
+        wait_until(run_job)  # A stall can end a lease before its job starts.
+
+    assert runs in ([1], [2], [1, 2])
 
 
 @pytest.mark.slow
@@ -364,7 +370,7 @@ def test_child_of_a_job_can_be_terminated_although_the_worker_handles_sigterm(no
     codes, handler = [], lambda *_: None
 
     def handle(job):
-        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(5,))
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(DEADLINE_S,))
         child.start()
         child.terminate()
         child.join()

@@ -1,0 +1,70 @@
+"""pytest hooks that raise huton's default timeouts and leases in ``real_time`` tests, so that no stall reaches them.
+
+A directory opts in by importing both hooks in its ``conftest.py``. Unlike an autouse fixture, the hooks also cover the
+fixtures that a module shares. A value that a test passes still applies. Programs in new interpreters keep the defaults.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pytest
+
+import huton.aio
+import huton.sync
+from huton.config import Config, DirectoryConfig
+from tests.support.waiting import DEADLINE_S
+
+__all__ = ["LEASE_S", "pytest_runtest_setup", "pytest_runtest_teardown"]
+
+LEASE_S: Final = 5 * DEADLINE_S
+"""Longer than any wait, so that an expiry cannot pass for a release."""
+
+_WAITS: Final = (
+    "huton.api.locks.RELEASE_TIMEOUT_S",
+    "huton.api.queues.job.RELEASE_TIMEOUT_S",
+    "huton.api.queues.worker.RELEASE_TIMEOUT_S",
+    "huton.backend.blocking.GRACE_S",
+    "huton.backend.leases.lock_tasks.RELEASE_TIMEOUT_S",
+    "huton.backend.remote.open.RELEASE_TIMEOUT_S",
+    "huton.backend.write_behind.CLOSE_TIMEOUT_S",
+    "huton.bridge.trio_thread.EXIT_GRACE_S",
+)
+"""After these waits, a call returns and its work continues in the background."""
+
+_patch: Final = pytest.MonkeyPatch()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Iterator[None]:
+    if item.get_closest_marker("real_time"):
+        for name in _WAITS:
+            _patch.setattr(name, DEADLINE_S)
+        for function, parameter, seconds in _defaults():
+            defaults = inspect.unwrap(function).__kwdefaults__
+            assert parameter in defaults, (function, parameter)
+            _patch.setitem(defaults, parameter, seconds)
+    return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown() -> Iterator[None]:
+    try:
+        return (yield)
+    finally:
+        _patch.undo()
+
+
+def _defaults() -> Iterator[tuple[Callable[..., Any], str, float]]:
+    for config in (Config, DirectoryConfig):
+        yield config.__init__, "request_timeout", DEADLINE_S
+        yield config.__init__, "view_age_max", LEASE_S
+    for api in (huton, huton.aio, huton.sync):
+        yield api.connect, "request_timeout", DEADLINE_S
+        yield api.Queue.work, "grace", LEASE_S
+        for method in (api.Node.lock, api.Node.lead, api.Node.semaphore):
+            yield method, "ttl", LEASE_S
+        for method in (api.Node.queue, api.Transaction.queue, api.Bucket.memoize, api.CodedBucket.memoize):
+            yield method, "lease", LEASE_S
