@@ -1,20 +1,23 @@
 # /// script
 # dependencies = ["nox[uv]>=2026.12.24"]
 # ///
-"""huton's checks: nox -s SESSION [-- --gate | --release | CHECK [ARGUMENTS]]. See CONTRIBUTING.md."""
+"""huton's checks: nox -s SESSION [-- --gate [CHECK] | --release [CHECK] | CHECK [ARGUMENTS]]. See CONTRIBUTING.md."""
 
 # The script metadata above makes nox install uv, which installs packages about ten times as fast as pip.
 
 from __future__ import annotations
 
+import hashlib
 import os
+import re
 import shlex
 import shutil
 import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
+from random import Random
+from typing import Literal, NamedTuple
 
 import nox
 from nox.command import CommandFailed
@@ -32,12 +35,17 @@ if not {"-s", "--session", "--sessions", "--"} & set(sys.argv):
 # The tests start hundreds of processes. Without cached bytecode, each one would compile all of huton.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-PROJECT = nox.project.load_toml("pyproject.toml")
-NEWEST_PYTHON = nox.project.python_versions(PROJECT)[-1]
+ROOT = Path(__file__).parent.resolve()
+PROJECT = nox.project.load_toml(ROOT / "pyproject.toml")
+PYTHONS = tuple(nox.project.python_versions(PROJECT))
+NEWEST_PYTHON = PYTHONS[-1]
 JOBS = os.cpu_count() or 1
 
-RETRIED = Path(".nox/retried.txt").resolve()
-"""Lists the tests that were run a second time. ``.ci/run`` prints it last."""
+FAILURES = Path(os.environ.get("FAILURES_DIRECTORY") or ROOT / "failures")
+"""Receives the schedules of failed searches. No check deletes it."""
+
+COMMIT_MINUTES = 5
+"""The budget of ``nox`` without arguments."""
 
 QUICK = "-m 'not slow and not long'"
 
@@ -63,7 +71,26 @@ BLACK_BOX = """
 """
 """Tests that can run against the compiled wheel. The others patch internals, which mypyc does not allow."""
 
+WHEEL_SOURCE = ("huton", "README.md", "LICENSE")
+
 LEVELS = ("commit", "gate", "release")
+
+
+class Form(NamedTuple):
+    """How one level runs a check.
+
+    Attributes:
+        arguments: for a nightly search, these may be a function of the round's number.
+        minutes: the budget on 2 cores, including installation. The summary of a run shows the measured time.
+        pythons: the versions to run on, instead of the session's. A nightly search uses the next one in each round.
+    """
+
+    arguments: str | Callable[[int], str]
+    minutes: float
+    pythons: tuple[str, ...] = ()
+
+    def arguments_for(self, number: int = 0) -> str:
+        return self.arguments if isinstance(self.arguments, str) else self.arguments(number)
 
 
 class Check(NamedTuple):
@@ -72,16 +99,30 @@ class Check(NamedTuple):
     Attributes:
         command: a command line, or a function that takes the session and the arguments. In a command line, ``{tmp}``
             is the session's temporary directory.
-        commit, gate, release: the arguments with which ``nox``, ``.ci/run`` and ``.ci/release`` run the check, or None
-            if that level does not add it. Each level begins by running the one before it.
+        commit: the arguments with which ``nox`` runs the check, or None if it does not.
+        gate, release: what ``.ci/run`` and ``.ci/release`` add. Each of them begins by running the level before it.
+        nightly: one round of ``.ci/nightly``.
+        default: the arguments if the command line has none. If None, those of the highest level, other than nightly.
         needs: arguments for ``pip install``, beyond those of the session.
+        lane, outputs: see ``tools.checks.job.Job``. Only a check that needs no real clock runs in the background.
     """
 
     command: str | Callable[..., None]
     commit: str | None = None
-    gate: str | None = None
-    release: str | None = None
+    gate: Form | None = None
+    release: Form | None = None
+    nightly: Form | None = None
+    default: str | None = None
     needs: str = ""
+    lane: Literal["foreground", "background", "alone"] = "foreground"
+    outputs: str = ""
+
+    def arguments_at(self, level: str) -> list[str] | None:
+        form = getattr(self, level)
+        return None if form is None else shlex.split(form if isinstance(form, str) else form.arguments_for())
+
+
+SESSIONS: dict[str, dict[str, Check]] = {}
 
 
 def define(name: str, about: str, needs: str, checks: dict[str, Check], python: str | None = None) -> None:
@@ -89,8 +130,9 @@ def define(name: str, about: str, needs: str, checks: dict[str, Check], python: 
 
     def run_session(session: nox.Session) -> None:
         selected = select(checks, session.posargs)
-        if selected:
-            session.install(*shlex.split(needs))
+        if not selected:
+            session.error(f"no check matches {shlex.join(session.posargs)}")
+        session.install(*shlex.split(needs))
         failed = []
         for label, arguments in selected.items():
             try:
@@ -101,25 +143,26 @@ def define(name: str, about: str, needs: str, checks: dict[str, Check], python: 
             session.error(f"failed checks: {', '.join(failed)}")
 
     run_session.__doc__ = about
-    levels = [level for level in LEVELS if select(checks, [f"--{level}"])]
-    nox.session(run_session, name=name, python=python, tags=levels, allow_parallel="commit" in levels)
+    SESSIONS[name] = checks
+    nox.session(run_session, name=name, python=python, allow_parallel=name in nox.options.sessions)
 
 
 def select(checks: dict[str, Check], arguments: list[str]) -> dict[str, list[str]]:
     """Map the name of each check that a session's *arguments* select to the check's own arguments."""
     by_level = {
         f"--{level}": {
-            label: shlex.split(form) for label, check in checks.items() if (form := getattr(check, level)) is not None
+            label: form for label, check in checks.items() if (form := check.arguments_at(level)) is not None
         }
         for level in LEVELS
     }
     match arguments:
         case []:
             return next(filter(None, by_level.values()))
-        case [level] if level in by_level:
-            return by_level[level]
+        case [level, *labels] if level in by_level:
+            return {label: form for label, form in by_level[level].items() if not labels or label in labels}
         case [label] if label in checks:
-            return {label: next((forms[label] for forms in reversed(by_level.values()) if label in forms), [])}
+            highest = next((forms[label] for forms in reversed(by_level.values()) if label in forms), [])
+            return {label: highest if (default := checks[label].default) is None else shlex.split(default)}
         case [label, *rest] if label in checks:
             return {label: rest}
     return {next(iter(checks)): arguments}
@@ -139,10 +182,16 @@ def groups(*names: str) -> str:
     return shlex.join(nox.project.dependency_groups(PROJECT, *names))
 
 
-def pytest(session: nox.Session, *arguments: str) -> None:
-    """Run pytest. If only timeouts on the real clock failed the run, run those tests once more, alone."""
-    retry_file = RETRIED.with_name(f"retry-{session.name}.txt")
-    retry_file.parent.mkdir(exist_ok=True)
+def parallel_pytest(session: nox.Session, *arguments: str) -> None:
+    """Run pytest with three workers per core, because the tests that start nodes spend much of their time waiting."""
+    # Compile the test modules once, instead of once in every worker.
+    session.run("pytest", "--collect-only", "-qq", *arguments, silent=True)
+    session.run("pytest", f"--numprocesses={3 * JOBS}", "--dist=worksteal", *arguments)
+
+
+def timing_tests(session: nox.Session, *arguments: str) -> None:
+    """Run pytest serially, and retry the failed tests once if ``tests/support/timing.py`` allows it."""
+    retry_file = Path(session.create_tmp(), "retry.txt")
     retry_file.unlink(missing_ok=True)
     try:
         session.run("pytest", *arguments, env={"PYTEST_RETRY_FILE": str(retry_file)})
@@ -150,17 +199,8 @@ def pytest(session: nox.Session, *arguments: str) -> None:
         if not retry_file.exists():
             raise
         tests = retry_file.read_text().splitlines()
-        with RETRIED.open("a") as file:
-            file.writelines(f"{session.name}: {test}\n" for test in tests)
+        session.warn(f"Retrying {', '.join(tests)}")
         session.run("pytest", *tests)
-        session.warn(f"These tests timed out, and passed when retried: {', '.join(tests)}")
-
-
-def parallel_pytest(session: nox.Session, *arguments: str) -> None:
-    """Run pytest with three workers per core, because the tests that start nodes spend much of their time waiting."""
-    # Compile the test modules once, instead of once in every worker.
-    session.run("pytest", "--collect-only", "-qq", *arguments, silent=True)
-    pytest(session, f"--numprocesses={3 * JOBS}", "--dist=worksteal", *arguments)
 
 
 def coverage(session: nox.Session, *arguments: str) -> None:
@@ -175,9 +215,35 @@ def campaigns(session: nox.Session, *arguments: str) -> None:
         session.run("python", "-m", "huton.sim", "campaign", f"sim/{name}.toml", *arguments)
 
 
-def determinism(session: nox.Session, *seeds: str) -> None:
-    """Run each of *seeds* in three processes on each tier, and compare the traces."""
-    for seed in seeds:
+def mutants_for_release(session: nox.Session, count: str) -> None:
+    """Test *count* mutants, first those of the modules that have changed since the last release."""
+    last_release = re.findall(r'"(\w{7,8})": \d+', Path("tests/support/releases.py").read_text())[-1]
+    changed = session.run("git", "diff", "--name-only", last_release, "--", "huton", external=True, silent=True)
+    modules = {path.removesuffix(".py").replace("/", ".") for path in changed.split()}
+    files = sorted(Path("tests/mutants").glob("*.toml"))
+    Random(source_hash()).shuffle(files)
+    files.sort(key=lambda file: modules.isdisjoint(re.findall(r'module = "(.*)"', file.read_text())))
+    session.run("python", "-m", "huton.sim", "mutants", "--budget=300", *(file.stem for file in files[: int(count)]))
+
+
+def seeds(count: int) -> Callable[[int], str]:
+    """Return the arguments of a search that takes *count* new seeds in each round."""
+    return lambda number: f"--seeds {number * count}..{(number + 1) * count - 1}"
+
+
+def first_and_seeds(count: int) -> Callable[[int], str]:
+    """Like ``seeds``, for the programs that take the first seed and a count."""
+    return lambda number: f"--first {number * count} --seeds {count}"
+
+
+def share(pattern: str, rounds: int) -> Callable[[int], str]:
+    """Return the arguments of a search that goes through the names of the matching files in so many *rounds*."""
+    return lambda number: " ".join(sorted(file.stem for file in ROOT.glob(pattern))[number % rounds :: rounds])
+
+
+def determinism(session: nox.Session, *numbers: str) -> None:
+    """Run each seed in three processes on each tier, and compare the traces."""
+    for seed in numbers:
         for tier in ("core", "wire"):
             session.run("python", "-m", "huton.sim", "run", "--seed", seed, "--tier", tier, "--time", "10s", "--twice")
 
@@ -204,9 +270,11 @@ def lowest_versions(session: nox.Session, *arguments: str) -> None:
 
 def distributions(session: nox.Session) -> None:
     """Build the sdist and the pure Python wheel, and type-check the examples against the installed wheel."""
-    shutil.rmtree("dist", ignore_errors=True)
+    for file in Path("dist").glob("*"):
+        if not file.name.startswith(f"huton-{PROJECT['project']['version']}-cp"):
+            file.unlink()
     session.run("python", "-m", "build", "--quiet", "--installer", "uv")
-    (file,) = Path("dist").glob("*.whl")
+    (file,) = Path("dist").glob("*-any.whl")
     session.install("--force-reinstall", "--no-deps", str(file))
     session.install(str(file))
     folders = ("tests/typing", "tests/testing/project", "examples")
@@ -226,48 +294,85 @@ def installs(session: nox.Session) -> None:
             session.run("venv/bin/huton", "demo", "--once", external=True, silent=True)
 
 
-def copy_of(session: nox.Session, name: str, *paths: str) -> Path:
-    """Copy ``pyproject.toml`` and *paths* into a new temporary directory, and return the directory."""
-    directory = Path(session.create_tmp(), name).resolve()
-    shutil.rmtree(directory, ignore_errors=True)
-    directory.mkdir()
+def copy_into(directory: Path, *paths: str) -> None:
+    """Copy ``pyproject.toml`` and *paths* into *directory*."""
     for path in ("pyproject.toml", *paths):
         (shutil.copytree if Path(path).is_dir() else shutil.copy)(path, directory / path)
-    return directory
 
 
-def compile_wheel(session: nox.Session, *, optimize: bool) -> Path:
-    """Build the compiled wheel from a copy of the source, and return its path."""
-    source = copy_of(session, "source", "huton", "README.md", "LICENSE")
-    if not optimize:
-        settings = source / "pyproject.toml"
-        settings.write_text(settings.read_text().replace('opt_level = "2"', 'opt_level = "0"'))
-    build = ("python", "-m", "build", "--quiet", "--installer", "uv", "--wheel", str(source))
-    session.run(*build, env={"HATCH_BUILD_HOOK_ENABLE_MYPYC": "true"})
-    (file,) = source.glob("dist/*.whl")
+def source_hash() -> str:
+    """Return a hash of the files that go into a wheel."""
+    digest = hashlib.sha256()
+    for file in sorted(
+        file for path in ("pyproject.toml", *WHEEL_SOURCE) for file in (Path(path), *Path(path).rglob("*"))
+    ):
+        if file.is_file() and "__pycache__" not in file.parts:
+            digest.update(f"{file} {file.stat().st_size}\n".encode() + file.read_bytes())
+    return digest.hexdigest()[:16]
+
+
+def compiled_wheel(session: nox.Session, *, optimize: bool) -> Path:
+    """Return the compiled wheel for the session's Python. Build it only once for each state of the source."""
+    python = session.run("python", "-c", "import sys; print(sys.implementation.cache_tag)", silent=True).strip()
+    cache = ROOT / "build/wheels" / f"{source_hash()}-{python}{'' if optimize else '-unoptimized'}"
+    if not cache.exists():
+        with tempfile.TemporaryDirectory(dir=session.create_tmp()) as name:
+            copy_into(source := Path(name).resolve(), *WHEEL_SOURCE)
+            if not optimize:
+                settings = source / "pyproject.toml"
+                settings.write_text(settings.read_text().replace('opt_level = "2"', 'opt_level = "0"'))
+            build = ("python", "-m", "build", "--quiet", "--installer", "uv", "--wheel", str(source))
+            session.run(*build, env={"HATCH_BUILD_HOOK_ENABLE_MYPYC": "true"})
+            built = source / "dist"
+            if optimize and sys.platform == "linux":
+                # Tag the wheel with the oldest C library that can load it.
+                session.install("auditwheel", "patchelf")
+                session.run("auditwheel", "repair", "--wheel-dir", str(source / "repaired"), *built.glob("*.whl"))
+                built = source / "repaired"
+            cache.parent.mkdir(parents=True, exist_ok=True)
+            built.replace(cache)
+    (file,) = cache.glob("*.whl")
     return file
+
+
+def install_compiled(session: nox.Session) -> Path:
+    """Install the wheel that ships, and return it. The gate has no time for the C compiler's optimizations."""
+    file = compiled_wheel(session, optimize=session.name != "compiled" or session.posargs[:1] not in ([], ["--gate"]))
+    session.install("--force-reinstall", "--no-deps", str(file))
+    session.run("python", "-I", "-c", "import huton.kv.machine as m; assert not m.__file__.endswith('.py')")
+    return file
+
+
+def build_compiled(session: nox.Session, directory: str = "") -> None:
+    """Build the compiled wheel, run its simulator, and copy it into *directory*, if any."""
+    file = install_compiled(session)
+    session.run("python", "-I", "-m", "huton.sim", "run", "--seed=1", "--time=2s")
+    if directory:
+        Path(directory).mkdir(exist_ok=True)
+        shutil.copy(file, directory)
 
 
 def compiled(command: str | Callable[..., None]) -> Callable[..., None]:
     """Return a check that runs *command* away from the source tree, with the compiled wheel installed."""
 
     def run(session: nox.Session, *arguments: str) -> None:
-        if "COMPILED_WHEEL" not in session.env:
-            # The gate has no time for the C compiler's optimizations.
-            file = compile_wheel(session, optimize=session.posargs not in ([], ["--gate"]))
-            session.install("--force-reinstall", "--no-deps", str(file))
-            session.env["COMPILED_WHEEL"] = str(file)
-        with session.chdir(copy_of(session, "outside", "docs", "examples", "sim", "tests", "tools")):
-            session.run("python", "-c", "import huton.kv.machine as m; assert not m.__file__.endswith('.py')")
-            run_check(session, Check(command), list(arguments))
+        install_compiled(session)
+        with tempfile.TemporaryDirectory(dir=session.create_tmp()) as name:
+            copy_into(directory := Path(name).resolve(), "docs", "examples", "tests", "tools")
+            # Journals and failing schedules must outlive the copy.
+            for link, target in (("sim", ROOT / "sim"), ("failures", FAILURES)):
+                target.mkdir(parents=True, exist_ok=True)
+                (directory / link).symlink_to(target)
+            with session.chdir(directory):
+                run_check(session, Check(command), list(arguments))
 
     return run
 
 
-def equal_traces(session: nox.Session, *seeds: str) -> None:
+def equal_traces(session: nox.Session, *numbers: str) -> None:
     """Check that the installed wheel and the source give the same simulator runs."""
-    source = {"PYTHONPATH": str(Path(__file__).parent)}
-    for seed in seeds:
+    source = {"PYTHONPATH": str(ROOT)}
+    for seed in numbers:
         run = ("python", "-m", "huton.sim", "run", f"--seed={seed}", "--time=20s")
         if session.run(*run, silent=True) != session.run(*run, env=source, silent=True):
             session.error(f"the compiled build gives a different run for seed {seed}")
@@ -278,6 +383,12 @@ def read_cost(session: nox.Session, keys: str) -> None:
 
 
 SIM = "python -m huton.sim"
+PYTEST = f"pytest --numprocesses={JOBS}"
+OLDEST_AND_NEWEST = (PYTHONS[0], NEWEST_PYTHON)
+BENCHMARKS = ("embedded", "collections", "transactions", "size-limit", "watch", "programs", "chores")
+CLUSTER = "tests/cluster/test_embedded.py tests/cluster/test_recover.py"
+ARGUMENTS = "tests/api/test_arguments.py -k 'each_parameter and embedded'"
+RARE_SCHEDULES = "sim/schedules/7-full-follower.jsonl specs/schedules"
 TLC = "--require-hashes --requirement specs/requirements.txt"
 Z3 = "--requirement specs/proof/requirements.txt"
 TASKS = "tests/contrib/django_tasks/tasks_check.py"
@@ -289,14 +400,21 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "pytest": Check(
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
-        gate=f"-m 'not long' -k 'slow or {WAITING}'",
-        release="-m long",
+        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 16),
+        release=Form("-m long", 20),
     ),
-    "direct-reads": Check("python -m tests.direct_reads", release=""),
-    "broken-reads": Check("python -m tests.direct_reads --broken", release=""),
-    "workers": Check("python -m tests.workers", release=""),
-    "mistakes": Check("python -m tests.testing.mistakes", release=""),
-    "web-mistakes": Check("python -m tests.testing.web_mistakes", release=""),
+    "timing": Check(timing_tests, gate=Form("-m timing", 2), lane="alone"),
+    "stalls": Check(
+        parallel_pytest,
+        nightly=Form(lambda number: f"-m 'real_time and not long' --stalls {number} -n {8 * JOBS}", 30),
+        default=f"-m real_time --stalls 1 -n {8 * JOBS}",
+    ),
+    "direct-reads": Check("python -m tests.direct_reads", nightly=Form("--rounds 2", 15)),
+    "broken-reads": Check("python -m tests.direct_reads --broken", nightly=Form("", 40)),
+    "workers": Check("python -m tests.workers", release=Form("--seconds 20", 1), nightly=Form("", 3), default=""),
+    "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
+    "web-mistakes": Check("python -m tests.testing.web_mistakes", nightly=Form("", 20)),
+    "benchmarks": Check("python -m huton.bench", nightly=Form(lambda number: BENCHMARKS[number % len(BENCHMARKS)], 20)),
     "coverage": Check(coverage),
 })
 define("lint", "Style, banned imports and layers.", f"-e . {groups('lint')}", {
@@ -308,102 +426,213 @@ define("types", "mypy --strict on the package.", f"-e . {groups('types')}", {
     "mypy": Check("mypy", commit="huton"),
 })
 define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
-    "campaigns": Check(campaigns, commit="--seeds 4 --time 5s --keep failures", gate=""),
-    "determinism": Check(determinism, gate="1", release="0 2 3 4 5 6 7 8 9"),
-    "exhaust": Check(f"{SIM} exhaust --jobs {JOBS}", gate="", release="--full"),
-    "exhaust-mutants": Check(f"{SIM} exhaust-mutants --jobs {JOBS}", gate="--one-per-scope", release=""),
-    "mutants": Check(f"{SIM} mutants", release="--budget 300"),
-    "shrink": Check(f"{SIM} mutants --shrink", release="--budget 300"),
+    "campaigns": Check(
+        campaigns, commit="--seeds 4 --time 5s --keep failures/commit", gate=Form("", 2), lane="background",
+    ),
+    "determinism": Check(determinism, gate=Form("1", 1), nightly=Form(str, 5), lane="background"),
+    "exhaust": Check(f"{SIM} exhaust --jobs {JOBS}", gate=Form("", 1), release=Form("--full", 3), lane="background"),
+    "exhaust-mutants": Check(
+        f"{SIM} exhaust-mutants --jobs {JOBS}", gate=Form("--one-per-scope", 1), release=Form("", 3), lane="background",
+    ),
+    "changed-mutants": Check(mutants_for_release, release=Form("60", 6), lane="background"),
+    "mutants": Check(f"{SIM} mutants --budget 300", nightly=Form(share("tests/mutants/*.toml", 8), 10)),
+    "shrink": Check(f"{SIM} mutants --shrink --budget 300", nightly=Form("--sample 30", 20)),
     "coverage": Check("python -m tools.sim_coverage", needs=groups("tests")),
 })
 define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {groups('tests')}", {
-    "proof": Check("python -m specs.proof", gate="", needs=Z3),
-    "prover": Check("pytest tests/specs/proof_check.py", gate="", needs=Z3),
+    "proof": Check("python -m specs.proof", gate=Form("", 0.5), needs=Z3, lane="background"),
+    "prover": Check("pytest tests/specs/proof_check.py", gate=Form("", 0.5), needs=Z3, lane="background"),
     "traces": Check(
         "python -m specs traces",
-        gate="sim/schedules/7-full-follower.jsonl specs/schedules --seeds 0..29 --seconds 5 --records 1500 --cover",
-        release="--seeds 100..299 --records 5000",
+        gate=Form(f"{RARE_SCHEDULES} --seeds 0..29 --seconds 5 --records 1500 --cover", 2),
+        nightly=Form(lambda number: f"{seeds(20)(number)} --records 5000", 10),
         needs=TLC,
+        lane="background",
     ),
-    "saved-traces": Check("python -m specs traces sim/schedules specs/schedules", release="", needs=TLC),
-    "defects": Check("pytest tests/specs/defects_check.py", gate="-k M01", release=f"-n {JOBS}", needs=TLC),
-    "models": Check("python -m specs models", release="--full", needs=TLC),
+    "saved-traces": Check(
+        "python -m specs traces sim/schedules specs/schedules",
+        release=Form("--records 1000", 5),
+        nightly=Form("", 40),
+        default="",
+        needs=TLC,
+        lane="background",
+    ),
+    "defects": Check(
+        "pytest tests/specs/defects_check.py",
+        gate=Form("-k M01", 1),
+        release=Form(f"-n {JOBS}", 2),
+        needs=TLC,
+        lane="background",
+    ),
+    "models": Check(
+        "python -m specs models",
+        release=Form("", 8),
+        nightly=Form(share("specs/full/*.cfg", 7), 45),
+        default="--full",
+        needs=TLC,
+        lane="background",
+    ),
 })
 define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip uv {groups('quick')}", {
-    "differential": Check("python -m tests.conformance.differential", gate="--seeds 10", release=""),
-    "tiny-limits": Check("python -m tests.conformance.tiny_limits", gate="--seeds 8", release=""),
-    "lua": Check("python -m tests.lua.oracle", gate="--seeds 20", release=""),
+    "differential": Check(
+        "python -m tests.conformance.differential",
+        gate=Form("--seeds 10", 0.5),
+        nightly=Form(first_and_seeds(100), 5),
+        default="",
+    ),
+    "tiny-limits": Check(
+        "python -m tests.conformance.tiny_limits",
+        gate=Form("--seeds 8", 0.5),
+        nightly=Form(first_and_seeds(100), 5),
+        default="",
+    ),
+    "lua": Check(
+        "python -m tests.lua.oracle", gate=Form("--seeds 20", 0.5), nightly=Form(first_and_seeds(300), 5), default="",
+    ),
     "library-scripts": Check(
         "python -m tests.conformance.library_scripts",
-        gate="--seeds 4",
-        release="--seeds 20",
+        gate=Form("--seeds 4", 0.5),
+        nightly=Form(first_and_seeds(20), 5),
+        default="--seeds 20",
         needs=f"{groups('queues')} channels-redis>=4.3 limits>=5.8 python-redis-lock>=4",
     ),
     "libraries": Check(
         "python -m tests.libraries {tmp}",
-        gate="--quick bullmq.py taskiq-redis.py pydocket.py faststream.py",
-        release="",
+        gate=Form("--quick bullmq.py taskiq-redis.py pydocket.py faststream.py", 1),
+        release=Form("", 5),
     ),
-    "sentinel": Check("python -m tests.libraries.sentinel {tmp}", release=""),
-    "libraries-killed": Check("python -m tests.libraries --kill {tmp}", release=""),
-    "django": Check("python -m tests.libraries.suites django {tmp}", release=""),
-    "redis-py": Check("python -m tests.libraries.suites redis {tmp}", release="", needs="pytest-asyncio"),
-    "rq": Check("python -m tests.libraries.suites rq {tmp}", release="", needs="rq psutil"),
-    "suite": Check("python -m tests.conformance.redis_suite", release=""),
+    "sentinel": Check("python -m tests.libraries.sentinel {tmp}", release=Form("", 4)),
+    "libraries-killed": Check("python -m tests.libraries --kill {tmp}", nightly=Form("", 30)),
+    "django": Check("python -m tests.libraries.suites django {tmp}", release=Form("", 1)),
+    "redis-py": Check("python -m tests.libraries.suites redis {tmp}", release=Form("", 3), needs="pytest-asyncio"),
+    "rq": Check("python -m tests.libraries.suites rq {tmp}", release=Form("", 5), needs="rq psutil"),
+    "suite": Check("python -m tests.conformance.redis_suite", release=Form("", 10)),
 })
 define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e . {groups('queues')}", {
-    "faults": Check("python -m tests.queues faults", gate="--jobs 200 --quick", release="", needs="pydocket>=0.36"),
-    "exactly-once": Check("python -m tests.queues.exactly_once", gate="--jobs 200 --kills 4", release=""),
-    "workflows": Check("python -m tests.queues.workflows", gate="--workflows 50 --kills 4", release=""),
-    "speed": Check("python -m tests.queues speed", release=""),
-    "bulk": Check("python -m tests.queues.bulk", release="", needs="saq django-redis"),
-    "sizes": Check("python -m tests.cluster.sizes", release=""),
+    "faults": Check(
+        "python -m tests.queues faults",
+        gate=Form("--jobs 200 --quick", 1),
+        nightly=Form("", 30),
+        default="",
+        needs="pydocket>=0.36",
+    ),
+    "exactly-once": Check(
+        "python -m tests.queues.exactly_once", gate=Form("--jobs 200 --kills 4", 0.5), nightly=Form("", 10), default="",
+    ),
+    "workflows": Check(
+        "python -m tests.queues.workflows",
+        gate=Form("--workflows 50 --kills 4", 0.5),
+        nightly=Form("", 10),
+        default="",
+    ),
+    "speed": Check("python -m tests.queues speed", nightly=Form("", 20)),
+    "bulk": Check("python -m tests.queues.bulk", nightly=Form("", 20), needs="saq django-redis"),
+    "sizes": Check("python -m tests.cluster.sizes", nightly=Form("", 40)),
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
-    "tasks": Check(pytest, gate=f"{TASKS} -n {JOBS}"),
-    "suite": Check("python -m tests.contrib.django.suite {tmp}", gate=""),
-    "servers": Check(pytest, release="tests/contrib/django/test_servers.py tests/contrib/django/celery_check.py"),
-    "failover": Check("python -m tests.contrib.django.failover", release=""),
-    "lowest": Check(pytest, release=TASKS, needs="django==6.0"),
+    "tasks": Check(PYTEST, gate=Form(TASKS, 2)),
+    "suite": Check("python -m tests.contrib.django.suite {tmp}", gate=Form("", 1)),
+    "servers": Check(
+        PYTEST, release=Form("tests/contrib/django/test_servers.py tests/contrib/django/celery_check.py", 2),
+    ),
+    "failover": Check("python -m tests.contrib.django.failover", release=Form("", 2)),
+    "lowest": Check(PYTEST, release=Form(TASKS, 2), needs="django==6.0"),
 }, python=NEWEST_PYTHON)
 define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups('quick')}", {
-    "example": Check(pytest, gate="tests/examples/dask_check.py"),
-    "campaign": Check(pytest, release="tests/sim/dask_check.py"),
-    "lowest": Check(pytest, release="tests/sim/dask_check.py", needs=LOWEST_DASK),
+    "example": Check("pytest", gate=Form("tests/examples/dask_check.py", 0.5)),
+    "campaign": Check("pytest", release=Form("tests/sim/dask_check.py", 2)),
+    "lowest": Check("pytest", release=Form("tests/sim/dask_check.py", 2), needs=LOWEST_DASK),
 })
 define("s3", "Backups on a real S3 server.", f"-e .[s3] {groups('quick')}", {
-    "backups": Check(pytest, gate="tests/node/s3_check.py -m 'not long'", release="tests/node/s3_check.py"),
+    "backups": Check(
+        "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 1), release=Form("-m long", 2), default="",
+    ),
 })
 define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {groups('quick')}", {
-    "pytest": Check(pytest, gate=f"{WINDOWS} -m 'not long'", release=WINDOWS),
+    "pytest": Check(
+        f"pytest {WINDOWS}", gate=Form("-m 'not long'", 3), release=Form("-m long", 5), default="",
+    ),
 })
 define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('tests')}", {
-    "sim": Check(compiled(SIM), release="campaign sim/long.toml"),
-    "mix": Check(compiled(f"{SIM} campaign --mix"), release="--seeds 4000"),
-    "traces": Check(compiled(equal_traces), gate="0 1", release="0 1 2 3 4"),
-    "pytest": Check(compiled(parallel_pytest), gate=f"{QUICK} {BLACK_BOX}", release=BLACK_BOX),
-    "cluster": Check(compiled(pytest), gate="tests/cluster/test_embedded.py tests/cluster/test_recover.py"),
-    "arguments": Check(compiled(pytest), gate="tests/api/test_arguments.py -k 'each_parameter and embedded'"),
-    "read-cost": Check(compiled(read_cost), release="300000"),
-    "search": Check(compiled(f"{SIM} exhaust"), release="slow-disks snapshots transfer reads"),
-    "soak": Check(compiled("python -m tests.soak"), release=""),
+    "sim": Check(
+        compiled(SIM),
+        nightly=Form(lambda number: f"campaign sim/long.toml --keep failures {seeds(100)(number)}", 20),
+        default="campaign sim/long.toml",
+    ),
+    "mix": Check(compiled(f"{SIM} campaign --mix"), nightly=Form(seeds(500), 20), default="--seeds 4000"),
+    "wheel": Check(
+        build_compiled,
+        gate=Form("", 3),
+        release=Form("dist", 7, PYTHONS),
+        lane="background",
+        outputs="dist/*-{abi}-*.whl",
+    ),
+    "traces": Check(
+        compiled(equal_traces),
+        gate=Form("0 1", 1),
+        release=Form("2", 1, OLDEST_AND_NEWEST),
+        nightly=Form(lambda number: " ".join(str(5 * number + each) for each in range(5)), 20),
+        lane="background",
+    ),
+    "pytest": Check(
+        compiled(parallel_pytest),
+        gate=Form(f"{QUICK} {BLACK_BOX}", 1),
+        release=Form(f"{QUICK} {BLACK_BOX}", 1, OLDEST_AND_NEWEST),
+        nightly=Form(BLACK_BOX, 30, PYTHONS),
+        default=BLACK_BOX,
+    ),
+    "cluster": Check(compiled(PYTEST), gate=Form(CLUSTER, 1), release=Form(CLUSTER, 1, OLDEST_AND_NEWEST)),
+    "arguments": Check(compiled(PYTEST), gate=Form(ARGUMENTS, 1), release=Form(ARGUMENTS, 1, OLDEST_AND_NEWEST)),
+    "read-cost": Check(compiled(read_cost), nightly=Form("300000", 25), default="300000"),
+    "search": Check(compiled(f"{SIM} exhaust"), release=Form("slow-disks snapshots transfer reads", 1, PYTHONS[:1])),
+    "soak": Check(
+        compiled("python -m tests.soak"),
+        release=Form("--minutes 3", 4, PYTHONS[:1]),
+        nightly=Form(lambda number: f"--seed {number}", 75),
+        default="",
+    ),
 })
 define("python", "The newest Python, or another one with --force-python.", f"-e . {groups('tests', 'queues')}", {
-    "pytest": Check(parallel_pytest, gate=f"{QUICK} {VERSION_SENSITIVE}", release="-m 'not long'"),
-    "forks": Check(pytest, gate=f"-m 'slow and not long' -n {JOBS} tests/bridge/test_processes.py"),
-    "project": Check(sample_project, release="", needs=".[testing] pytest-asyncio pytest-trio mypy pyright[nodejs]"),
+    "pytest": Check(
+        parallel_pytest,
+        gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 1),
+        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 1, PYTHONS[1:-1]),
+        nightly=Form("-m 'not long'", 30, PYTHONS),
+        default="-m 'not long'",
+    ),
+    "forks": Check(PYTEST, gate=Form("-m 'slow and not long' tests/bridge/test_processes.py", 1)),
+    "project": Check(
+        sample_project,
+        release=Form("", 1),
+        nightly=Form("", 5, PYTHONS),
+        needs=".[testing] pytest-asyncio pytest-trio mypy pyright[nodejs]",
+    ),
 }, python=NEWEST_PYTHON)
 define("lowest", "The lowest supported versions of the dependencies.", "uv", {
-    "pytest": Check(lowest_versions, gate=f"{QUICK} {VERSION_SENSITIVE}", release=VERSION_SENSITIVE),
+    "pytest": Check(
+        lowest_versions,
+        gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 1),
+        release=Form(f"-m 'slow and not long' {VERSION_SENSITIVE}", 2),
+        nightly=Form(f"-m long {VERSION_SENSITIVE}", 10),
+        default=VERSION_SENSITIVE,
+    ),
 })
 define("docs", "Build the documentation site into build/docs.", f"-e . {groups('docs')}", {
-    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=""),
+    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 1), lane="background"),
 })
 define("build", "Build the sdist and the pure Python wheel into dist/.", f"build[uv] {groups('examples', 'dask')}", {
-    "distributions": Check(distributions, gate="", needs="mypy pyright[nodejs] hypothesis pytest"),
-    "installs": Check(installs, release=""),
-    "cibuildwheel": Check("cibuildwheel --print-build-identifiers", gate="", needs="cibuildwheel"),
-    "workflow": Check(lambda session: session.run("actionlint", external=True), gate=""),
+    "distributions": Check(
+        distributions,
+        gate=Form("", 1),
+        needs="mypy pyright[nodejs] hypothesis pytest",
+        lane="background",
+        outputs="dist/*-any.whl dist/*.tar.gz",
+    ),
+    "installs": Check(installs, release=Form("", 2)),
+    "cibuildwheel": Check(
+        "cibuildwheel --print-build-identifiers", gate=Form("", 0.2), needs="cibuildwheel", lane="background",
+    ),
+    "workflow": Check(lambda session: session.run("actionlint", external=True), gate=Form("", 0.2), lane="background"),
 })
 # fmt: on
 
@@ -411,14 +640,8 @@ define("build", "Build the sdist and the pure Python wheel into dist/.", f"build
 @nox.session
 def wheel(session: nox.Session) -> None:
     """Build the compiled wheel into dist/."""
-    session.install("build[uv]", "auditwheel", "patchelf")
-    file = compile_wheel(session, optimize=True)
-    Path("dist").mkdir(exist_ok=True)
-    if sys.platform == "linux":
-        # Tag the wheel with the oldest C library that can load it.
-        session.run("auditwheel", "repair", "--wheel-dir", "dist", str(file))
-    else:
-        shutil.copy(file, "dist")
+    session.install(".", "build[uv]")
+    build_compiled(session, "dist")
 
 
 @nox.session

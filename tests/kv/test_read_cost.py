@@ -1,6 +1,6 @@
 """The number of records that an operation reads does not grow with the size of the state.
 
-``.ci/release`` runs these tests on the mypyc-compiled code, with the number of keys given by ``KEYS``. Compiled
+``.ci/nightly`` runs these tests on the mypyc-compiled code, with the number of keys given by ``KEYS``. Compiled
 code can return the same results as the Python source and still read more records.
 """
 

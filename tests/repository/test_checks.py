@@ -1,41 +1,66 @@
-"""The docs agree with the table of checks in the noxfile."""
+"""The table of checks in the noxfile fits its budgets, and the docs agree with it."""
 
-import ast
 import re
 from pathlib import Path
 
+from noxfile import COMMIT_MINUTES, SESSIONS
+from tools.checks.__main__ import level_jobs, searches
+
 ROOT = Path(__file__).parents[2]
 
-
-def sessions():
-    """Map each session to its checks, and each check to the first level that runs it."""
-    found = {}
-    for node in ast.walk(ast.parse((ROOT / "noxfile.py").read_text())):
-        match node:
-            case ast.Call(func=ast.Name("define"), args=[name, _, _, table]):
-                found[name.value] = {
-                    label.value: next((each.arg for each in check.keywords if each.arg != "needs"), None)
-                    for label, check in zip(table.keys, table.values, strict=True)
-                }
-            case ast.FunctionDef(decorator_list=[ast.Attribute(attr="session")]):
-                found[node.name] = {}
-    return found
+LEVELS = ("commit", "gate", "release", "nightly")
 
 
-def test_contributing_lists_each_check_at_its_level():
+def test_the_budgets_add_up():
+    gate, release = (sum(job.minutes for job in level_jobs(level)) for level in ("gate", "release"))
+
+    assert COMMIT_MINUTES + gate <= 50
+    assert COMMIT_MINUTES + gate + release <= 150
+
+
+def test_a_release_tests_the_compiled_wheel_on_the_oldest_and_the_newest_python():
+    names = {job.name for job in level_jobs("release")}
+
+    assert {
+        f"release-compiled-{label}-{python}" for label in ("wheel", "pytest") for python in ("3.11", "3.14")
+    } <= names
+
+
+def test_the_rounds_of_a_search_cover_all_mutants_and_new_seeds():
+    mutants, mix = searches()["sim-mutants"], searches()["compiled-mix"]
+
+    tested = {name for number in range(1003, 1011) for name in mutants(number).command}
+
+    assert {file.stem for file in ROOT.glob("tests/mutants/*.toml")} <= tested
+    assert [mix(number).command[-1] for number in (2, 3)] == ["1000..1499", "1500..1999"]
+
+
+def test_contributing_lists_each_check_at_each_of_its_levels():
     rows = re.findall(r"^\| `(\w+)` \|(.*)\|$", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
-    cells = {name: dict(zip(("commit", "gate", "release"), row.split("|"), strict=True)) for name, row in rows}
+    cells = {name: dict(zip(LEVELS, row.split("|"), strict=True)) for name, row in rows if name in SESSIONS}
 
     assert not [
-        (session, label)
-        for session, checks in sessions().items()
-        for label, level in checks.items()
-        if level and f"`{label}`" not in cells[session][level]
+        (session, label, level)
+        for session, checks in SESSIONS.items()
+        for label, check in checks.items()
+        for level in LEVELS
+        if (getattr(check, level) is not None) != (f"`{label}`" in cells[session][level])
     ]
 
 
+def test_only_the_coverage_reports_run_at_no_level():
+    unused = {
+        label
+        for checks in SESSIONS.values()
+        for label, check in checks.items()
+        if all(getattr(check, level) is None for level in LEVELS)
+    }
+
+    assert unused == {"coverage"}
+
+
 def test_the_docs_name_existing_sessions_and_checks():
-    known = sessions()
+    known = SESSIONS | {"wheel": {}, "generate": {}}
     pages = [page for pattern in ("*.md", "docs/*.md", "sim/*.md", "specs/*.md") for page in ROOT.glob(pattern)]
 
     assert not [

@@ -1,0 +1,88 @@
+"""The command behind ``.ci/run``, ``.ci/release`` and ``.ci/nightly``."""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+import signal
+import sys
+from collections.abc import Callable
+from fnmatch import fnmatch
+from functools import partial
+from pathlib import Path
+
+from noxfile import COMMIT_MINUTES, SESSIONS, Form
+from tools.checks.job import Job
+from tools.checks.level import run_level
+from tools.checks.nightly import report, run_searches
+
+
+def level_jobs(level: str) -> list[Job]:
+    """Return the jobs that *level* adds. The compiler starts first, because other checks wait for its wheel."""
+    return [
+        _job(f"{level}-{session}-{label}", session, label, form, python, f"--{level}", label)
+        for session, checks in sorted(SESSIONS.items(), key=lambda item: item[0] != "compiled")
+        for label, check in checks.items()
+        if (form := getattr(check, level))
+        for python in form.pythons or [None]
+    ]
+
+
+def searches() -> dict[str, Callable[[int], Job]]:
+    """Map the name of each nightly search to a function that returns the job of a round."""
+    return {
+        f"{session}-{label}": partial(_round, session, label, check.nightly)
+        for session, checks in SESSIONS.items()
+        for label, check in checks.items()
+        if check.nightly
+    }
+
+
+def _round(session: str, label: str, form: Form, number: int) -> Job:
+    python = form.pythons[number % len(form.pythons)] if form.pythons else None
+    return _job(f"{session}-{label}", session, label, form, python, label, *shlex.split(form.arguments_for(number)))
+
+
+def _job(name: str, session: str, label: str, form: Form, python: str | None, *arguments: str) -> Job:
+    check = SESSIONS[session][label]
+    option, suffix = (["--force-python", python], f"-{python}") if python else ([], "")
+    command = [str(Path(sys.executable).with_name("nox")), "-s", session, *option, "--", *arguments]
+    outputs = check.outputs.format(abi=f"cp{python}".replace(".", ""))
+    return Job(name + suffix, command, form.minutes, session + suffix, check.lane, outputs)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tools.checks")
+    levels = parser.add_subparsers(dest="level", required=True)
+    gate, release, nightly = (
+        levels.add_parser(level, prog=f".ci/{script}")
+        for level, script in (("gate", "run"), ("release", "release"), ("nightly", "nightly"))
+    )
+    nightly.add_argument("--minutes", type=float, required=True, help="stop after this time")
+    for each in (gate, release):
+        each.add_argument("--first", required=True, help=argparse.SUPPRESS)  # The README's test command.
+        each.add_argument("--again", action="store_true", help="also run the checks that have passed on this tree")
+    for each in (gate, release, nightly):
+        each.add_argument("--only", default="*", metavar="PATTERN", help="select checks by name, such as '*redis*'")
+    arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+    if arguments.level == "nightly":
+        if not (selected := {name: each for name, each in searches().items() if fnmatch(name, arguments.only)}):
+            parser.error(f"no search matches {arguments.only!r}")
+        return not run_searches(selected, arguments.minutes)
+    jobs = [Job("nox", ["bash", "-c", arguments.first.strip()], COMMIT_MINUTES, lane="alone"), *level_jobs("gate")]
+    if arguments.level == "release":
+        jobs += level_jobs("release")
+    if not (jobs := [job for job in jobs if fnmatch(job.name, arguments.only)]):
+        parser.error(f"no check matches {arguments.only!r}")
+    has_passed = run_level(jobs, again=arguments.again)
+    has_no_findings = arguments.level == "gate" or report(searches())
+    return not (has_passed and has_no_findings)
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,104 @@
+"""Run the open-ended searches in rounds, each time the one that has waited longest."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final, TypedDict
+
+from tools.checks.job import Job, RunningJob, charge_idle_time
+
+__all__ = ["report", "run_searches"]
+
+STATE: Final = Path("build/nightly/state.json")
+FINDINGS: Final = Path("build/nightly/findings")
+SCHEDULES: Final = Path("sim/schedules")
+
+
+class Progress(TypedDict):
+    """How far a search has come. *round* is its next round. A clock could jump, so *turn* orders the searches."""
+
+    round: int
+    turn: int
+    passed: int
+    failed: int
+    date: str
+
+
+def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float) -> bool:
+    """Run rounds of *searches* for at most *minutes*. Return whether no finding is unresolved.
+
+    Args:
+        searches: for each name, a function that returns the job of a round.
+    """
+    state = _read_state()
+    for name in searches:
+        # Begin at a random round, so that two checkouts do not search the same seeds.
+        state.setdefault(name, Progress(round=random.randrange(1_000, 100_000), turn=0, passed=0, failed=0, date=""))
+    ends_at = time.monotonic() + 60 * minutes
+    while True:
+        queue = [
+            (name, searches[name](state[name]["round"]))
+            for name in sorted(searches, key=lambda name: state[name]["turn"])
+        ]
+        fitting = [(name, job) for name, job in queue if 60 * job.minutes <= ends_at - time.monotonic()]
+        if not fitting:
+            break
+        name, job = fitting[0]
+        progress = state[name]
+        outcome = _run_round(job, f"{name}-{progress['round']}", ends_at)
+        if outcome is None:
+            break  # The round starts again on the next call.
+        progress["passed" if outcome == "passed" else "failed"] += 1
+        progress["round"] += 1
+        progress["turn"] = 1 + max(each["turn"] for each in state.values())
+        progress["date"] = time.strftime("%Y-%m-%d")
+        STATE.with_suffix(".new").write_text(json.dumps(state, indent=1))
+        STATE.with_suffix(".new").replace(STATE)
+    if too_long := [f"{name} ({job.minutes:g})" for name, job in queue if job.minutes >= minutes]:
+        print(f"These searches need more than {minutes:g} minutes: {', '.join(too_long)}")
+    return report(searches)
+
+
+def _run_round(job: Job, name: str, ends_at: float) -> str | None:
+    """Run *job*, and keep what it has written if it fails. Return its outcome, or None if the time is up."""
+    directory = STATE.parent / "running" / name
+    running = RunningJob(job, directory / "log", {"FAILURES_DIRECTORY": str(directory.resolve())})
+    outcome = None
+    try:
+        while not (outcome := running.poll()) and time.monotonic() < ends_at:
+            charge_idle_time([running])
+    finally:
+        running.kill()
+        schedules = sorted(directory.glob("*.jsonl"))  # An unfinished round may have found some too.
+        if schedules or outcome not in (None, "passed"):
+            for schedule in schedules:
+                shutil.copy(schedule, SCHEDULES)
+            shutil.copytree(directory, FINDINGS / name, dirs_exist_ok=True)
+            outcome = outcome or "failed"
+        shutil.rmtree(directory)
+    print(f"{name}: {outcome or 'unfinished'} after {running.wall_minutes:.1f} minutes", flush=True)
+    return outcome
+
+
+def report(searches: Mapping[str, object]) -> bool:
+    """Print the progress of each search, and the findings. Return whether there are none."""
+    state = _read_state()
+    print(f"{'search':<32} passed  failed  last round")
+    for name in searches:
+        progress = state.get(name) or Progress(round=0, turn=0, passed=0, failed=0, date="")
+        print(f"{name:<32} {progress['passed']:6} {progress['failed']:7}  {progress['date'] or 'never'}")
+    findings = sorted(FINDINGS.glob("*"))
+    for finding in findings:
+        print(
+            f"Unresolved finding: {finding}. Its log begins with the command. Fix the cause, then delete the directory."
+        )
+    return not findings
+
+
+def _read_state() -> dict[str, Progress]:
+    return json.loads(STATE.read_text()) if STATE.exists() else {}
