@@ -27,12 +27,14 @@ def secret(user: str) -> str:
 
 
 def write_credentials(path: Path, users: Mapping[str, tuple[str, bool]] = USERS) -> None:
-    path.touch(0o600)
+    """Replace the file atomically, because a node may be reading it."""
+    (new := path.with_suffix(".new")).touch(0o600)
     tables = [
         f'[{name}]\nsecret = "{secret(name)}"\nrole = "{role}"\n' + f'buckets = ["{OWN}"]\n' * is_limited
         for name, (role, is_limited) in users.items()
     ]
-    path.write_text("".join(tables), encoding="utf-8")
+    new.write_text("".join(tables), encoding="utf-8")
+    new.replace(path)
 
 
 @asynccontextmanager
@@ -45,7 +47,7 @@ async def open_secured(directory: Path, **settings: Any) -> AsyncIterator[Server
 
 
 def connect(servers: Servers, user: str, **options: Any) -> AbstractAsyncContextManager[huton.Node]:
-    return huton.connect(str(servers.node.address), token=secret(user), **options)
+    return huton.connect(str(servers.node.address), token=secret(user), **{"request_timeout": DEADLINE_S, **options})
 
 
 def http_request(token: str, method: str, target: str, body: bytes = b"") -> bytes:

@@ -31,13 +31,14 @@ from huton.node import key_file
 from huton.node.system import system_env
 from huton.node.transport import connections
 from tests.base.test_keys import CLIENT, NEW, OLD, config
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S, until, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
 def start(path: Path, **settings: Any) -> Any:
     settings = {"name": path.name, "bind": "127.0.0.1:0", "request_timeout": DEADLINE_S, **settings}
+    settings.setdefault("view_age_max", DEADLINE_S)
     return huton.sync.open_node(huton.Config(data_dir=path, **settings))
 
 
@@ -96,13 +97,22 @@ async def test_the_program_of_a_shared_node_learns_of_a_wrong_key(
 ) -> None:
     monkeypatch.setattr(sys.modules[_wait_ready.__module__], "NOT_READY_WARNING_S", 0)
     joiner = huton.Config(
-        name="b", data_dir=tmp_path, bind="127.0.0.1:0", join=node.address, cluster_key=NEW, shared=True
+        name="b",
+        data_dir=tmp_path,
+        bind="127.0.0.1:0",
+        join=node.address,
+        cluster_key=NEW,
+        shared=True,
+        request_timeout=DEADLINE_S,
     )
     async with huton.open_node(joiner) as shared:
-        with trio.fail_after(DEADLINE_S):
-            while "another cluster key" not in caplog.text:
-                with trio.move_on_after(0.5):
-                    await _wait_ready(shared, joiner)
+
+        async def is_told() -> bool:
+            with trio.move_on_after(0.5):
+                await _wait_ready(shared, joiner)
+            return "another cluster key" in caplog.text
+
+        await until(is_told)
     await release_directory(joiner)
 
 
@@ -126,7 +136,12 @@ def test_a_pickled_node_takes_its_key_from_the_receiver(node: huton.sync.Node, m
 def test_a_shared_node_demands_its_tokens_too_and_stores_no_key(tmp_path: Path) -> None:
     (tmp_path / "admin").write_text("admin")
     with huton.sync.open(
-        tmp_path / "a", bind="127.0.0.1:0", cluster_key=OLD, client_token="data", admin_token="admin"
+        tmp_path / "a",
+        bind="127.0.0.1:0",
+        cluster_key=OLD,
+        client_token="data",
+        admin_token="admin",
+        request_timeout=DEADLINE_S,
     ) as node:
         assert "token" in run(node, "status").stderr
         assert run(node, f"transfer main --token-file {tmp_path / 'admin'}").exit_code == 0
@@ -170,7 +185,7 @@ def test_keys_rotate_under_load_and_the_old_key_is_disconnected(
         client = stack.enter_context(huton.sync.connect(nodes[0].address, client_key=both, request_timeout=DEADLINE_S))
         old_tls = client_context(CLIENT)
         old_tls.set_alpn_protocols([HTTP_PROTOCOL])
-        old = stack.enter_context(closing(HttpClient(nodes[0].address, old_tls)._connect()))
+        old = stack.enter_context(closing(HttpClient(nodes[0].address, old_tls, timeout=DEADLINE_S)._connect()))
         counted = stack.enter_context(ThreadPoolExecutor()).submit(count, client)
         stack.callback(stop.set)
 
@@ -184,7 +199,7 @@ def test_keys_rotate_under_load_and_the_old_key_is_disconnected(
         assert use_old_key() == 200
         change(NEW)
         with pytest.raises((ConnectionError, ssl.SSLError)):
-            use_old_key()
+            wait_until(lambda: not use_old_key(), "the old key's connection to close")
         stop.set()
 
         total = counted.result()

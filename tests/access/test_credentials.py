@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterable
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -96,27 +97,37 @@ async def test_reloading_ends_the_access_of_changed_credentials(tmp_path: Path) 
     """Open connections, watches and blocked calls end. Other credentials are not disturbed."""
     async with (
         open_secured(tmp_path) as servers,
-        servers.node.lock("held"),
+        servers.node.lock("held", ttl=DEADLINE_S),
         await log_in(servers, "read") as removed_redis,
         await log_in(servers, "admin") as unchanged_redis,
         await servers.connect_http() as removed_watch,
-        connect(servers, "read", request_timeout=0.5) as removed,
         connect(servers, "write") as narrowed,
         narrowed.bucket(OTHER).watch() as watch,
+        AsyncExitStack() as stack,
     ):
+        removed = await until(
+            lambda: stack.enter_async_context(connect(servers, "read", request_timeout=0.5)), ignoring=NoLeader
+        )
         await narrowed.bucket(OWN).set("k", b"1")
         await removed_watch.send_all(http_request(secret("read"), "GET", "/v1/buckets/0/watch"))
         await read_until(removed_watch, b"\r\n")
 
         async def wait_for_lock() -> None:
             with pytest.raises(PermissionDenied):
-                await narrowed.lock("held").acquire()
+                await narrowed.lock("held", ttl=DEADLINE_S).acquire()
+
+        async def has_waiter() -> bool:
+            return b'"waiting":1' in (await http(servers, secret("read"), "GET", "/v1/locks"))[1]
+
+        async def is_told_why() -> bool:
+            with pytest.raises(NoLeader) as caught:
+                await removed.bucket(OTHER).get("k")
+            return "wrong client token" in str(caught.value)
 
         with trio.fail_after(DEADLINE_S):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait_for_lock)
-                while b'"waiting":1' not in (await http(servers, secret("read"), "GET", "/v1/locks"))[1]:
-                    pass
+                await until(has_waiter)
                 users = {"admin": USERS["admin"], "write": ("write", True), "new": ("read", False)}
                 write_credentials(tmp_path / "credentials.toml", users)
             await wait_closed(removed_redis)
@@ -125,8 +136,7 @@ async def test_reloading_ends_the_access_of_changed_credentials(tmp_path: Path) 
             with pytest.raises(PermissionDenied):
                 await expect_no_changes(watch)
 
-        with pytest.raises(NoLeader, match="wrong client token"):
-            await removed.bucket(OTHER).get("k")
+        await until(is_told_why)
         assert await narrowed.bucket(OWN).increment("k") == 2
         assert [(await http(servers, secret(user), "GET", "/v1/status"))[0] for user in ("read", "new")] == [401, 200]
         await unchanged_redis.send_all(b"PING\r\n")
@@ -138,7 +148,9 @@ async def test_a_broken_file_keeps_the_old_credentials(tmp_path: Path, caplog: p
     caplog.set_level(logging.DEBUG)
     path = tmp_path / "credentials.toml"
     async with open_secured(tmp_path) as servers:
-        path.write_text(f"[read]\nsecret = {secret('read')}", encoding="utf-8")
+        (tmp_path / "broken").write_text(f"[read]\nsecret = {secret('read')}", encoding="utf-8")
+        (tmp_path / "broken").chmod(0o600)
+        (tmp_path / "broken").replace(path)
         await until(lambda: "not valid TOML (at line 2" in caplog.text, "a warning")
         path.unlink()
         await until(lambda: "No such file" in caplog.text, "a second warning")
@@ -156,7 +168,7 @@ async def test_member_san_keeps_clients_from_joining(tmp_path: Path, caplog: pyt
     async with open_node(attrs.evolve(config, member_san="member.huton")) as node:
         await node.wait_ready()
         assert "can join" not in caplog.text
-        async with huton.connect(str(node.address), tls=client_tls) as client:
+        async with huton.connect(str(node.address), tls=client_tls, request_timeout=DEADLINE_S) as client:
             await client.bucket("b").set("k", b"v")
         joining = attrs.evolve(config, name="n2", bind=free_address(), expect=None, peers=(), join=(node.address,))
 

@@ -193,7 +193,7 @@ async def commit(node: huton.Node, bucket: bytes) -> None:
 
 
 async def put_and_take(node: huton.Node, name: bytes) -> None:
-    queue = node.queue(name)
+    queue = node.queue(name, lease=DEADLINE_S)
     with trio.fail_after(DEADLINE_S):
         await queue.put(b"1")
         await (await queue.take()).ack()
@@ -225,14 +225,14 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Node.backup": ("read all", lambda node, b: first(node.backup())),
     "Node.buckets": ("read", lambda node, b: node.buckets()),
     "Node.view": ("read bucket", lambda node, b: read_in_view(node, b.name)),
-    "Node.lead": ("write bucket", lambda node, b: first(node.lead(b.name + b"/lead"))),
-    "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock"))),
+    "Node.lead": ("write bucket", lambda node, b: first(node.lead(b.name + b"/lead", ttl=DEADLINE_S))),
+    "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock", ttl=DEADLINE_S))),
     "Node.publish": ("write bucket", lambda node, b: node.publish(b.name + b"/news", b"1")),
     "Node.subscribe": ("read bucket", lambda node, b: enter(node.subscribe(patterns=b.name + b"/*"))),
     "Node.queue": ("write bucket", lambda node, b: put_and_take(node, b.name + b"/jobs")),
     "Node.queues": ("read", lambda node, b: node.queues()),
     "Node.rate_limit": ("write bucket", lambda node, b: node.rate_limit(b.name + b"/rate", 1)),
-    "Node.semaphore": ("write bucket", lambda node, b: enter(node.semaphore(b.name + b"/permit", 9))),
+    "Node.semaphore": ("write bucket", lambda node, b: enter(node.semaphore(b.name + b"/permit", 9, ttl=DEADLINE_S))),
     "Node.transact": ("write bucket", lambda node, b: node.transact(write_in, b.name)),
     "Node.transaction": ("write bucket", lambda node, b: commit(node, b.name)),
     "Bucket.as_dict": ("read bucket", lambda node, b: b.as_dict("dict").get("field")),

@@ -29,6 +29,7 @@ from huton.wire import FrameReader
 from huton.wire.rpc import BeginSession, EndSession, WriteRequest, decode_client_frame
 from tests.access.harness import OTHER, OWN, connect, http, http_request, log_in, open_secured, resp, secret
 from tests.server.harness import in_thread, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -97,13 +98,17 @@ async def test_redis_commands_cannot_reach_another_bucket(tmp_path: Path) -> Non
 
 
 def buckets_in_view(address: str) -> list[bytes]:
-    with huton.sync.connect(address, token=secret("read-own")) as node, node.view() as view:
+    with huton.sync.connect(address, token=secret("read-own"), request_timeout=DEADLINE_S) as node, node.view() as view:
         return view.buckets()
 
 
 async def test_listings_omit_other_buckets(tmp_path: Path) -> None:
     """Metrics, the overview, INFO and the lists of buckets, locks and changed keys are filtered."""
-    async with open_secured(tmp_path) as servers, servers.node.lock("own/a"), servers.node.lock("hidden/a") as lock:
+    async with (
+        open_secured(tmp_path) as servers,
+        servers.node.lock("own/a", ttl=DEADLINE_S),
+        servers.node.lock("hidden/a", ttl=DEADLINE_S) as lock,
+    ):
         revision = await servers.node.bucket(OWN).set("first", b"v")
         for name in (OWN, OTHER, "hidden"):
             await servers.node.bucket(name).set_size_limit(1 << 20)
@@ -162,7 +167,7 @@ async def test_contended_transactions_work(tmp_path: Path) -> None:
         bucket.set("n", b"%d" % (int(bucket.get("n") or 0) + 1))
 
     def run_client(address: str) -> None:
-        with huton.sync.connect(address, token=secret("write-own")) as node:
+        with huton.sync.connect(address, token=secret("write-own"), request_timeout=DEADLINE_S) as node:
             for _ in range(10):
                 node.transact(increment)
 
@@ -218,11 +223,11 @@ async def test_unnamed_secrets_keep_their_meaning(tmp_path: Path) -> None:
         assert [(await http(servers, token, "GET", "/v1/backup"))[0] for token in "tap"] == [200, 200, 401]
         assert [(await http(servers, token, "PUT", "/v1/members"))[0] for token in "ta"] == [401, 400]
         assert await resp(servers, "monitor", "AUTH p", "FLUSHALL") == [b"+OK", b"+OK"]
-        async with huton.connect(str(servers.node.address), token="t") as node:
+        async with huton.connect(str(servers.node.address), token="t", request_timeout=DEADLINE_S) as node:
             await node.bucket(OTHER).set("k", b"v")
             with pytest.raises(NotShared):
                 await node.remove_member("x")
         for token in (None, "a"):
             with pytest.raises(NotCertified):
-                async with huton.connect(str(servers.node.address), token=token):
+                async with huton.connect(str(servers.node.address), token=token, request_timeout=DEADLINE_S):
                     pass

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import sys
 import threading
-import time
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -41,7 +40,9 @@ def test_missing_directory_is_reported_until_a_restorable_backup_exists(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     target, (http,) = tmp_path / "backups", free_addresses(1)
-    with huton.sync.open(tmp_path / "data", shared=False, http=http, backup_dir=target, backup_interval=1) as db:
+    with huton.sync.open(
+        tmp_path / "data", shared=False, http=http, backup_dir=target, backup_interval=1, request_timeout=DEADLINE_S
+    ) as db:
         db.bucket("b").set("k", b"v")
         wait_until(lambda: db.metrics().backups.failures > 0)
         assert b"huton_backup_age_seconds +Inf\n" in urlopen(f"http://{http}/metrics").read()
@@ -55,20 +56,23 @@ def test_missing_directory_is_reported_until_a_restorable_backup_exists(
         assert (backups.error, backups.keys, db.buckets()) == (None, 1, [b"b"])
         assert 0 <= backups.age < DEADLINE_S
 
-    with huton.sync.open(tmp_path / "restored", shared=False, restore=target / backups.file) as db:
+    with huton.sync.open(
+        tmp_path / "restored", shared=False, restore=target / backups.file, request_timeout=DEADLINE_S
+    ) as db:
         assert (db.bucket("b").get("k"), db.metrics().backups) == (b"v", None)
 
 
 def test_hung_backup_disk_delays_neither_writes_nor_closing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    hangs, responds = threading.Event(), threading.Event()
-    monkeypatch.setattr(backup_directory, "sync_file", lambda _: hangs.set() or responds.wait(DEADLINE_S))
+    hangs, responds, waits = threading.Event(), threading.Event(), list[bool]()
+    monkeypatch.setattr(backup_directory, "sync_file", lambda _: hangs.set() or waits.append(responds.wait(DEADLINE_S)))
+    monkeypatch.setattr(backup_directory, "STALL_S", 10 * DEADLINE_S)
     monkeypatch.setattr(backup_directory, "CLEANUP_WAIT_S", 0.01)
     (target := tmp_path / "backups").mkdir()
-    started_at = time.monotonic()
-    with huton.sync.open(tmp_path / "data", shared=False, backup_dir=target) as db:
+
+    with huton.sync.open(tmp_path / "data", shared=False, backup_dir=target, request_timeout=DEADLINE_S) as db:
         assert hangs.wait(DEADLINE_S)
         db.bucket("b").set("k", b"v")
-    assert time.monotonic() - started_at < backup_directory.STALL_S
+    assert not waits, "the disk still hangs"
     responds.set()
 
     wait_until(lambda: not list(target.iterdir()))
@@ -89,13 +93,14 @@ def test_another_agent_takes_over_after_kill(tmp_path: Path) -> None:
             agent.command = ("env", *settings, sys.executable, "-m", "huton")
             agent.start()
         for agent in agents:
-            agent.wait_ready(DEADLINE_S)
+            agent.wait_ready()
         wait_until(lambda: len(list(target.glob("*.backup"))) == 2)
         before = set(target.iterdir())
-        (writer,) = [agent for agent in agents if agent.name == status_of(agents[0])["member"]]
+        name = wait_until(lambda: status_of(agents[0]).get("member"))
+        (writer,) = [agent for agent in agents if agent.name == name]
         writer.kill()
         first, second = (agent for agent in agents if agent is not writer)
 
         wait_until(lambda: not before & set(target.iterdir()) and len(list(target.iterdir())) == 2)
-        assert status_of(first)["member"] != writer.name
+        wait_until(lambda: status_of(first)["member"] in (first.name, second.name))
         wait_until(lambda: status_of(first)["written_at"] == status_of(second)["written_at"])

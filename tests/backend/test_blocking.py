@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +19,16 @@ from huton.kv.queries import CallQuery
 from huton.kv.results import CallResult
 from huton.kv.trees.collection import LIST
 from tests.kv.call_harness import BUCKET, make_call
-from tests.node.cluster import local_cluster
+from tests.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 BLPOP = (b"BLPOP", b"q", b"0")
+
+
+def connect(cluster: LocalCluster) -> AbstractAsyncContextManager[huton.Node]:
+    return huton.connect(str(cluster.node("n1").address), request_timeout=DEADLINE_S)
 
 
 async def write(backend: Any, *words: object) -> None:
@@ -35,14 +40,16 @@ def count_waiters(node: huton.Node) -> int:
 
 
 async def wait_for_list(backend: Any, expected: list[bytes]) -> None:
-    with trio.fail_after(DEADLINE_S):
-        while await backend.query(CallQuery(BUCKET, (b"LRANGE", b"q", b"0", b"-1"))) != expected:
-            await trio.sleep(0.01)
+    async def matches() -> bool:
+        return await backend.query(CallQuery(BUCKET, (b"LRANGE", b"q", b"0", b"-1"))) == expected
+
+    await until(matches, f"the list {expected}")
 
 
-async def test_local_and_remote_callers_share_one_queue(tmp_path: Path) -> None:
+async def test_local_and_remote_callers_share_one_queue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each element costs one write, and a caller that has timed out leaves the queue."""
-    async with local_cluster(tmp_path, 1) as cluster, huton.connect(str(cluster.node("n1").address)) as client:
+    monkeypatch.setattr(waiters, "CLAIM_S", DEADLINE_S)
+    async with local_cluster(tmp_path, 1) as cluster, connect(cluster) as client:
         node, replies = cluster.node("n1"), {}
 
         async def pop(number: int, backend: Any) -> None:
@@ -69,7 +76,7 @@ async def test_local_and_remote_callers_share_one_queue(tmp_path: Path) -> None:
 @pytest.mark.parametrize("is_remote", [False, True])
 async def test_abandoned_call_loses_no_element(tmp_path: Path, is_remote: bool) -> None:
     """The call is cancelled while its pop is in flight, or its caller in another thread discards the result."""
-    async with local_cluster(tmp_path, 1) as cluster, huton.connect(str(cluster.node("n1").address)) as client:
+    async with local_cluster(tmp_path, 1) as cluster, connect(cluster) as client:
         backend: Any = (client if is_remote else cluster.node("n1"))._backend
         await write(backend, "RPUSH", "q", "a", "b")
         replica = cluster.node("n1")._backend.replica
@@ -91,7 +98,7 @@ async def test_abandoned_call_loses_no_element(tmp_path: Path, is_remote: bool) 
 async def test_stalled_remote_client_does_not_block_the_queue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client gets a turn, but neither pops nor leaves."""
     monkeypatch.setattr(waiters, "CLAIM_S", 0.05)
-    async with local_cluster(tmp_path, 1) as cluster, huton.connect(str(cluster.node("n1").address)) as client:
+    async with local_cluster(tmp_path, 1) as cluster, connect(cluster) as client:
         await write(client._backend, "RPUSH", "q", "a")
         assert await client._backend.new_waiter(BUCKET, [b"q"], LIST.tag).wait_for_turn()
         with trio.fail_after(DEADLINE_S):

@@ -158,6 +158,7 @@ def test_keys_load_without_files_in_memory(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 def test_only_a_cluster_key_needs_cryptography() -> None:
     program = """if True:
         import sys, huton.sync, huton.cli, huton.server.agent, huton.api.embedded, huton.rpc.client_config

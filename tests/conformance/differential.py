@@ -20,6 +20,7 @@ from huton.config import Address
 from huton.sim.datatypes.generator import KEYS, UNIX_TIME_NS, CommandGenerator
 from huton.sim.datatypes.invalid import REFUSED_COMMANDS
 from tests.conformance.servers import open_agent, open_redis
+from tests.support.waiting import DEADLINE_S
 
 Words = tuple[bytes, ...]
 
@@ -58,7 +59,7 @@ class Connection:
     """A client that keeps the RESP type of each reply."""
 
     def __init__(self, address: Address) -> None:
-        self._socket = socket.create_connection((address.host, address.port), timeout=60)
+        self._socket = socket.create_connection((address.host, address.port), timeout=DEADLINE_S)
         self._file = self._socket.makefile("rb")
 
     def close(self) -> None:

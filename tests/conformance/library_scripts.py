@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from itertools import count
+from itertools import count, pairwise
 from random import Random
 from typing import Any, Final
 
@@ -20,12 +21,16 @@ from tests.conformance.differential import READ_ALL, Connection, Reply, Words, e
 from tests.conformance.installed_scripts import find_scripts
 from tests.conformance.script_scenarios import SCENARIOS, Run, Scenario, Step
 from tests.conformance.servers import open_agent, open_redis
+from tests.support.waiting import wait_until
 
 PACKAGES: Final = ("celery", "kombu", "redis", "rq", "dramatiq", "huey", "channels_redis", "redis_lock", "limits")
 
 READERS: Final = {**READ_ALL, b"stream": (b"XRANGE", b"-", b"+")}
 
 TTL_TOLERANCE_MS: Final = 2_000
+
+STEP_S_MAX: Final = 0.5
+"""The servers run each step one after the other. If a step takes longer than this, their times and TTLs may differ."""
 
 CLOCK_NUMBER_MIN: Final = 100_000
 """Smaller numbers are never a time or a TTL in milliseconds, so they must be equal."""
@@ -92,12 +97,30 @@ def agree(found: Any, expected: Any, clock_tolerance: int) -> bool:
     return False
 
 
-def differences(huton: Server, redis: Server, traced: Server, scenario: Scenario, seed: int) -> Iterator[str]:
-    """Run *scenario* on all servers, and describe each difference between *huton* and *redis*."""
+def first_difference(servers: Sequence[Server], scenario: Scenario, seed: int) -> str | None:
+    """Run *scenario*, and run it again if a stall could have caused its difference."""
+
+    def run() -> list[str | None]:
+        times: list[float] = []
+        difference = next(differences(*servers, scenario, seed, times), None)
+        has_stalled = any(end - start > STEP_S_MAX for start, end in pairwise([*times, time.monotonic()]))
+        return [] if difference and has_stalled else [difference]
+
+    return wait_until(run, f"a run of seed {seed} without a difference, or without a stall")[0]
+
+
+def differences(
+    huton: Server, redis: Server, traced: Server, scenario: Scenario, seed: int, times: list[float]
+) -> Iterator[str]:
+    """Run *scenario* on all servers, and describe each difference between *huton* and *redis*.
+
+    The start of each step is appended to *times*.
+    """
     random, form = Random(seed), ("EVAL", "EVALSHA", "MULTI")[seed % 3]
     for server in (huton, redis, traced):
         server.connection.send((b"HELLO", b"%d" % (2 + seed % 2)), (b"FLUSHDB",))
     for step in (step for _ in range(scenario.repeats) for step in scenario.draw(random)):
+        times.append(time.monotonic())
         traced.run(step, "EVAL")
         (found, our_data), (expected, their_data) = (
             (server.run(step, form), server.dump() if isinstance(step, Run) else {}) for server in (huton, redis)
@@ -151,7 +174,7 @@ def main(first: int, seeds: int, names: Sequence[str]) -> None:
         servers = Server(to_huton, scripts), Server(to_redis, scripts), traced
         for name in names or SCENARIOS:
             for seed in range(first, first + seeds):
-                if difference := next(differences(*servers, SCENARIOS[name], seed), None):
+                if difference := first_difference(servers, SCENARIOS[name], seed):
                     failed += 1
                     click.echo(f"{name}, seed {seed}, RESP{2 + seed % 2}, {difference}")
         _, (_, members) = to_traced.send((b"SELECT", b"2"), (b"SMEMBERS", b"reached"))

@@ -16,10 +16,10 @@ from typing import Final
 
 import click
 
-from huton.cli.agent_process import free_addresses
 from huton.config import Address
 from tests.conformance.outcomes import EXPECTED, classify, describe, exit_code
 from tests.conformance.servers import open_agent
+from tests.support.agents import free_addresses
 
 HERE: Final = Path(__file__).parent
 

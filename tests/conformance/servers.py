@@ -15,8 +15,8 @@ from typing import Final
 import click
 
 from huton.bench.clusters import redis_server
-from huton.cli.agent_process import make_agents, stop_on_exit
 from huton.config import Address
+from tests.support.agents import make_agents, stop_on_exit
 
 MEMORY_DIRECTORY: Final = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 """The tests send one write at a time, and each write waits for fsync. That is fast on a file system in memory."""

@@ -21,7 +21,7 @@ from huton.base.keys import CLUSTER_KEY, encode_key
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, load_client_tls
 from huton.errors import HutonError
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 ROOT = Path(__file__).parents[2]
 KEY = encode_key(CLUSTER_KEY, bytes(32))
@@ -116,7 +116,7 @@ class Machines:
                 cwd=ROOT,
                 env={"PATH": os.environ["PATH"], **environment},
             )
-        machine = Machine(address, log, HttpClient(Address(address, 7422), **tls), process)
+        machine = Machine(address, log, HttpClient(Address(address, 7422), timeout=DEADLINE_S, **tls), process)
         self.running.append(machine)
         return machine
 
@@ -132,7 +132,7 @@ class Machines:
             machine.process.send_signal(signal.SIGTERM)
         for machine in self.running:
             try:
-                machine.process.wait(10)
+                machine.process.wait(DEADLINE_S)
             except subprocess.TimeoutExpired:
                 machine.kill()
 

@@ -33,6 +33,7 @@ def start(hosts: Machines, name: str) -> Machine:
         "HUTON_NAME": name,
         "HUTON_DATA_DIR": str(hosts.secrets.parent / name),
         "HUTON_EXPECT": "3",
+        "HUTON_REQUEST_TIMEOUT": str(DEADLINE_S),
         "HUTON_PEERS": "a:7420,b:7420,c:7420",
         "HUTON_ADVERTISE": f"{name}:7420",
         "HUTON_BIND": "0.0.0.0:7420",

@@ -57,7 +57,7 @@ def start(hosts: Machines, pod: str) -> Machine:
             environment[name] = value.replace(folder, str(mounted[folder]), 1)
     # A pod's DNS name is its own name followed by the service name.
     service = manifests()["StatefulSet", "huton"]["spec"]["serviceName"]
-    return hosts.start(f"{pod}.{service}", container["args"], environment)
+    return hosts.start(f"{pod}.{service}", container["args"], {**environment, "HUTON_REQUEST_TIMEOUT": str(DEADLINE_S)})
 
 
 def publish(hosts: Machines, *pods: str) -> None:
@@ -96,7 +96,7 @@ def test_pods_form_a_cluster_and_survive_a_lost_disk(tmp_path: Path) -> None:
         pods += [start(hosts, pod) for pod in PODS[1:]]
         for pod in pods:
             pod.wait_ready()
-        assert probe_status(pods[0], container["readinessProbe"]) == 200
+        wait_until(lambda: probe_status(pods[0], container["readinessProbe"]) == 200)
         pods[0].client.set("0", b"greeting", b"hello")
 
         verifying = ssl.create_default_context(cadata=authorities_of(KEY)[0].certificate)
@@ -115,7 +115,7 @@ def test_pods_form_a_cluster_and_survive_a_lost_disk(tmp_path: Path) -> None:
         pods[1].process.wait()
         start(hosts, PODS[1]).wait_ready()
 
-        assert {member["name"] for member in pods[0].client.members()} == {*PODS, "huton-3"}
+        wait_until(lambda: {member["name"] for member in pods[0].client.members()} == {*PODS, "huton-3"})
         assert "HUTON_" not in "".join(line for line in pods[0].log.read_text().splitlines() if "Warning" in line)
 
 

@@ -16,7 +16,7 @@ import redis
 
 from tests.repository.test_docs import blocks_of
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import wait_until
 
 KEYS = [f"key{number}" for number in range(60)]
 
@@ -32,17 +32,7 @@ def test_the_recipe_loses_no_key_and_isolates_a_lost_shard(tmp_path: Path, membe
 
 def eventually(call: Callable[..., Any], *arguments: object) -> Any:
     """Repeat an idempotent *call* until it raises no error. A busy machine can cause a failover at any time."""
-    outcomes: list[Any] = []
-
-    def attempt() -> bool:
-        try:
-            outcomes.append(call(*arguments))
-        except redis.RedisError as error:
-            outcomes.append(error)
-        return not isinstance(outcomes[-1], redis.RedisError)
-
-    wait_until(attempt, lambda: outcomes[-1])
-    return outcomes[-1]
+    return wait_until(lambda: [call(*arguments)], repr(call), ignoring=redis.RedisError)[0]
 
 
 @contextmanager
@@ -127,7 +117,7 @@ def main(directory: Path, members: str) -> None:
             agent.command = ("env", f"HUTON_PASSWORD_FILE={directory}/password", *agent.command)
             agent.start()
         for agent in agents:
-            agent.wait_ready(DEADLINE_S)
+            agent.wait_ready()
         check_recipe(directory, agents[:-1], agents[-1])
 
 

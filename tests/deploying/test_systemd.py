@@ -15,9 +15,7 @@ import redis
 
 from tests.deploying.machines import Machine, Machines, machines
 from tests.repository.test_docs import blocks_of
-from tests.support.waiting import DEADLINE_S
-
-pytestmark = pytest.mark.real_time
+from tests.support.waiting import DEADLINE_S, wait_until
 
 SERVERS = ("web1", "web2", "web3")
 
@@ -48,15 +46,19 @@ def start(hosts: Machines, server: str, manager: str) -> Machine:
 
 
 @pytest.mark.slow
+@pytest.mark.timing
 def test_a_client_is_unaffected_when_another_node_dies(tmp_path: Path) -> None:
-    """The client uses the agent on its own host, and gets no error when the leader is killed."""
+    """The client uses the agent on its own host, and gets no error when the leader is killed.
+
+    The failover must therefore end within the unit's request timeout.
+    """
     with machines(tmp_path) as hosts, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(DEADLINE_S)
         servers = {server: start(hosts, server, str(tmp_path / "notify")) for server in SERVERS}
         for _ in SERVERS:
             assert manager.recv(4096).startswith(b"READY=1\n")
-        leader = servers["web1"].client.status()["leader"]
+        leader = wait_until(lambda: servers["web1"].client.status()["leader"])
         beside = next(server for server in SERVERS if server != leader)
         client = redis.Redis(servers[beside].address, 7421, retry=None)
         assert client.incr("visits") == 1
@@ -66,6 +68,7 @@ def test_a_client_is_unaffected_when_another_node_dies(tmp_path: Path) -> None:
         assert [client.incr("visits") for _ in range(100)] == [*range(2, 102)]
 
 
+@pytest.mark.real_time
 def test_systemd_understands_the_unit(tmp_path: Path) -> None:
     """`systemd-analyze verify` accepts every setting of the unit."""
     if shutil.which("systemd-analyze") is None:

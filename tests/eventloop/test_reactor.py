@@ -442,13 +442,13 @@ async def test_cancelled_coroutine_is_not_resumed() -> None:
 
     async def work() -> None:
         try:
-            await CallbackFuture(resumed.append)
+            await CallbackFuture(lambda resume: (resumed.append(resume), scope.cancel()))
             ended.append("went on")
         finally:
             ended.append("stopped")
 
     async with running() as reactor:
-        with trio.move_on_after(0.01):
+        with trio.CancelScope() as scope:
             await reactor.run_coroutine(work())
         resumed[0](None)
     assert ended == ["stopped"]

@@ -14,7 +14,7 @@ from huton.statemachine import StateReader
 from huton.storage.memory import MemoryState
 from huton.storage.overlay import Overlay
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
 @pytest.fixture(autouse=True)

@@ -9,7 +9,6 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import attrs
 import pytest
 import trio
 
@@ -45,7 +44,7 @@ async def test_call_from_another_thread_raises_with_advice(tmp_path: Path, call:
 
 async def test_view_is_usable_only_in_its_event_loop(tmp_path: Path) -> None:
     """Another thread can neither read nor close the view."""
-    async with open_node(single_node_config(tmp_path)) as node:
+    async with open_node(single_node_config(tmp_path, view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         with node.view() as view:
             for call in (view.buckets, view.bucket("b").count, view.close):
@@ -99,9 +98,7 @@ async def test_any_thread_may_read_single_keys(tmp_path: Path, frequent_thread_s
         counts.append(last)
 
     # On a busy machine, the reader threads leave the node very little CPU time.
-    config = attrs.evolve(
-        single_node_config(tmp_path, checkpoint_bytes=2_000), election_timeout=60.0, request_timeout=60.0
-    )
+    config = single_node_config(tmp_path, checkpoint_bytes=2_000, election_timeout=DEADLINE_S)
     async with trio.open_nursery() as nursery, open_node(config) as node:
         await node.wait_ready()
         for _ in range(2):
@@ -116,7 +113,9 @@ FORKS = """
 import ctypes, os, sys, trio, huton
 
 async def main():
-    async with huton.open_node(huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1)) as node:
+    timeouts = dict.fromkeys(("request_timeout", "view_age_max"), int(sys.argv[3]))
+    config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, **timeouts)
+    async with huton.open_node(config) as node:
         await node.wait_ready()
         bucket = node.bucket("b")
         await bucket.set(b"k", b"old")
@@ -148,7 +147,7 @@ trio.run(main)
 @pytest.mark.parametrize("fork", ["Python", "C"])
 def test_call_from_forked_process_raises_wrong_process(tmp_path: Path, fork: str) -> None:
     """Otherwise the child would read stale data forever, and its writes would hang."""
-    program = [sys.executable, "-W", "ignore", "-c", FORKS, str(tmp_path / "one"), fork]
+    program = [sys.executable, "-W", "ignore", "-c", FORKS, str(tmp_path / "one"), fork, str(DEADLINE_S)]
     result = subprocess.run(program, capture_output=True, text=True, timeout=DEADLINE_S, check=True)
 
     *child, parent = result.stdout.splitlines()

@@ -8,8 +8,6 @@ import trio.testing
 
 from huton.eventloop.wakeup import Wakeup
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.anyio
 async def test_sets_coalesce_and_work_after_a_cancelled_wait() -> None:

@@ -14,8 +14,6 @@ from typing import Final
 import attrs
 import click
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit
-from huton.cli.demo.tour import find_leader
 from tests.libraries.environments import Environment, Missing, prepare
 from tests.libraries.expectations import (
     PROGRAMS,
@@ -26,6 +24,8 @@ from tests.libraries.expectations import (
     read_steps,
 )
 from tests.libraries.table import PAGE, with_table
+from tests.support.agents import Agent, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 PROGRAM_SECONDS: Final = 300
 """Timeout of one program, in seconds. A program that hangs fails."""
@@ -54,7 +54,8 @@ def main(directory: Path, programs: tuple[str, ...], *, kill: bool, quick: bool)
     found: dict[str, ProgramResult] = {}
     wrong = 0
     with tempfile.TemporaryDirectory(prefix="huton-libraries-") as data:
-        children = make_agents("a" if quick else "abc", Path(data))
+        # With --kill, the agents must reply before the libraries' default timeouts, as they do in production.
+        children = make_agents("a" if quick else "abc", Path(data), request_timeout=None if kill else DEADLINE_S)
         with stop_on_exit(children):
             cluster = _Cluster(children)
             for expectation in chosen:
@@ -86,7 +87,7 @@ def main(directory: Path, programs: tuple[str, ...], *, kill: bool, quick: bool)
 class _Cluster:
     """A cluster of agents. Programs connect to a follower, if there is one."""
 
-    children: Sequence[AgentProcess]
+    children: Sequence[Agent]
     _databases: Iterator[int] = attrs.field(factory=lambda: count(1))
 
     def addresses(self) -> Mapping[str, str]:
@@ -99,7 +100,7 @@ class _Cluster:
                 child.start()
         for child in self.children:
             child.wait_ready()
-        leader = find_leader(self.children)
+        leader = wait_until(lambda: [child for child in self.children if child.client.status()["role"] == "leader"])[0]
         node, other = [child for child in self.children if child is not leader] or (leader, leader)
         database = next(self._databases)
         return {

@@ -24,9 +24,9 @@ from xml.etree import ElementTree as ET
 
 import click
 
-from huton.cli.agent_process import make_agents, stop_on_exit
 from tests.conformance.outcomes import EXPECTED, classify, describe, exit_code
 from tests.conformance.servers import MEMORY_DIRECTORY
+from tests.support.agents import make_agents, stop_on_exit
 from tests.support.archives import extract
 
 SUITE_PATH: Final = Path(__file__).with_name("suite_path")

@@ -24,6 +24,7 @@ for connect in (socket.create_connection, socket.socket().connect):
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 def test_default_address_leads_to_the_agent_and_another_server_is_refused(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as agent, socket.create_server(("127.0.0.1", 0)) as other:
         port, log = str(agent.getsockname()[1]), tmp_path / "refused.log"

@@ -15,20 +15,23 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import attrs
+import pytest
 import redis
 import trio
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from huton.api.node import Node, make_server_context
+from huton.cli.client.http_client import HttpClient
 from huton.config import Address
+from huton.errors import RequestError
 from huton.node.system import system_env
 from huton.server.http.server import serve_http
 from huton.server.redis.server import serve_resp
 from tests.node.cluster import LocalCluster, local_cluster
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
-__all__ = ["Servers", "in_thread", "open_servers", "read_until"]
+__all__ = ["Servers", "in_thread", "open_servers", "read_until", "wait_until_only_client"]
 
 T = TypeVar("T")
 
@@ -52,6 +55,27 @@ class Servers:
         options = {"socket_timeout": DEADLINE_S, "retry": Retry(NoBackoff(), 0), **options}
         return redis.Redis(host=address.host, port=address.port, **options)
 
+    def http_client(self, name: str = "n1", **options: Any) -> HttpClient:
+        """Return the command line's blocking HTTP client."""
+        return HttpClient(self.http[name], timeout=DEADLINE_S, **options)
+
+    async def stop_followers(self) -> tuple[str, list[str], trio.SocketStream]:
+        """Return the leader, its stopped followers, and a Redis connection to the leader.
+
+        The cluster's clock stands still meanwhile, so the leader still accepts the connection's first write.
+        """
+        # This write also begins the leader's session.
+        leader = await self.cluster.leader()
+        await until(lambda: self.cluster.node(leader).bucket("session").set(b"k", b""), ignoring=RequestError)
+        followers = [name for name in self.cluster.names if name != leader]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self.cluster.clock, "_source", lambda: self.cluster.clock._read_at)
+            await self.cluster.stop(*followers)
+            stream = await self.connect_resp(leader)
+            await stream.send_all(b"PING\r\n")
+            await read_until(stream, b"+PONG\r\n")
+        return leader, followers, stream
+
     async def connect_resp(self, name: str = "n1") -> trio.SocketStream:
         return await trio.open_tcp_stream(self.resp[name].host, self.resp[name].port)
 
@@ -72,6 +96,7 @@ async def open_servers(
     **settings: Any,
 ) -> AsyncIterator[Servers]:
     """Run *size* nodes and their servers during the block. If *ready* is false, start only the first node."""
+    settings.setdefault("view_age_max", DEADLINE_S)
     resp = partial(serve_resp, password=password, tls=client_tls)
     http = partial(serve_http, token=token, admin_token=admin_token, tls=client_tls)
     async with local_cluster(directory, size, start=False, **settings) as cluster, trio.open_nursery() as nursery:
@@ -105,3 +130,14 @@ async def read_until(stream: trio.abc.ReceiveStream, end: bytes | None = None) -
                 break
             received += data
     return bytes(received)
+
+
+async def wait_until_only_client(servers: Servers) -> None:
+    """Wait until all other clients of the Redis server have disconnected."""
+
+    async def is_alone() -> bool:
+        async with await servers.connect_resp() as stream:
+            await stream.send_all(b"INFO clients\r\nQUIT\r\n")
+            return b"connected_clients:1\r\n" in await read_until(stream)
+
+    await until(is_alone, ignoring=trio.BrokenResourceError)

@@ -11,7 +11,6 @@ import pytest
 import redis
 import trustme
 
-from huton.cli.client.http_client import HttpClient
 from huton.config import load_client_tls, load_server_tls
 from huton.errors import ConfigError, InvalidRequest
 from huton.server.common import listener
@@ -150,11 +149,11 @@ async def test_cli_client_authenticates_with_token(tmp_path: Path) -> None:
     """The right token is accepted, and a wrong one raises ``InvalidRequest``."""
 
     def run_client(servers: Servers) -> None:
-        client = HttpClient(servers.http["n1"], token=TOKEN)
+        client = servers.http_client(token=TOKEN)
         client.set("b", b"k", b"v")
         assert client.get("b", b"k") == b"v"
         with pytest.raises(InvalidRequest, match="Authorization"):
-            HttpClient(servers.http["n1"], token="wrong").get("b", b"k")
+            servers.http_client(token="wrong").get("b", b"k")
 
     async with open_servers(tmp_path, token=TOKEN) as servers:
         await in_thread(lambda: run_client(servers))
@@ -185,7 +184,7 @@ async def test_clients_connect_with_tls(files: Path) -> None:
         with servers.redis(ssl=True, ssl_ca_certs=str(files / "ca.crt")) as client:
             assert client.set("k", b"v" * 1_000_000)
             assert client.get("k") == b"v" * 1_000_000
-        http_client = HttpClient(servers.http["n1"], load_client_tls(files / "ca.crt"))
+        http_client = servers.http_client(tls=load_client_tls(files / "ca.crt"))
         http_client.set("b", b"k", b"v")
         assert http_client.get("b", b"k") == b"v"
 

@@ -9,7 +9,6 @@ import socket
 import ssl
 import subprocess
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -46,7 +45,7 @@ def redis_client(address: Address, **options: Any) -> redis.Redis:
 def test_ports_serve_the_programs_data_and_close_with_the_node(tmp_path: Path) -> None:
     http, resp = free_addresses(2)
     with redis_client(resp) as client:
-        with huton.sync.open(tmp_path, shared=False, http=http, resp=str(resp)) as db:
+        with huton.sync.open(tmp_path, shared=False, http=http, resp=str(resp), request_timeout=DEADLINE_S) as db:
             client.set("k", "v")
             assert db.bucket("0").get("k") == b"v"
             assert status(f"http://{http}/v1/buckets/0/keys/k") == 200
@@ -64,7 +63,14 @@ def test_ports_require_the_credentials_and_use_tls(tmp_path: Path) -> None:
     (credentials := tmp_path / "credentials.toml").write_text('[viewer]\nsecret = "viewer-secret"\nrole = "read"\n')
     secrets = {"client_token": "t", "password": "p", "credentials_file": credentials}
     with huton.sync.open(
-        tmp_path / "data", shared=False, http=http, resp=resp, tls=load_tls(pem, pem, ca), plain="resp", **secrets
+        tmp_path / "data",
+        shared=False,
+        http=http,
+        resp=resp,
+        tls=load_tls(pem, pem, ca),
+        plain="resp",
+        request_timeout=DEADLINE_S,
+        **secrets,
     ):
         url = f"https://{http}/v1/buckets/0/keys/k"
         assert status(url, "PUT", tls) == 401
@@ -97,12 +103,12 @@ def test_taken_port_is_an_error_that_releases_the_other_port(tmp_path: Path) -> 
     http, resp = free_addresses(2)
     with socket.create_server((http.host, http.port)), pytest.raises(huton.ConfigError, match="http: cannot listen"):
         huton.sync.open(tmp_path, shared=False, http=http, resp=resp)
-    huton.sync.open(tmp_path, shared=False, http=http, resp=resp).close()
+    huton.sync.open(tmp_path, shared=False, http=http, resp=resp, request_timeout=DEADLINE_S).close()
 
 
 def test_programs_error_is_not_wrapped_in_a_group(tmp_path: Path) -> None:
     async def main() -> None:
-        async with huton.open(tmp_path, shared=False, http="127.0.0.1:0"):
+        async with huton.open(tmp_path, shared=False, http="127.0.0.1:0", request_timeout=DEADLINE_S):
             raise LookupError
 
     with pytest.raises(LookupError):
@@ -114,17 +120,16 @@ def test_standby_of_a_shared_node_takes_over_the_ports(tmp_path: Path) -> None:
     (resp,) = free_addresses(1)
 
     def read() -> bytes | None:
-        with suppress(redis.ConnectionError), redis_client(resp, password="p") as client:
+        with redis_client(resp, password="p") as client:
             return client.get("k")
-        return None
 
-    settings = {"resp": resp, "password": "p", "request_timeout": 120}
+    settings = {"resp": resp, "password": "p", "request_timeout": DEADLINE_S}
     with huton.sync.open(tmp_path, **settings) as db, huton.sync.open(tmp_path, **settings):
         db.bucket("0").set("k", b"v")
         assert read() == b"v"
         os.kill(int(re.search(r" (\d+) INFO .* opened", (tmp_path / "shared.log").read_text())[1]), signal.SIGKILL)
         db.bucket("0").set("k", b"after")
-        wait_until(lambda: read() == b"after")
+        wait_until(lambda: read() == b"after", ignoring=redis.ConnectionError)
 
 
 @pytest.mark.slow

@@ -11,13 +11,14 @@ from click.testing import CliRunner
 import huton
 from huton.cli.main import main
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
 async def test_python_api(tmp_path: Path) -> None:
     """A watcher sees an eviction in the batch of the write that caused it."""
-    async with huton.open(tmp_path) as node:
+    async with huton.open(tmp_path, request_timeout=DEADLINE_S) as node:
         cache = node.bucket("cache")
         await cache.set_size_limit(300)
         await cache.set("a", b"1")

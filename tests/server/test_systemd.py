@@ -11,7 +11,7 @@ import trio
 
 from huton.server.systemd import notify
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least
 
 pytestmark = pytest.mark.real_time
 
@@ -75,7 +75,7 @@ def test_notify_waits_for_a_full_queue(tmp_path: Path, monkeypatch: pytest.Monke
     async def notify_late() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(notify, "READY=1")
-            await trio.sleep(0.1)
+            await asleep_at_least(0.1)
             while await trio.to_thread.run_sync(manager.recv, 4096) != b"READY=1":
                 pass
 

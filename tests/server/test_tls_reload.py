@@ -27,7 +27,7 @@ from huton.server.tls_reload import CertificateFiles, CertificateReloader
 from tests.base.test_tls import handshake
 from tests.support.agents import free_addresses
 from tests.support.command import huton
-from tests.support.waiting import DEADLINE_S, until, wait_until
+from tests.support.waiting import DEADLINE_S, asleep_at_least, until, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -72,12 +72,12 @@ def test_sighup_reloads_certificates(tmp_path: Path) -> None:
     old, new = trustme.CA(), trustme.CA()
     files = write(tmp_path, old)
     with agent(tmp_path, files) as (process, http):
-        before = HttpClient(http, load_client_tls(files.ca))
+        before = HttpClient(http, load_client_tls(files.ca), timeout=DEADLINE_S)
         before.status()
         write(tmp_path, new)
         process.send_signal(signal.SIGHUP)
         wait_until(lambda: "reloaded the certificates" in (tmp_path / "log").read_text())
-        HttpClient(http, load_client_tls(files.ca)).status()
+        HttpClient(http, load_client_tls(files.ca), timeout=DEADLINE_S).status()
         with pytest.raises(HutonError):
             before.status()
         process.send_signal(signal.SIGTERM)
@@ -105,7 +105,7 @@ def test_sighup_stops_the_agent_only_if_its_terminal_closed(tmp_path: Path) -> N
     with agent(tmp_path, stdin=theirs) as (process, http):
         process.send_signal(signal.SIGHUP)
         wait_until(lambda: "no certificates to reload" in (tmp_path / "log").read_text())
-        HttpClient(http).status()
+        HttpClient(http, timeout=DEADLINE_S).status()
         os.close(theirs)
         os.close(ours)
         process.send_signal(signal.SIGHUP)
@@ -136,7 +136,7 @@ async def test_changed_files_are_reloaded_once_stable(
         nursery.start_soon(
             CertificateReloader(system_env(Config(name="a", data_dir=tmp_path)), files, members, clients).run
         )
-        await trio.sleep(0.2)
+        await asleep_at_least(0.2)
         assert "the certificates" not in caplog.text
         files.key.write_text("half of a k")
         await until(lambda: "keeping the old ones: tls_cert, tls_key" in caplog.text, "a warning")
@@ -159,7 +159,11 @@ async def test_node_warns_about_its_expiring_certificate(
     """Warnings start 30 days before expiry. Peers would only see an untrusted certificate."""
     files = write(tmp_path, trustme.CA(), left)
 
-    with trio.move_on_after(1):
-        await CertificateReloader(system_env(Config(name="a", data_dir=tmp_path)), files, *files.load()).run()
+    reloader = CertificateReloader(system_env(Config(name="a", data_dir=tmp_path)), files, *files.load())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reloader.run)
+        await until(lambda: reloader._expiry, "the first check")
+        nursery.cancel_scope.cancel()
 
     assert (f"certificate {files.cert} {reported}" in caplog.text) if reported else not caplog.text

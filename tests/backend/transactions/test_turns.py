@@ -433,7 +433,14 @@ def test_conflict_says_how_often_the_transaction_was_tried() -> None:
 
 @pytest.mark.real_time
 def test_closing_the_node_ends_the_wait_for_a_turn(tmp_path: Path) -> None:
-    config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
+    config = huton.Config(
+        name="one",
+        data_dir=tmp_path / "one",
+        bind="127.0.0.1:0",
+        expect=1,
+        request_timeout=DEADLINE_S,
+        view_age_max=DEADLINE_S,
+    )
     commits = Commits(float("inf"))
 
     async def caller(node: huton.Node) -> None:
@@ -457,7 +464,15 @@ def test_closing_the_node_ends_the_wait_for_a_turn(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("shared", [False, True], ids=["embedded", "shared"])
 def test_threads_of_a_node_and_of_remote_clients_take_turns(tmp_path: Path, shared: bool) -> None:
-    config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1, shared=shared)
+    config = huton.Config(
+        name="one",
+        data_dir=tmp_path / "one",
+        bind="127.0.0.1:0",
+        expect=1,
+        shared=shared,
+        request_timeout=DEADLINE_S,
+        view_age_max=DEADLINE_S,
+    )
     commits, start = Commits(150), Event()
 
     def caller(node: Any) -> None:
@@ -466,7 +481,9 @@ def test_threads_of_a_node_and_of_remote_clients_take_turns(tmp_path: Path, shar
 
     with huton.sync.open_node(config) as node, ExitStack() as stack:
         node.wait_ready()
-        clients = [stack.enter_context(huton.sync.connect(str(node.address))) for _ in range(2)]
+        clients = [
+            stack.enter_context(huton.sync.connect(str(node.address), request_timeout=DEADLINE_S)) for _ in range(2)
+        ]
         with ThreadPoolExecutor(6) as pool:
             futures = [pool.submit(caller, each) for each in (node, *clients) * 2]
             start.set()

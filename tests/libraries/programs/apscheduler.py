@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from apscheduler.jobstores.base import ConflictingIdError
 from apscheduler.jobstores.redis import RedisJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
-from steps import DATABASE, PORT, begin, step, stored
+from steps import DATABASE, DEADLINE_S, PORT, begin, step, stored
 
 begin("apscheduler")
 ran: queue.Queue[int] = queue.Queue()
@@ -46,7 +46,7 @@ with step("modify_job"):
 
 with step("another scheduler runs each due job once"):
     second = start(paused=False)
-    assert sorted(ran.get(timeout=60) for _ in range(18)) == list(range(18))
+    assert sorted(ran.get(timeout=DEADLINE_S) for _ in range(18)) == list(range(18))
     assert [job.id for job in second.get_jobs()] == ["job 18"]
     second.remove_all_jobs()
     second.shutdown()

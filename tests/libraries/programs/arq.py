@@ -5,7 +5,7 @@ from typing import Any
 
 from arq import Retry, Worker, create_pool
 from arq.connections import RedisSettings
-from steps import DATABASE, PORT, begin, step
+from steps import DATABASE, DEADLINE_S, PORT, begin, step
 
 begin("arq")
 settings = RedisSettings(host="127.0.0.1", port=PORT, database=DATABASE)
@@ -36,7 +36,7 @@ async def main() -> None:
         await asyncio.gather(work(), work())
         assert sorted(ran) == list(range(20))
     with step("result"):
-        assert [await job.result(timeout=30) for job in jobs] == list(range(0, 40, 2))
+        assert [await job.result(timeout=DEADLINE_S) for job in jobs] == list(range(0, 40, 2))
         assert await pool.queued_jobs() == []
     await pool.aclose()
 

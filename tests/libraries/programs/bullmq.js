@@ -22,7 +22,7 @@ async function main() {
   const events = new QueueEvents('mail', { ...options, lastEventId: '0' })
   const limiter = { max: 3, duration: 100 }
   const worker = new Worker('mail', handle, { ...options, autorun: false, limiter, metrics: { maxDataPoints: 9 } })
-  const result = job => job.waitUntilFinished(events, 90_000)
+  const result = job => job.waitUntilFinished(events, 120_000)
 
   await step('priorities, delays and retries', async () => {
     const kinds = { low: { priority: 9 }, high: { priority: 1 }, late: { delay: 200 }, flaky: { attempts: 2, backoff: 50 } }

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from bullmq import FlowProducer, Job, Queue, Worker
-from steps import PATIENT_URL, TIMEOUT_S, begin, eventually_async, step
+from steps import DEADLINE_S, PATIENT_URL, begin, step, wait_for_value
 
 begin("bullmq")
 OPTIONS = {"connection": PATIENT_URL}
@@ -27,19 +27,19 @@ async def main() -> None:
         await queue.addBulk([{"name": name, "data": {}, "opts": options} for name, options in kinds.items()])
         first, second = [await queue.add("broken", {}, {"deduplication": {"id": "one"}}) for _ in range(2)]
         assert first.id == second.id
-    worker = Worker("mail", process, {**OPTIONS, "lockDuration": TIMEOUT_S * 1000})
+    worker = Worker("mail", process, {**OPTIONS, "lockDuration": DEADLINE_S * 1000})
     with step("priorities, delays and retries"):
-        await eventually_async(queue.getCompletedCount, 4)
+        await wait_for_value(queue.getCompletedCount, 4)
         assert sorted(ran) == ["broken", "flaky", "flaky", "high", "late", "low"], ran
         assert ran.index("high") < ran.index("low")
     with step("retryJobs"):
         await queue.retryJobs()
-        await eventually_async(first.getState, "completed")
+        await wait_for_value(first.getState, "completed")
         assert (await queue.getJobLogs(first.id))["logs"] == ["halfway"]
     with step("flows"):
         child = {"name": "child", "queueName": "mail", "data": {"n": 1}}
         parent = (await flows.add({**child, "name": "parent", "children": [child]}))["job"]
-        await eventually_async(queue.getCompletedCount, 7)
+        await wait_for_value(queue.getCompletedCount, 7)
         assert (await queue.getJob(parent.id)).returnvalue == [{"n": 1}]
     with step("get_workers"):
         assert await queue.get_workers()

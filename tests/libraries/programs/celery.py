@@ -6,14 +6,14 @@ import time
 
 import redis
 from celery import Celery, chain, chord
-from steps import DATABASE, TIMEOUT_S, URL, background, begin, step
+from steps import DATABASE, DEADLINE_S, URL, background, begin, step
 
 for name in [name for name in os.environ if name.startswith("CELERY_")]:
     del os.environ[name]  # These variables would override the URL.
 
 app = Celery("tasks", broker=URL, backend=URL)
-app.conf.update(task_acks_late=True, worker_send_task_events=True)
-client = redis.Redis.from_url(URL, socket_timeout=TIMEOUT_S)
+app.conf.update(task_acks_late=True, worker_send_task_events=True, worker_proc_alive_timeout=DEADLINE_S)
+client = redis.Redis.from_url(URL, socket_timeout=DEADLINE_S)
 
 
 @app.task(name="double")
@@ -48,21 +48,21 @@ with step("delay"):
     results = [double.apply_async((priority,), priority=priority) for priority in (9, 0, 6, 3)]
 with background(__file__, "worker"):
     with step("priorities"):
-        assert [result.get(TIMEOUT_S) for result in results] == [18, 0, 12, 6]
+        assert [result.get(DEADLINE_S) for result in results] == [18, 0, 12, 6]
         assert runs() == [0, 3, 6, 9]
     with step("chain"):
-        assert chain(double.s(10), double.s())().get(TIMEOUT_S) == 40
+        assert chain(double.s(10), double.s())().get(DEADLINE_S) == 40
     with step("chord"):
-        assert chord([double.s(31), double.s(32)])(total.s()).get(TIMEOUT_S) == 126
+        assert chord([double.s(31), double.s(32)])(total.s()).get(DEADLINE_S) == 126
     with step("countdown"):
         started = time.monotonic()
-        assert double.apply_async((40,), countdown=0.5).get(TIMEOUT_S) == 80
+        assert double.apply_async((40,), countdown=0.5).get(DEADLINE_S) == 80
         assert time.monotonic() - started >= 0.5
     with step("retry"):
-        assert fail_once.delay().get(TIMEOUT_S) == "retried"
+        assert fail_once.delay().get(DEADLINE_S) == "retried"
     with step("revoke"):
-        assert app.control.revoke("revoked", reply=True, limit=1, timeout=TIMEOUT_S)
+        assert app.control.revoke("revoked", reply=True, limit=1, timeout=DEADLINE_S)
         revoked = double.apply_async((50,), task_id="revoked")
-        revoked.get(TIMEOUT_S, propagate=False)
+        revoked.get(DEADLINE_S, propagate=False)
         assert revoked.state == "REVOKED"
         assert runs() == [0, 3, 6, 9, 10, 20, 31, 32, 40]

@@ -4,7 +4,7 @@ import asyncio
 
 from channels_redis.pubsub import RedisPubSubChannelLayer
 from redis.asyncio import Redis
-from steps import PATIENT_URL, TIMEOUT_S, URL, begin, step
+from steps import DEADLINE_S, PATIENT_URL, URL, begin, step, wait_for_value
 
 MESSAGES = [{"type": "chat.message", "number": number} for number in range(40)]
 
@@ -16,14 +16,13 @@ async def main() -> None:
     channels = [await layer.new_channel() for layer in layers]
 
     async def receive(index: int) -> list[dict]:
-        return [await asyncio.wait_for(layers[index].receive(channels[index]), 20) for _ in MESSAGES]
+        return [await asyncio.wait_for(layers[index].receive(channels[index]), DEADLINE_S) for _ in MESSAGES]
 
     async def wait_for_subscribers(name: str, count: int) -> None:
         """The layer does not wait for the reply to SUBSCRIBE, so an immediate message can precede the subscription."""
         # After a member has died, PUBSUB waits for longer than redis-py's default timeout. The layer never sends it.
-        async with Redis.from_url(PATIENT_URL) as client, asyncio.timeout(TIMEOUT_S):
-            while (await client.pubsub_numsub(name))[0][1] != count:
-                await asyncio.sleep(0.02)
+        async with Redis.from_url(PATIENT_URL) as client:
+            await wait_for_value(lambda: client.pubsub_numsub(name), [(name.encode(), count)])
 
     with step("send"):
         await wait_for_subscribers(channels[1], 1)

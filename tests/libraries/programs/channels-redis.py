@@ -4,7 +4,7 @@ import asyncio
 
 from channels.exceptions import ChannelFull
 from channels_redis.core import RedisChannelLayer
-from steps import TIMEOUT_S, URL, begin, step
+from steps import DEADLINE_S, URL, begin, step
 
 MESSAGES = [{"type": "chat.message", "number": number} for number in range(20)]
 
@@ -13,12 +13,12 @@ begin("channels-redis")
 
 async def main() -> None:
     # The layer waits 5 s for a message, which is also the default timeout of redis-py 8.
-    hosts = [{"address": URL, "socket_timeout": TIMEOUT_S}]
+    hosts = [{"address": URL, "socket_timeout": DEADLINE_S}]
     layers = [RedisChannelLayer(hosts=hosts, capacity=len(MESSAGES)) for _ in range(2)]
     channels = [await layer.new_channel() for layer in layers]
 
     async def receive(index: int) -> list[dict]:
-        return [await asyncio.wait_for(layers[index].receive(channels[index]), TIMEOUT_S) for _ in MESSAGES]
+        return [await asyncio.wait_for(layers[index].receive(channels[index]), DEADLINE_S) for _ in MESSAGES]
 
     with step("send"):
         receiving = asyncio.create_task(receive(1))

@@ -6,13 +6,13 @@ from dramatiq.rate_limits import ConcurrentRateLimiter
 from dramatiq.rate_limits.backends import RedisBackend as LimiterBackend
 from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
-from steps import TIMEOUT_S, URL, begin, eventually, step
+from steps import DEADLINE_S, URL, begin, step, wait_until
 
-WAIT = {"block": True, "timeout": 1000 * TIMEOUT_S}
+WAIT = {"block": True, "timeout": 1000 * DEADLINE_S}
 
 begin("dramatiq")
 broker = RedisBroker(url=URL, heartbeat_timeout=2000, maintenance_chance=1_000_000)
-broker.add_middleware(Results(backend=RedisBackend(url=f"{URL}?socket_timeout={2 * TIMEOUT_S}")))
+broker.add_middleware(Results(backend=RedisBackend(url=f"{URL}?socket_timeout={2 * DEADLINE_S}")))
 dramatiq.set_broker(broker)
 runs: list[int] = []
 
@@ -44,7 +44,7 @@ with step("delay"):
     assert double.send_with_options(args=(30,), delay=300).get_result(**WAIT) == 60
 with step("dead letters"):
     fail.send()
-    eventually(lambda: broker.client.zcard("dramatiq:default.XQ"))
+    wait_until(lambda: broker.client.zcard("dramatiq:default.XQ"))
     assert runs == [1, 10, 20, 30, -1, -1]
 worker.stop()
 with step("ConcurrentRateLimiter"):

@@ -3,7 +3,7 @@
 import asyncio
 
 from faststream.redis import ListSub, RedisBroker, StreamSub
-from steps import PATIENT_URL, TIMEOUT_S, begin, eventually_async, step
+from steps import DEADLINE_S, PATIENT_URL, begin, step, wait_for_value
 
 begin("faststream")
 broker = RedisBroker(PATIENT_URL, logger=None)
@@ -27,7 +27,7 @@ async def add(numbers: list[int]) -> None:
 
 
 async def expect(*numbers: int) -> None:
-    assert sorted([await asyncio.wait_for(received.get(), TIMEOUT_S) for _ in numbers]) == list(numbers)
+    assert sorted([await asyncio.wait_for(received.get(), DEADLINE_S) for _ in numbers]) == list(numbers)
 
 
 async def main() -> None:
@@ -38,17 +38,17 @@ async def main() -> None:
         await broker.publish_batch(2, 3, list="batches")
         await expect(1, 5)
     with step("channels"):
-        await eventually_async(lambda: client.pubsub_numsub("channel"), [(b"channel", 1)])
+        await wait_for_value(lambda: client.pubsub_numsub("channel"), [(b"channel", 1)])
         await broker.publish(1, "channel")
         await expect(1)
     with step("streams and request"):
-        assert await (await broker.request(4, stream="stream", timeout=TIMEOUT_S)).decode() == 8
+        assert await (await broker.request(4, stream="stream", timeout=DEADLINE_S)).decode() == 8
         await expect(4)
     with step("consumer groups"):
         for number in range(6):
             await broker.publish(number, stream="group", maxlen=100)
         await expect(*range(6))
-        await eventually_async(lambda: client.xpending_range("group", "workers", "-", "+", 1), [])
+        await wait_for_value(lambda: client.xpending_range("group", "workers", "-", "+", 1), [])
     with step("min_idle_time takes over from a dead consumer"):
         async with client.pipeline() as transaction:
             await broker.publish(7, stream="orphans", pipeline=transaction)

@@ -2,7 +2,7 @@
 
 from huey import PriorityRedisHuey, RedisHuey
 from huey.exceptions import TaskLockedException
-from steps import TIMEOUT_S, URL, begin, step
+from steps import DEADLINE_S, URL, begin, step
 
 begin("huey")
 huey, ranked = RedisHuey(url=URL), PriorityRedisHuey("ranked", url=URL)
@@ -44,15 +44,15 @@ with step("revoke"):
 consumer = huey.create_consumer(workers=1, periodic=False)
 consumer.start()
 with step("task"):
-    assert plain_double(20).get(blocking=True, timeout=TIMEOUT_S) == 40
+    assert plain_double(20).get(blocking=True, timeout=DEADLINE_S) == 40
 with step("pipeline"):
-    assert huey.enqueue(plain_double.s(30).then(plain_double)).get(blocking=True, timeout=TIMEOUT_S) == [60, 120]
+    assert huey.enqueue(plain_double.s(30).then(plain_double)).get(blocking=True, timeout=DEADLINE_S) == [60, 120]
 with step("schedule"):
-    assert plain_double.schedule((70,), delay=1).get(blocking=True, timeout=TIMEOUT_S) == 140
+    assert plain_double.schedule((70,), delay=1).get(blocking=True, timeout=DEADLINE_S) == 140
     assert runs == [3, 2, 1, 20, 30, 60, 70]
 with step("retries"):
     result = fail_once()
-    plain_double(0).get(blocking=True, timeout=TIMEOUT_S)
-    plain_double(0).get(blocking=True, timeout=TIMEOUT_S)  # The retry was enqueued before this task.
+    plain_double(0).get(blocking=True, timeout=DEADLINE_S)
+    plain_double(0).get(blocking=True, timeout=DEADLINE_S)  # The retry was enqueued before this task.
     assert result.get() == "retried"
 consumer.stop(graceful=True)

@@ -4,7 +4,7 @@ import asyncio
 from datetime import UTC, datetime, timedelta
 
 from docket import ConcurrencyLimit, Docket, Retry, Worker
-from steps import URL, begin, step
+from steps import PATIENT_URL, begin, step
 
 begin("pydocket")
 TWICE, ONE_AT_A_TIME = Retry(attempts=2), ConcurrencyLimit(max_concurrent=1)
@@ -31,7 +31,7 @@ async def work(docket: Docket, **options: timedelta) -> None:
 
 
 async def main() -> None:
-    async with Docket(url=URL) as docket:
+    async with Docket(url=PATIENT_URL) as docket:
         with step("add, cancel and snapshot"):
             runs = [await docket.add(double, key=f"job {number}")(number) for number in range(3)]
             runs.append(await docket.add(double, when=datetime.now(UTC) + timedelta(seconds=0.3))(3))

@@ -2,10 +2,10 @@
 
 import redis
 from redis_lock import Lock, reset_all
-from steps import TIMEOUT_S, URL, begin, step, together
+from steps import DEADLINE_S, URL, begin, step, together
 
 begin("python-redis-lock")
-client = redis.Redis.from_url(URL, socket_timeout=TIMEOUT_S)
+client = redis.Redis.from_url(URL, socket_timeout=DEADLINE_S)
 
 
 def increment() -> None:

@@ -4,7 +4,7 @@ import asyncio
 
 import socketio
 from aiohttp import web
-from steps import URL, begin, step
+from steps import DEADLINE_S, URL, begin, step, until, wait_for_value
 
 EVENTS = 40
 
@@ -25,11 +25,11 @@ async def main() -> None:
         servers.append(server), clients.append(client), runners.append(runner), inboxes.append(inbox)
 
     async def receive(inbox: asyncio.Queue, count: int) -> list[int]:
-        return [await asyncio.wait_for(inbox.get(), 20) for _ in range(count)]
+        return [await asyncio.wait_for(inbox.get(), DEADLINE_S) for _ in range(count)]
 
-    async with asyncio.timeout(20):  # A server subscribes in the background, after its first client has connected.
-        while (await servers[0].manager.redis.pubsub_numsub("socketio"))[0][1] < 2 if servers[0].manager.redis else 1:
-            await asyncio.sleep(0.02)
+    # A server subscribes in the background, after its first client has connected.
+    await until(lambda: servers[0].manager.redis)
+    await wait_for_value(lambda: servers[0].manager.redis.pubsub_numsub("socketio"), [(b"socketio", 2)])
 
     with step("broadcast"):
         for number in range(EVENTS):

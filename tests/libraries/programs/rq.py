@@ -6,10 +6,10 @@ from datetime import timedelta
 
 import redis
 from rq import Queue, Retry, SimpleWorker, Worker
-from steps import TIMEOUT_S, URL, background, begin, eventually, step
+from steps import DEADLINE_S, URL, background, begin, step, wait_until
 
 begin("rq")
-connection = redis.Redis.from_url(URL, socket_timeout=2 * TIMEOUT_S)
+connection = redis.Redis.from_url(URL, socket_timeout=2 * DEADLINE_S)
 jobs, high, low = (Queue(name, connection=connection) for name in ("default", "high", "low"))
 
 with step("enqueue"):
@@ -31,15 +31,15 @@ with step("enqueue_in"):
     assert scheduled.id in jobs.scheduled_job_registry
 with background("-m", "rq.cli", "worker", "--url", URL, "--with-scheduler"):
     with step("latest_result"):
-        assert first.latest_result(timeout=TIMEOUT_S).return_value == 3
+        assert first.latest_result(timeout=DEADLINE_S).return_value == 3
         assert Worker.count(queue=jobs) == 1
     with step("depends_on"):
         child = jobs.enqueue(operator.mul, 2, 3, depends_on=scheduled)
-        assert child.latest_result(timeout=TIMEOUT_S).return_value == 6
+        assert child.latest_result(timeout=DEADLINE_S).return_value == 6
         assert scheduled.return_value() == 20
     with step("retry"):
         failing = jobs.enqueue(math.sqrt, -1, retry=Retry(max=1))
-        eventually(lambda: failing.id in jobs.failed_job_registry)
+        wait_until(lambda: failing.id in jobs.failed_job_registry)
         failing.refresh()
         assert failing.retries_left == 0
         assert (len(first.results()), cancelled.results()) == (1, [])

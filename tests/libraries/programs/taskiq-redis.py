@@ -3,7 +3,7 @@
 import asyncio
 
 from redis.asyncio import Redis
-from steps import PATIENT_URL, TIMEOUT_S, begin, eventually_async, step
+from steps import DEADLINE_S, PATIENT_URL, begin, step, wait_for_value
 from taskiq import AsyncBroker, AsyncTaskiqTask
 from taskiq.api import run_receiver_task
 from taskiq_redis import ListQueueBroker, ListRedisScheduleSource, RedisAsyncResultBackend, RedisStreamBroker
@@ -28,8 +28,8 @@ async def count_pending() -> int:
 
 async def work(broker: AsyncBroker, tasks: list[AsyncTaskiqTask[int]]) -> None:
     worker = asyncio.create_task(run_receiver_task(broker))
-    assert [(await task.wait_result(timeout=TIMEOUT_S)).return_value for task in tasks] == [0, 2, 4, 6, 8]
-    await eventually_async(count_pending, 0)
+    assert [(await task.wait_result(timeout=DEADLINE_S)).return_value for task in tasks] == [0, 2, 4, 6, 8]
+    await wait_for_value(count_pending, 0)
     worker.cancel()
 
 

@@ -20,12 +20,11 @@ import click
 import redis
 import trustme
 
-from huton.cli.agent_process import wait_for
 from tests.libraries.environments import Environment, prepare
 from tests.libraries.expectations import Expectation
 from tests.queues.applications import code_blocks
 from tests.queues.brokers import Failure, open_huton
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import wait_until
 
 HERE: Final = Path(__file__).parent
 PACKAGES: Final = {"client.py": ("celery[redis]", "rq", "django-redis"), "client.js": ("ioredis",)}
@@ -132,8 +131,10 @@ def _send(clients: Mapping[str, subprocess.Popen[bytes]], directory: Path, line:
         process.stdin.write(f"{line}\n".encode())
     for library in clients:
         log = directory / f"{library}.log"
-        if not wait_for(lambda log=log: f"passed {line}" in log.read_text(), DEADLINE_S, interval=0.1):
-            raise click.ClickException(f"{line}: {library} did not resume:\n{log.read_text()[-4000:]}")
+        wait_until(
+            lambda log=log: f"passed {line}" in log.read_text(),
+            lambda log=log: f"{line}, in {log.name}:\n{log.read_text()[-4000:]}",
+        )
     click.echo(f"{line}: all clients work after {time.monotonic() - started:.1f} s")
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 import os
@@ -10,23 +9,24 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 import urllib.request
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from importlib.metadata import version
+from pathlib import Path
 from typing import Final
 
 from strike import leader_dies
+
+# The repository's root stays off the path, because a library may install its own package named ``tests``.
+sys.path.append(str(Path(__file__).parents[2] / "support"))
+from waiting import DEADLINE_S, WaitTimeout, until, wait_until  # noqa: F401  # The programs use it.
 
 PORT: Final = int(os.environ["REDIS_PORT"])
 DATABASE: Final = int(os.environ["REDIS_DATABASE"])
 URL: Final = f"redis://127.0.0.1:{PORT}/{DATABASE}"
 
-TIMEOUT_S: Final = 90
-"""How long a program waits for a worker, in seconds."""
-
-PATIENT_URL: Final = f"{URL}?socket_timeout={TIMEOUT_S}"
+PATIENT_URL: Final = f"{URL}?socket_timeout={DEADLINE_S}"
 """For programs that must pass on a busy machine, where a reply can take longer than redis-py's default of 5 s."""
 
 
@@ -37,12 +37,12 @@ def begin(package: str) -> None:
 
 @contextmanager
 def step(name: str) -> Iterator[None]:
-    """Print the block's outcome: ``wrong`` for a failed assertion, ``refused`` for any other error, else ``works``."""
+    """Print the block's outcome: ``wrong`` for a failed check, ``refused`` for any other error, else ``works``."""
     outcome, text = "works", ""
     try:
         with leader_dies(int(os.environ["AFTER"])) if name == os.environ.get("STRUCK") else nullcontext():
             yield
-    except AssertionError as error:
+    except (AssertionError, WaitTimeout) as error:
         outcome, text = "wrong", str(error) or f"line {error.__traceback__ and error.__traceback__.tb_lineno}"
     except Exception as error:
         outcome, text = "refused", f"{type(error).__name__}: {error}"
@@ -97,20 +97,15 @@ def together(act: Callable[[], object], *, threads: int = 4, times: int = 10) ->
     return results
 
 
-def eventually(condition: Callable[[], object]) -> None:
-    """Poll *condition* until it is true. Fail after ``TIMEOUT_S``."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out in line {condition.__code__.co_firstlineno}"
-        time.sleep(0.1)
+async def wait_for_value(read: Callable[[], Awaitable[object]], expected: object) -> None:
+    """Wait until *read* returns *expected*."""
+    found = None
 
+    async def matches() -> bool:
+        nonlocal found
+        return (found := await read()) == expected
 
-async def eventually_async(read: Callable[[], Awaitable[object]], expected: object) -> None:
-    """Poll *read* until it returns *expected*. Fail after ``TIMEOUT_S``."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while (found := await read()) != expected:
-        assert time.monotonic() < deadline, f"timed out: expected {expected!r}, got {found!r}"
-        await asyncio.sleep(0.1)
+    await until(matches, lambda: f"{expected!r}, got {found!r}")
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from huton.errors import InvalidRequest
 from huton.server.common import lingering_close
 from huton.server.http import server as http_server
 from tests.server.harness import in_thread, open_servers, read_until
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -46,13 +46,13 @@ async def test_client_that_sends_before_reading_gets_the_error(
     def ask(token: str) -> tuple[int, bool]:
         kind = http.client.HTTPConnection if client is None else http.client.HTTPSConnection
         options = {} if client is None else {"context": client}
-        connection = kind(address.host, address.port, timeout=20, **options)
+        connection = kind(address.host, address.port, timeout=DEADLINE_S, **options)
         connection.request("PUT", "/v1/buckets/b/keys/k", LONG, {"Authorization": f"Bearer {token}"})
         response = connection.getresponse()
         response.read()
         connection.close()
         with pytest.raises(InvalidRequest):
-            HttpClient(address, client, token).set("b", b"k", LONG)
+            HttpClient(address, client, token, timeout=DEADLINE_S).set("b", b"k", LONG)
         return response.status, response.will_close
 
     async with open_servers(tmp_path, token="t", client_tls=server) as servers:
@@ -111,5 +111,5 @@ async def test_idle_client_is_disconnected_while_draining(
         await read_until(stream, b"}\n")
         with trio.fail_after(DEADLINE_S), pytest.raises(trio.BrokenResourceError):
             for pause in count(1):
-                await trio.sleep(0.05 * pause)
+                await asleep_at_least(0.05 * pause)
                 await plain.send_all(b"?")

@@ -22,8 +22,8 @@ from huton.server.common.listener import ClientSlot, ConnectionStats, listen
 from huton.server.common.reply_budget import ReplyBudget, get_reply_budget
 from huton.server.redis import client_io as resp_client
 from tests.node.cluster import single_node_config
-from tests.server.harness import Servers, open_servers, read_until
-from tests.support.waiting import DEADLINE_S, until
+from tests.server.harness import Servers, open_servers, read_until, wait_until_only_client
+from tests.support.waiting import asleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -111,16 +111,6 @@ async def request_large_reply(servers: Servers, protocol: str, count: int = 40) 
         await stream.send_all(b"GET /v1/buckets/0/keys HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
     await stream.receive_some(1)
     return stream
-
-
-async def wait_until_only_client(servers: Servers) -> None:
-    """Wait until all other clients of the Redis server have disconnected."""
-    async with await servers.connect_resp() as stream:
-        received = b""
-        with trio.fail_after(DEADLINE_S):
-            while b"connected_clients:1\r\n" not in received:
-                await stream.send_all(b"INFO clients\r\n")
-                received = await stream.receive_some(1_000)
 
 
 @pytest.mark.slow
@@ -228,7 +218,7 @@ async def test_slow_reader_is_evicted_only_when_others_wait(
     async with open_servers(tmp_path) as servers:
         await fill(servers, 80)
         async with await request_large_reply(servers, protocol, 80) as slow_reader:
-            await trio.sleep(0.1)
+            await asleep_at_least(0.1)
             length = len(await slow_reader.receive_some(1 << 30))
             monkeypatch.setattr(reply_budget, "REPLY_BYTES_MAX", 1)
             async with await servers.connect_resp() as stream:
@@ -270,7 +260,6 @@ async def test_large_reads_run_in_separate_loop_iterations() -> None:
 @pytest.mark.parametrize("protocol", ["resp", "http"])
 async def test_small_reply_skips_the_budget(protocol: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """This holds even if the reply could have been large and other clients are waiting."""
-    monkeypatch.setattr(reply_budget, "SLOW_CLIENT_TIMEOUT_S", 3_000)
     monkeypatch.setattr(reply_budget, "REPLY_BYTES_MAX", 1)
     async with open_servers(tmp_path) as servers, trio.open_nursery() as nursery:
         with get_reply_budget().reserve(1):

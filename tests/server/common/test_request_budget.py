@@ -20,7 +20,7 @@ from huton.server.common.request_budget import (
 )
 from huton.server.redis.resp import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX, CommandParser
 from tests.server.harness import Servers, open_servers, read_until
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
 VALUE = bytes(300_000)
 
@@ -52,7 +52,6 @@ async def test_stalled_requests_are_bounded_and_complete_request_is_served(
 ) -> None:
     """Small requests do not wait for the budget."""
     monkeypatch.setattr(request_budget, "REQUEST_BYTES_MAX", 1_000_000)
-    monkeypatch.setattr(request_budget, "IDLE_TIMEOUT_S", 1.0)
     request, answer = REQUESTS[kind]
     async with (
         open_servers(tmp_path) as servers,
@@ -62,14 +61,15 @@ async def test_stalled_requests_are_bounded_and_complete_request_is_served(
         budget = get_request_budget()
         for stream in stuck:
             nursery.start_soon(stream.send_all, request[: len(request) // 2])
-        with trio.fail_after(DEADLINE_S):
-            while budget.size < 3 * len(VALUE):
-                await trio.sleep(0.01)
-        assert budget.size <= 1_000_000
+        # Three requests fit, and a fourth holds the lock. The client is the last in the queue, so nobody evicts it.
+        await until(lambda: budget._queue_lock.statistics().tasks_waiting == len(stuck) - 4)
+        assert 3 * len(VALUE) <= budget.size <= 1_000_000
         nursery.start_soon(client.send_all, request)
         async with await servers.connect_resp() as other:
             await other.send_all(b"PING\r\n")
             assert await read_until(other, b"\r\n") == b"+PONG\r\n"
+        monkeypatch.setattr(request_budget, "IDLE_TIMEOUT_S", 0.05)
+        budget.release(0)  # The first waiter reads the timeout again.
         with trio.fail_after(DEADLINE_S):
             assert (await client.receive_some(1_000)).startswith(answer)
         assert budget.size <= 1_000_000
@@ -88,7 +88,7 @@ async def test_client_may_pause_when_no_other_client_waits(
     async with open_servers(tmp_path) as servers, await connect(servers, kind) as client:
         await client.send_all(request[:-1])
         await until(lambda: get_request_budget().size >= len(VALUE), "the reservation")
-        await trio.sleep(0.2)
+        await asleep_at_least(0.2)
         assert len(VALUE) <= get_request_budget().size < 2 * len(VALUE)
         await client.send_all(request[-1:])
         assert (await client.receive_some(1_000)).startswith(answer)

@@ -11,7 +11,7 @@ import trio
 
 from huton.server.common import listener
 from tests.server.harness import Servers, open_servers, read_until
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -80,13 +80,13 @@ async def test_authentication_deadline_is_not_extended_by_traffic(
     kind: str, word: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The connection is closed after ``AUTH_TIMEOUT_S`` even if it keeps sending."""
-    monkeypatch.setattr(listener, "AUTH_TIMEOUT_S", 1.0)
-    monkeypatch.setattr("huton.server.redis.server.AUTH_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(listener, "AUTH_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("huton.server.redis.server.AUTH_TIMEOUT_S", 0.3)
     async with open_servers(tmp_path, password="p", token="t") as servers, await connect(servers, kind) as stream:
         with trio.fail_after(DEADLINE_S), pytest.raises((trio.BrokenResourceError, AssertionError)):
             while True:
                 await stream.send_all(word)
-                with trio.move_on_after(0.1):
+                with trio.move_on_after(0.03):
                     assert await stream.receive_some(1000)
 
 
@@ -97,13 +97,13 @@ async def test_a_tls_handshake_timeout_is_logged(
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     async with open_servers(tmp_path, client_tls=tls) as servers, await servers.connect_resp() as stream:
         assert await read_until(stream) == b""
-        assert "handshake timeout from 127.0.0.1" in caplog.text
+        await until(lambda: "handshake timeout from 127.0.0.1" in caplog.text)
 
 
 async def test_idle_connection_stays_open_without_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Connection pools open connections before they need them."""
     monkeypatch.setattr("huton.server.redis.server.AUTH_TIMEOUT_S", 0.1)
     async with open_servers(tmp_path) as servers, await servers.connect_resp() as stream:
-        await trio.sleep(0.5)
+        await asleep_at_least(0.3)
         await stream.send_all(b"PING\r\n")
         assert await stream.receive_some(100) == b"+PONG\r\n"

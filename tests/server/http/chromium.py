@@ -16,13 +16,12 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from base64 import b64decode
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import wait_until
 
 __all__ = ["CHROMIUM", "Chromium"]
 
@@ -121,16 +120,11 @@ class Chromium:
 
     def wait_until(self, expression: str, holds: Callable[[Any], object] = bool) -> Any:
         """Poll *expression* until its value satisfies *holds*, and return that value."""
-        deadline = time.monotonic() + DEADLINE_S
-        while not holds(value := self.run(expression)):
-            assert time.monotonic() < deadline, (
-                expression,
-                value,
-                self.console_errors,
-                self.run("document.body.innerText"),
-            )
-            time.sleep(0.02)
-        return value
+
+        def describe() -> object:
+            return expression, self.run(expression), self.console_errors, self.run("document.body.innerText")
+
+        return wait_until(lambda: [value] if holds(value := self.run(expression)) else [], describe)[0]
 
     def press(self, key: str, text: str = "") -> None:
         """Press a key."""

@@ -132,7 +132,7 @@ def test_agent_accepts_names_from_http_host_option(tmp_path: Path, monkeypatch: 
     (child,) = make_agents(["named"], tmp_path)
     with stop_on_exit([child]):
         child.start()
-        child.wait_ready(30)
+        child.wait_ready()
         found = [ask(child.http, host) for host in ("kv.example", "other.example:7422", "127.0.0.1", "evil.example")]
 
     assert found == [(200, "")] * 3 + [(421, "unknown-host")]

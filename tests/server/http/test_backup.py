@@ -8,10 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from huton.cli.client.http_client import HttpClient
-from huton.errors import NoLeader
+from huton.errors import NoLeader, RequestError
 from huton.kv.backup import BackupReader
-from huton.server.http import server
 from tests.node.cluster import write
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import until
@@ -26,7 +24,7 @@ async def test_backup_is_streamed(tmp_path: Path) -> None:
     """The CLI's HTTP client reads the whole backup, and a HEAD request leaves no snapshot open."""
     async with open_servers(tmp_path) as servers:
         await write(servers.node, 2_000)
-        client = HttpClient(servers.http["n1"])
+        client = servers.http_client()
         backup = b"".join(await in_thread(lambda: list(client.backup())))
         assert BackupReader(io.BytesIO(backup)).check() == 2_000
 
@@ -43,9 +41,9 @@ async def test_backup_is_streamed(tmp_path: Path) -> None:
 async def test_only_local_backup_works_without_quorum(tmp_path: Path) -> None:
     """The failure has an error status, because no data was sent before it."""
     async with open_servers(tmp_path, size=2, request_timeout=0.5) as servers:
-        await servers.node.bucket("b").set(b"k", b"v")
+        await until(lambda: servers.node.bucket("b").set(b"k", b"v"), ignoring=RequestError)
         await servers.cluster.stop("n2")
-        client = HttpClient(servers.http["n1"])
+        client = servers.http_client()
         with pytest.raises(NoLeader):
             await in_thread(lambda: list(client.backup()))
         copy = b"".join(await in_thread(lambda: list(client.backup(local=True))))
@@ -53,18 +51,16 @@ async def test_only_local_backup_works_without_quorum(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_stalled_client_gets_truncated_backup(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.usefixtures("steady_clock")
+async def test_stalled_client_gets_truncated_backup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """The node releases the snapshot and logs a warning, and the response has no final chunk."""
-    monkeypatch.setattr(server, "SEND_TIMEOUT_S", 20.0)
-    async with open_servers(tmp_path, view_age_max=0.3) as servers:
+    async with open_servers(tmp_path, view_age_max=0.5) as servers:
         for number in range(40):
             await servers.node.bucket("b").set(b"%d" % number, bytes(1 << 20))
         async with await servers.connect_http() as stream:
             await stream.send_all(REQUEST % (b"GET", b""))
             pins = servers.node._backend.core._read_snapshots._deadlines
-            await until(lambda: pins, "the snapshot to open")
+            assert (await stream.receive_some(100)).startswith(b"HTTP/1.1 200 ")
             await until(lambda: not pins, "the snapshot to be released")
             received = await read_until(stream)
         assert not received.endswith(b"0\r\n\r\n")

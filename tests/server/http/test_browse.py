@@ -16,7 +16,7 @@ import trio
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.server.http.test_status_page import get
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -65,14 +65,17 @@ async def test_a_page_is_bounded_and_follows_changes(tmp_path: Path, monkeypatch
             )
             assert [len(b64decode(entry["value"])) for entry in (page["entries"][0], page["selected"])] == [100, 200]
             assert (await servers.node.metrics()).watches == 1
-            revision = await bucket.set("k000", b"y" * 100_000, ttl=60)
+            revision = await bucket.set("k000", b"y" * 100_000, ttl=10_000)
             with trio.fail_after(DEADLINE_S):
                 selected = (await next_page())["selected"]
             assert (selected["mod_revision"], selected["size"]) == (revision, 100_000)
-            assert (len(b64decode(selected["value"])), round(selected["ttl"], -2)) == (65536, 100)
-        with trio.fail_after(DEADLINE_S):
-            while (await servers.node.metrics()).watches:
-                await bucket.set("k001", b"")
+            assert (len(b64decode(selected["value"])), round(selected["ttl"], -3)) == (65536, 10_000)
+
+        async def has_no_watch() -> bool:
+            await bucket.set("k001", b"")
+            return not (await servers.node.metrics()).watches
+
+        await until(has_no_watch)
         async with open_pages(servers, "bucket=b&prefix=k&start=k050") as next_page:
             page = await next_page()
             assert (len(names(page)), page["next"]) == (10, None)
@@ -97,8 +100,8 @@ def screenshot(browser: Chromium, name: str, **options: Any) -> None:
 
 def click(browser: Chromium, text: str) -> None:
     element = f"[...document.querySelectorAll('a, button')].find(each => each.textContent === {json.dumps(text)})"
-    browser.wait_until(f"!!{element}?.offsetParent")
-    browser.run(f"{element}.click()")
+    # One expression, because the page may replace the element at any time.
+    browser.wait_until(f"(found => !!found?.offsetParent && (found.click(), true))({element})")
 
 
 def search(browser: Chromium, prefix: str) -> None:

@@ -28,13 +28,13 @@ async def test_responses_include_the_ttl(tmp_path: Path) -> None:
     """An export over HTTP would otherwise lose the keys' expiry."""
 
     def ask(client: Client) -> None:
-        assert client.request("PUT", key_path(b"ada") + "?ttl=50")[0] == 204
+        assert client.request("PUT", key_path(b"ada") + "?ttl=5000")[0] == 204
         assert client.request("PUT", key_path(b"grace"))[0] == 204
         headers = client.request("GET", key_path(b"ada"))[1]
-        assert 40 < float(headers["x-huton-ttl"]) <= 50
+        assert 4000 < float(headers["x-huton-ttl"]) <= 5000
         assert "x-huton-ttl" not in client.request("GET", key_path(b"grace"))[1]
         ada, grace = json.loads(client.request("GET", LIST)[2])["entries"]
-        assert (40 < ada["ttl"] <= 50, grace["ttl"]) == (True, None)
+        assert (4000 < ada["ttl"] <= 5000, grace["ttl"]) == (True, None)
 
     async with open_servers(tmp_path) as servers:
         await run_with_client(servers, ask)
@@ -45,7 +45,7 @@ async def test_listed_entries_can_be_written_back(tmp_path: Path) -> None:
 
     def ask(client: Client) -> None:
         first = [
-            {"key": "ä", "value": "", "ttl": 50, "version": 7},
+            {"key": "ä", "value": "", "ttl": 5000, "version": 7},
             {"key_base64": "/w==", "value_base64": "/gA="},
             {"key": "k", "value": "1", "ttl": 0.001},
             {"key": "k", "value": "2"},

@@ -13,7 +13,6 @@ import trio.testing
 
 from huton.api.node import make_server_context
 from huton.backend.submit import submit
-from huton.cli.client.http_client import HttpClient as Agent
 from huton.errors import LockLost
 from huton.kv.commands import Acquire, Release
 from huton.kv.coordination.locks import LockRecord, get_lock
@@ -37,10 +36,10 @@ async def test_acquire_renew_and_release(tmp_path: Path) -> None:
             status, _, body = client.request("PUT", f"{LOCK}?{query}")
             return status, json.loads(body)
 
-        status, taken = put("token=mine-7&ttl=30&label=backup")
+        status, taken = put("token=mine-7&ttl=600&label=backup")
         fence = taken["fence"]
-        assert (status, taken["ttl"]) == (200, 30)
-        assert put("token=mine-7&ttl=30") == (200, taken)
+        assert (status, taken["ttl"]) == (200, 600)
+        assert put("token=mine-7&ttl=600") == (200, taken)
         assert put(f"token=mine-7&fence={fence}") == (200, taken)
         assert put("token=other")[1]["error"] == "lock-taken"
         assert put("token=other&wait=0.01")[0] == 409
@@ -54,13 +53,13 @@ async def test_acquire_renew_and_release(tmp_path: Path) -> None:
 
         (found,) = json.loads(client.request("GET", "/v1/locks")[2])["locks"]
         assert (found["name"], found["holder"]["label"], found["fence"]) == ("nightly", "backup", fence)
-        assert 20 < found["ttl"] <= 30
+        assert 600 - DEADLINE_S < found["ttl"] <= 600
         assert b"mine-7" not in client.request("GET", LOCK)[2]
         assert client.request("DELETE", f"{LOCK}?token=other")[0] == 404
         assert client.request("DELETE", f"{LOCK}?token=mine-7&fence=99")[0] == 404
         assert client.request("DELETE", f"{LOCK}?token=other&fence={fence}")[0] == 404
         assert client.request("DELETE", f"{LOCK}?token=mine-7&fence={fence}")[0] == 204
-        assert put("token=mine-7")[0] == 200
+        assert put("token=mine-7&ttl=600")[0] == 200
         assert client.request("DELETE", f"{LOCK}?token=mine-7")[0] == 204
         assert client.request("GET", LOCK)[0] == 404
 
@@ -82,13 +81,14 @@ async def test_waiter_acquires_lock_after_forced_release(tmp_path: Path) -> None
             async with servers.node.lock("nightly", label="report", ttl=3) as lock, trio.open_nursery() as nursery:
 
                 async def next_one() -> None:
-                    client = Agent(servers.http["n3"])
-                    answer = await in_thread(lambda: client._request("PUT", f"{LOCK}?token=next&wait=30"))
+                    client = servers.http_client("n3")
+                    answer = await in_thread(lambda: client._request("PUT", f"{LOCK}?token=next&wait=60&ttl=600"))
                     assert json.loads(answer.body)["fence"] > lock.fence
 
                 nursery.start_soon(next_one)
-                while b"1 waiting" not in (seen := await in_thread(command)):
-                    await trio.sleep(0.01)
+                state = servers.cluster.node("n2")._backend.replica.state
+                await until(lambda: (found := get_lock(state(), b"nightly")) and found.queue, "the waiter")
+                assert b"1 waiting" in (seen := await in_thread(command))
                 assert seen.startswith(b"nightly  held by n1 (report) for ")
                 assert await in_thread(lambda: command("free", "nightly")) == b"nightly is free\n"
                 await trio.sleep_forever()
@@ -98,7 +98,7 @@ async def test_waiter_acquires_lock_after_forced_release(tmp_path: Path) -> None
 
 async def test_disconnected_waiter_leaves_the_queue(tmp_path: Path) -> None:
     """This holds even if the client has already pipelined its next request."""
-    async with open_servers(tmp_path) as servers, servers.node.lock("nightly"):
+    async with open_servers(tmp_path) as servers, servers.node.lock("nightly", ttl=DEADLINE_S):
 
         def waiting() -> int:
             lock = get_lock(servers.node._backend.replica.state(), b"nightly")
@@ -134,7 +134,7 @@ async def test_lock_acquired_for_disconnected_client_is_released(tmp_path: Path)
         fence = await taken(trio.sleep_forever)
         with pytest.raises(trio.BrokenResourceError):
             await taken(trio.lowlevel.checkpoint)
-        async with servers.node.lock("another"):
+        async with servers.node.lock("another", ttl=DEADLINE_S):
             pass  # All earlier releases are in the log by now.
         lock = holder()
         assert lock is not None
@@ -164,11 +164,11 @@ async def test_retry_on_another_node_keeps_lock_and_queue_position(tmp_path: Pat
         async def disconnect(gone: trio.Event) -> None:
             gone.set()
             await trio.testing.wait_all_tasks_blocked()
-            async with servers.node.lock("another"):
+            async with servers.node.lock("another", ttl=DEADLINE_S):
                 pass  # All earlier releases are in the log by now.
 
         gone = trio.Event()
-        async with servers.node.lock("nightly"):
+        async with servers.node.lock("nightly", ttl=DEADLINE_S):
             nursery.start_soon(ask_first, gone)
             await until(lambda: tokens()[1:], "the client waits")
             nursery.start_soon(second, command, 60, trio.sleep_forever)
@@ -234,9 +234,15 @@ async def test_invalid_lock_request_is_rejected(tmp_path: Path, method: str, tar
 async def test_permits_are_listed_and_released_by_fence(tmp_path: Path) -> None:
     """A page ends only between names, because the next page starts after a name."""
     async with open_servers(tmp_path) as servers:
-        node, agent = servers.node, Agent(servers.http["n1"])
-        first, second = (node.semaphore("b", 2, label=label) for label in ("first", "second"))
-        for lock in (node.lock("c"), first, node.lock("b"), second, node.lock("a")):
+        node, agent = servers.node, servers.http_client()
+        first, second = (node.semaphore("b", 2, ttl=DEADLINE_S, label=label) for label in ("first", "second"))
+        for lock in (
+            node.lock("c", ttl=DEADLINE_S),
+            first,
+            node.lock("b", ttl=DEADLINE_S),
+            second,
+            node.lock("a", ttl=DEADLINE_S),
+        ):
             await lock.acquire()
 
         page = await in_thread(lambda: agent._get_json("/v1/locks?limit=2"))

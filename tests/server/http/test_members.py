@@ -12,7 +12,7 @@ from huton.config import Address
 from huton.server.http.routes import ROUTES
 from tests.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -27,12 +27,16 @@ def ask(address: Address, method: str, target: str, token: str | None = None) ->
 
 
 @pytest.mark.slow
-async def test_any_node_lists_members_and_accepts_admin_operations(tmp_path: Path) -> None:
+async def test_any_node_lists_members_and_accepts_admin_operations(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Transfer leadership to each member, then remove one."""
+    monkeypatch.setattr("huton.server.http.members.REPORT_TIMEOUT_S", DEADLINE_S)
 
     def run_client(servers: Servers) -> None:
         for name in ("n1", "n2", "n3", "n1"):
             assert ask(servers.http["n2"], "PUT", f"/v1/leader?to={name}") == (204, {})
+            wait_until(lambda name=name: servers.cluster.node("n3").status().leader == name)
             status, found = ask(servers.http["n3"], "GET", "/v1/members")
             assert status == 200
             assert [(one["name"], one["part"], one["reachable"]) for one in found["members"]] == [

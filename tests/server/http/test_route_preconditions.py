@@ -59,7 +59,8 @@ async def test_reads_without_an_etag_evaluate_preconditions(tmp_path: Path) -> N
                 assert (await ask(servers, verb, path, header))[9:12] == status, (path, header)
 
 
-async def test_an_error_takes_precedence_over_a_precondition(tmp_path: Path) -> None:
+async def test_an_error_takes_precedence_over_a_precondition(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.server.http.routes.READY_TIMEOUT_S", 0.01)
     async with open_servers(tmp_path, 3, ready=False) as servers:
         assert (await ask(servers, "GET", "/ready", "If-None-Match: *"))[9:12] == b"503"
         assert (await ask(servers, "OPTIONS", "/ready", 'If-Match: "1"'))[9:12] == b"204"

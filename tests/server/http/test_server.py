@@ -20,6 +20,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 import trio
+import trio.testing
 
 from huton.config import Address
 from huton.errors import OutcomeUnknown
@@ -284,13 +285,13 @@ async def test_responses_have_date_and_cache_control(tmp_path: Path) -> None:
         for path, kept in ((key_path(b"k"), "no-cache"), ("/v1/status", "no-store"), (key_path(b"l"), "no-store")):
             _, headers, _ = client.request("GET", path)
             assert headers["cache-control"] == kept
-            assert abs(parsedate_to_datetime(headers["date"]).timestamp() - time.time()) < 60
+            assert abs(parsedate_to_datetime(headers["date"]).timestamp() - time.time()) < DEADLINE_S
 
     async with open_servers(tmp_path) as servers:
         await run_with_client(servers, read)
 
 
-async def test_health_and_readiness_probes(tmp_path: Path) -> None:
+async def test_health_and_readiness_probes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """``/health`` always succeeds, and ``/ready`` needs a quorum. Neither needs a token or reveals data."""
 
     def ask(wanted: int) -> Callable[[Client], None]:
@@ -303,10 +304,11 @@ async def test_health_and_readiness_probes(tmp_path: Path) -> None:
 
         return probe
 
-    async with open_servers(tmp_path, size=3, token="t", request_timeout=0.2) as servers:
+    async with open_servers(tmp_path, size=3, token="t") as servers:
         await run_with_client(servers, ask(200))
         await servers.cluster.stop("n2", "n3")
         await until(lambda: servers.node.status().leader is None, "quorum loss")
+        monkeypatch.setattr("huton.server.http.routes.READY_TIMEOUT_S", 0.1)
         await run_with_client(servers, ask(503))
 
 
@@ -342,7 +344,7 @@ async def test_every_node_serves_writes_and_reads(tmp_path: Path) -> None:
 
 
 def curl(*words: object, stdin: bytes = b"") -> Callable[[], str]:
-    command = ["curl", "-sS", "--max-time", "20", *[str(word) for word in words]]
+    command = ["curl", "-sS", "--max-time", str(DEADLINE_S), *[str(word) for word in words]]
     return lambda: subprocess.run(command, input=stdin, capture_output=True, check=True).stdout.decode()
 
 
@@ -536,8 +538,12 @@ async def test_idle_connection_frees_its_last_response(tmp_path: Path) -> None:
 
 async def test_idle_connection_is_closed_silently(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client would take an unsolicited response for the answer to its next request."""
-    monkeypatch.setattr(http_server, "IDLE_TIMEOUT_S", 0.05)
     async with open_servers(tmp_path) as servers, await servers.connect_http() as stream:
+        # The short timeout must begin only after the second request.
+        await stream.send_all(request(b"HEAD /v1/status"))
+        await read_until(stream, b"\r\n\r\n")
+        await trio.testing.wait_all_tasks_blocked()
+        monkeypatch.setattr(http_server, "IDLE_TIMEOUT_S", 0.05)
         await stream.send_all(request(b"HEAD /v1/status"))
         received = await read_until(stream)
     assert received.count(b"HTTP/1.1") == 1
@@ -560,11 +566,13 @@ async def test_connection_over_the_limit_gets_503(tmp_path: Path, monkeypatch: p
                 assert (await read_until(probe)).startswith(b"HTTP/1.1 200 ")
         assert received.startswith(b"HTTP/1.1 503 ")
         assert json.loads(received.partition(b"\r\n\r\n")[2])["error"] == "overloaded"
-        with trio.fail_after(DEADLINE_S):
-            while not received.startswith(b"HTTP/1.1 200 "):
-                async with await servers.connect_http() as third:
-                    await third.send_all(status)
-                    received = await read_until(third, b"\r\n\r\n")
+
+        async def is_served() -> bool:
+            async with await servers.connect_http() as third:
+                await third.send_all(status)
+                return (await read_until(third, b"\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
+
+        await until(is_served)
 
 
 # ------------------------------------------------------------------- no quorum

@@ -24,6 +24,7 @@ from huton.server.http.server import serve_http
 from tests.server import harness as helpers
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.http.chromium import CHROMIUM, Chromium
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -89,8 +90,9 @@ async def test_page_has_strict_security_policy(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.slow
-async def test_overview_contains_all_page_data(tmp_path: Path) -> None:
+async def test_overview_contains_all_page_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Control characters in names are escaped."""
+    monkeypatch.setattr("huton.server.http.members.REPORT_TIMEOUT_S", DEADLINE_S)
     async with open_servers(tmp_path, size=3) as servers:
         await servers.node.bucket("<b>\x1b[31m").set(b"k", b"v")
         await servers.node.bucket("users").get(b"k")
@@ -125,8 +127,9 @@ PAGE_TEXT = "document.body?.innerText ?? ''"
 
 @pytest.mark.slow
 @needs_chromium
-async def test_sign_in_with_token_by_keyboard(tmp_path: Path) -> None:
+async def test_sign_in_with_token_by_keyboard(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A wrong token is rejected, no data is shown before sign-in, and names cannot inject scripts."""
+    monkeypatch.setattr("huton.server.http.diagnostics.SLOW_SYNC_S", DEADLINE_S)
     bad = "<img src=x onerror=document.title='broken'>"
 
     def read(url: str) -> None:
@@ -326,7 +329,7 @@ async def test_metrics_history_covers_15_minutes_and_ends_now() -> None:
     fake: Any = clock
     trend = MetricsHistory(fake, healthy)
     assert len(trend.samples()) == 2
-    with trio.move_on_after(5):
+    with trio.fail_after(DEADLINE_S):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trend.run)
             while clock.time < 2 * SAMPLES_MAX * SAMPLE_INTERVAL_NS:

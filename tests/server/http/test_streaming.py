@@ -101,9 +101,10 @@ async def test_client_that_does_not_read_is_disconnected(
 ) -> None:
     """The generator gets backpressure, and is closed after the send timeout."""
     async with open_servers(tmp_path) as servers, await servers.connect_http() as stream:
+        await stream.send_all(request())
+        await until(lambda: source.asked, "the start of the body")
         monkeypatch.setattr(server, "SEND_TIMEOUT_S", 0.2)
         for _ in range(100):
             source.send.send_nowait(bytes(100_000))
-        await stream.send_all(request())
         await until(lambda: source.closed, "the end of the response")
         assert 0 < source.asked < 100

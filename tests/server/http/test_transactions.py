@@ -29,7 +29,7 @@ async def test_transaction_commits_if_keys_are_unchanged(tmp_path: Path) -> None
         move = lines(
             {**ada, "bucket": "users", "value": "70"},
             {"bucket": "users", "key": "alan", "mod_revision": alan["mod_revision"]},
-            {"bucket_base64": "/w==", "key": "grace", "mod_revision": 0, "value_base64": "MzA=", "ttl": 50},
+            {"bucket_base64": "/w==", "key": "grace", "mod_revision": 0, "value_base64": "MzA=", "ttl": 5000},
         )
         status, _, body = client.request("PUT", TARGET, move)
         assert status == 200
@@ -43,7 +43,7 @@ async def test_transaction_commits_if_keys_are_unchanged(tmp_path: Path) -> None
         await run_with_client(servers, ask)
         assert [(entry.key, entry.value) for entry in await servers.node.bucket("users").scan()] == [(b"ada", b"70")]
         [grace] = await servers.node.bucket(b"\xff").scan()
-        assert (grace.value, grace.version, 40 < grace.ttl <= 50) == (b"30", 1, True)
+        assert (grace.value, grace.version, 4000 < grace.ttl <= 5000) == (b"30", 1, True)
 
 
 async def test_invalid_line_rejects_the_whole_transaction(tmp_path: Path) -> None:

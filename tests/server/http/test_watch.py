@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.cli.client.http_client import HttpClient
 from huton.server.http import server, watch
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, until
@@ -63,11 +62,11 @@ async def test_last_event_id_resumes_the_watch(tmp_path: Path) -> None:
             assert id == b"id: %d" % first
             change = {"kind": "set", "key": "ada", "value": "1815", "mod_revision": first, "ttl": None}
             assert batch == {"revision": first, "reset": True, "complete": True, "changes": [change]}
-            second = await users.set("alan", b"\xff", ttl=100)
+            second = await users.set("alan", b"\xff", ttl=1000)
             id, batch = await events.next()
             assert (id, batch["reset"]) == (b"id: %d" % second, False)
             assert batch["changes"][0]["value_base64"] == "/w=="
-            assert 70 <= batch["changes"][0]["ttl"] <= 100
+            assert 1000 - DEADLINE_S <= batch["changes"][0]["ttl"] <= 1000
         await until(lambda: not len(servers.node._backend.replica.watchers), "the watch ends with its connection")
         await users.delete("ada")
         async with await servers.connect_http() as stream:
@@ -90,10 +89,11 @@ async def test_invalid_watch_request_gets_400(tmp_path: Path) -> None:
         await until(lambda: not len(servers.node._backend.replica.watchers), "nothing is open")
 
 
-async def test_http_client_yields_batches(tmp_path: Path) -> None:
+async def test_http_client_yields_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.cli.client.http_client.STREAM_TIMEOUT_S", DEADLINE_S)
     async with open_servers(tmp_path) as servers:
         await servers.node.bucket("users").set("ada", b"1815")
-        batches = HttpClient(servers.http["n1"]).watch("users")
+        batches = servers.http_client().watch("users")
         assert (await in_thread(lambda: next(batches)))["reset"]
         assert (await in_thread(lambda: next(batches)))["changes"] == []
         await in_thread(batches.close)
@@ -139,12 +139,12 @@ async def test_watch_command_prints_changes_and_exits_quietly(tmp_path: Path) ->
 
 async def test_watcher_that_does_not_read_is_disconnected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Until then, the server buffers only one batch for it."""
-    monkeypatch.setattr(server, "SEND_TIMEOUT_S", 0.2)
     async with open_servers(tmp_path) as servers:
         users = servers.node.bucket("users")
         async with await servers.connect_http() as stream:
             await stream.send_all(REQUEST % (b"", b""))
             await until(lambda: len(servers.node._backend.replica.watchers), "the watch has begun")
+            monkeypatch.setattr(server, "SEND_TIMEOUT_S", 0.2)
             for _ in range(16):
                 await users.set("long", bytes(1 << 20))
             await until(lambda: not len(servers.node._backend.replica.watchers), "the client is disconnected")

@@ -18,6 +18,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_delivered_pops_are_confirmed_and_others_return(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The replies are those of an ordinary server. This test uses the setting of an embedded node."""
     async with open_clients(tmp_path, resp=(address := free_address()), broker=True) as clients:

@@ -19,7 +19,6 @@ from flask_caching import Cache
 from flask_session import Session
 from requests_cache.backends.redis import RedisDict
 
-from huton.cli.demo.tour import find_leader
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -40,8 +39,8 @@ def leader(children: list[Agent]) -> Agent:
         if not child.running:
             child.start()
     for child in children:
-        child.wait_ready(DEADLINE_S)
-    return find_leader(children)
+        child.wait_ready()
+    return wait_until(lambda: [child for child in children if child.client.status()["role"] == "leader"])[0]
 
 
 @pytest.fixture
@@ -50,13 +49,13 @@ def follower(children: list[Agent], leader: Agent) -> Agent:
 
 
 def url(child: Agent, bucket: int) -> str:
-    return f"redis://{child.resp}/{bucket}"
+    return f"redis://{child.resp}/{bucket}?socket_timeout={DEADLINE_S}"
 
 
 @pytest.mark.slow
 def test_cachelib(leader: Agent, follower: Agent) -> None:
     """Every method of cachelib's RedisCache works."""
-    cache = RedisCache(follower.resp.host, follower.resp.port, db=1, key_prefix="shop/")
+    cache = RedisCache(follower.resp.host, follower.resp.port, db=1, key_prefix="shop/", socket_timeout=DEADLINE_S)
     assert cache.set("pear", {"price": 3})
     assert cache.set("plum", "ripe")
     assert cache.get("plum") == "ripe"
@@ -149,7 +148,9 @@ def test_flask_session(leader: Agent, follower: Agent) -> None:
 def test_requests_cache(leader: Agent, follower: Agent) -> None:
     """Responses are stored in huton. Redirects stay in memory, because the library uses a Redis hash for them."""
     backend = requests_cache.BaseCache()
-    backend.responses = RedisDict("http", host=follower.resp.host, port=follower.resp.port, db=4, ttl_offset=0)
+    backend.responses = RedisDict(
+        "http", host=follower.resp.host, port=follower.resp.port, db=4, ttl_offset=0, socket_timeout=DEADLINE_S
+    )
     page, news = (f"http://{follower.http}/v1/buckets/pages/keys/{name}" for name in ("page", "news"))
     for name in (b"page", b"news"):
         follower.client.set("pages", name, b"text")
@@ -179,7 +180,7 @@ def test_django(leader: Agent, follower: Agent) -> None:
     assert cache.touch("plum", timeout=1)
     leader.kill()
 
-    for timeout in (60, None):
+    for timeout in (3600, None):
         assert cache.set_many({"kiwi": 1, "lime": 2}, timeout=timeout) == []
     assert cache.get_many(["pear", "kiwi", "lime", "date"]) == {"pear": {"price": 3}, "kiwi": 1, "lime": 2}
 

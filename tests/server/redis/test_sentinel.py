@@ -20,7 +20,7 @@ from huton.server.redis import deliveries, discovery
 from huton.server.redis.commands import pops
 from tests.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers, read_until
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S, until, wait_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -194,6 +194,4 @@ async def test_tls_client_moves_to_the_next_node(tmp_path: Path, monkeypatch: py
         with sentinel.sentinels[0], sentinel.sentinels[1], sentinel.master_for("huton") as client:
             await in_thread(find_node)
             lose_contact(monkeypatch, servers)
-            with trio.fail_after(DEADLINE_S):
-                while await in_thread(find_node) != "n2":
-                    await trio.sleep(0.05)
+            await in_thread(lambda: wait_until(lambda: find_node() == "n2"))

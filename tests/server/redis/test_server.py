@@ -31,9 +31,9 @@ from huton.server.redis import server as resp
 from huton.server.redis.command_table import listed_commands
 from huton.server.redis.server_state import LOADING_NS, ServerState
 from tests.backend.fake_backend import FakeBackend
-from tests.server.harness import Servers, in_thread, open_servers, read_until
+from tests.server.harness import Servers, in_thread, open_servers, read_until, wait_until_only_client
 from tests.server.redis.model import LONG_KEY, Model, pipelines
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -302,9 +302,8 @@ async def test_client_that_does_not_read_gets_backpressure(tmp_path: Path) -> No
                 await stream.send_all(b"GET long\r\n" * count + b"INCR done\r\n")
 
             nursery.start_soon(ask)
-            with trio.move_on_after(0.5):
-                await until(lambda: servers.node.status().commit_index > before, "the INCR to run")
-                pytest.fail("40 MB of replies were buffered for a client that is not reading")
+            await asleep_at_least(0.5)
+            assert servers.node.status().commit_index == before, "40 MB of unread replies were buffered"
             received = await read_until(stream, b":2\r\n")
     replies = (b"$%d\r\n%b\r\n" % (len(value), value)) * count
     assert received == replies + b":1\r\n" + replies + b":2\r\n"
@@ -318,7 +317,7 @@ IN_ORDER = (
 
 async def test_pipeline_sent_before_bootstrap_keeps_its_order(tmp_path: Path) -> None:
     """A client may connect before the cluster exists."""
-    options: dict[str, Any] = {"size": 3, "ready": False, "request_timeout": 20}
+    options: dict[str, Any] = {"size": 3, "ready": False}
     async with open_servers(tmp_path, **options) as servers, await servers.connect_resp() as stream:
         await stream.send_all(PIPELINE)
         await servers.cluster.start("n2", "n3")
@@ -328,7 +327,7 @@ async def test_pipeline_sent_before_bootstrap_keeps_its_order(tmp_path: Path) ->
 @pytest.mark.slow
 async def test_a_pipeline_that_waits_for_a_leader_keeps_its_order(tmp_path: Path) -> None:
     """Commands sent while there is no leader reach the next leader in order."""
-    async with open_servers(tmp_path, size=3, request_timeout=20) as servers:
+    async with open_servers(tmp_path, size=3) as servers:
         await servers.cluster.leader()
         await servers.cluster.stop("n2", "n3")
         await until(lambda: servers.node.status().leader is None, "quorum loss")
@@ -343,13 +342,10 @@ async def test_client_that_never_reads_is_disconnected(tmp_path: Path, monkeypat
     monkeypatch.setattr(listener, "SEND_TIMEOUT_S", 0.05)
     async with open_servers(tmp_path) as servers:
         await servers.node.bucket("0").set(b"long", b"x" * 1_000_000)
-        async with await servers.connect_resp() as silent, await servers.connect_resp() as asking:
+        async with await servers.connect_resp() as silent:
             await silent.send_all(b"GET long\r\n" * 40)
-            received = b""
-            with trio.fail_after(DEADLINE_S):
-                while b"connected_clients:1\r\n" not in received:
-                    await asking.send_all(b"INFO clients\r\n")
-                    received = await asking.receive_some(1_000)
+            await silent.receive_some(1)
+            await wait_until_only_client(servers)
 
 
 async def test_oversized_command_gets_an_error(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -655,10 +651,9 @@ async def test_client_that_only_sends_is_evicted_when_others_need_the_budget(
         await idle.send_all(b"SET k " + b"v" * 10_000 + b"\r\n")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(idle.send_all, b"GET k\r\n" * 10_000_000)
-            while budget.size < 16 << 20:
-                await trio.sleep(0.05)
+            await until(lambda: budget.size >= 16 << 20, "a full budget")
             nursery.cancel_scope.cancel()
-
+        monkeypatch.setattr(resp_client, "SLOW_CLIENT_TIMEOUT_S", 1.0)
         await trio.to_thread.run_sync(long_pipeline, servers)
         with trio.fail_after(DEADLINE_S), suppress(trio.BrokenResourceError):
             while await idle.receive_some(1 << 20):
@@ -678,12 +673,13 @@ async def test_connection_over_the_limit_gets_an_error(
             assert b"\r\nmaxclients:1\r\n" in await read_until(first, b"$10\r\nmaxclients\r\n$1\r\n1\r\n")
             async with await servers.connect_resp() as second:
                 assert await read_until(second) == b"-ERR max number of clients reached\r\n"
-        with trio.fail_after(DEADLINE_S):
-            answer = b""
-            while answer != b"+PONG\r\n":
-                async with await servers.connect_resp() as third:
-                    await third.send_all(b"PING\r\n")
-                    answer = await third.receive_some(100)
+
+        async def is_served() -> bool:
+            async with await servers.connect_resp() as third:
+                await third.send_all(b"PING\r\n")
+                return await third.receive_some(100) == b"+PONG\r\n"
+
+        await until(is_served)
 
 
 async def test_number_of_concurrent_refusals_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -789,9 +785,7 @@ def test_only_voters_can_elect_a_leader(part: str, voters: int, others: bool, wo
 async def test_write_with_unknown_outcome_gets_outcomeunknown(tmp_path: Path) -> None:
     """The leader appended the write but lost its followers before committing it."""
     async with open_servers(tmp_path, size=3, request_timeout=0.5) as servers:
-        leader = await servers.cluster.leader()
-        await servers.cluster.node(leader).bucket("b").set(b"k", b"its session begins")
-        await servers.cluster.stop(*[name for name in servers.cluster.names if name != leader])
-        async with await servers.connect_resp(leader) as stream:
+        _, _, stream = await servers.stop_followers()
+        async with stream:
             await stream.send_all(b"SET a 1\r\n")
             assert (await read_until(stream, b"\r\n")).startswith(b"-OUTCOMEUNKNOWN ")

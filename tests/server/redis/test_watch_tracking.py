@@ -25,7 +25,7 @@ CHANGES: dict[str, tuple[Any, bool]] = {
     "created and deleted": (lambda other: (other.set("absent", 1), other.delete("absent")), True),
     "the same in one transaction": (lambda other: other.pipeline().incr("absent").delete("absent").execute(), True),
     "created and renamed": (lambda other: (other.set("absent", 1), other.rename("absent", "moved")), True),
-    "TTL set and removed": (lambda other: (other.expire("present", 50), other.persist("present")), True),
+    "TTL set and removed": (lambda other: (other.expire("present", 1000), other.persist("present")), True),
     "longer key": (lambda other: (other.set("absent2", 1), other.delete("absent2")), False),
     "deleted while absent": (lambda other: other.delete("absent"), False),
     "failed write": (lambda other: other.set("absent", 1, xx=True), False),

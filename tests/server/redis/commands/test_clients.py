@@ -10,9 +10,9 @@ import redis
 
 from huton.server.redis.commands.clients import client as run_client
 from tests.access.harness import OWN, log_in, open_secured, resp
-from tests.server.harness import DEADLINE_S, in_thread, open_servers, read_until
+from tests.server.harness import in_thread, open_servers, read_until
 from tests.server.redis.test_connection import connect
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.anyio
 

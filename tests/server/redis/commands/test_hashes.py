@@ -47,7 +47,7 @@ EXCHANGES = [
     ("MGET h s", "*2 $-1 $1 1"),
     ("EXISTS h s", ":2"),
     ("SCAN 0 TYPE hash", "*2 $1 0 *1 $1 h"),
-    ("EXPIRE h 100", ":1"),
+    ("EXPIRE h 1000", ":1"),
     ("RENAME h g", "+OK"),
     ("TYPE g", "+hash"),
     ("MULTI", "+OK"),

@@ -22,17 +22,17 @@ async def test_rename_copy_and_move_keep_the_ttl(tmp_path: Path) -> None:
 
         def move() -> None:
             with servers.redis() as client, servers.redis(db=5) as other:
-                client.set("a", 1, ex=60)
+                client.set("a", 1, ex=6000)
                 client.mset({"b": 2, "c": 3})
                 assert (client.renamenx("a", "b"), client.rename("a", "b"), client.renamenx("b", "d")) == (0, True, 1)
-                assert 30 <= client.ttl("d") <= 60
+                assert 3000 <= client.ttl("d") <= 6000
                 assert (client.rename("c", "d"), client.get("d"), client.ttl("d")) == (True, b"3", -1)
                 assert (client.rename("d", "d"), client.renamenx("d", "d"), client.keys()) == (True, 0, [b"d"])
-                client.expire("d", 60)
+                client.expire("d", 6000)
                 assert (client.copy("d", "e"), client.copy("d", "e"), client.copy("none", "e")) == (True, False, False)
                 assert (client.copy("d", "e", replace=True), client.mget("d", "e")) == (True, [b"3", b"3"])
                 assert (client.copy("d", "d", destination_db=5), other.get("d")) == (True, b"3")
-                assert 30 <= other.ttl("d") <= 60
+                assert 3000 <= other.ttl("d") <= 6000
                 assert (client.move("d", 5), client.move("e", 5), client.move("e", 5)) == (False, True, False)
                 assert (client.keys(), other.keys()) == ([b"d"], [b"d", b"e"])
                 # In the year 3021.

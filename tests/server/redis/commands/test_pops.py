@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -12,7 +12,7 @@ import trio
 
 from huton.server.redis.client_io import StreamTransport
 from tests.server.harness import Servers, open_servers, read_until
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -68,16 +68,17 @@ class Clients:
         """Send *command*, and wait until the server reports one more blocked client."""
         before = await self.count_blocked(name)
         stream = await self.start(command, name)
-        await self.wait_until("INFO clients", lambda text: f"blocked_clients:{before + 1} " in text, name)
+        await self.wait_for_blocked(before + 1, name)
         return stream
 
     async def count_blocked(self, name: str = "n1") -> int:
         return int((await self.ask("INFO clients", name)).partition("blocked_clients:")[2].split()[0])
 
-    async def wait_until(self, command: str, holds: Callable[[str], bool], name: str = "n1") -> None:
-        with trio.fail_after(DEADLINE_S):
-            while not holds(await self.ask(command, name)):
-                await trio.sleep(0.01)
+    async def wait_for_blocked(self, count: int, name: str = "n1") -> None:
+        async def is_reached() -> bool:
+            return await self.count_blocked(name) == count
+
+        await until(is_reached, f"{count} blocked clients")
 
 
 async def reply(stream: trio.SocketStream) -> str:
@@ -149,7 +150,7 @@ async def test_client_that_hangs_up_leaves_the_queue(tmp_path: Path) -> None:
     async with open_clients(tmp_path) as clients:
         first, second = await clients.block("BLPOP q 0\r\nSET s 1"), await clients.block("BLPOP q 0")
         await first.aclose()
-        await clients.wait_until("INFO clients", lambda text: "blocked_clients:1 " in text)
+        await clients.wait_for_blocked(1)
         await clients.ask("RPUSH q a")
         assert await reply(second) == "*2 $1 q $1 a"
         assert await clients.ask("EXISTS s") == ":0"
@@ -168,5 +169,5 @@ async def test_element_for_a_client_that_has_gone_is_put_back(tmp_path: Path, co
         stream = await clients.servers.connect_resp()
         await stream.socket.send(f"{command}\r\n".encode())
         stream.socket.close()
-        await clients.wait_until("PING", lambda _: node.status().applied_index >= before + 2)
+        await until(lambda: node.status().applied_index >= before + 2)
         assert await clients.ask(read) == contents

@@ -15,7 +15,6 @@ import redis
 import trio
 
 from huton.backend.waiting import group_waiter
-from huton.cli.agent_process import wait_for
 from huton.eventloop import slices
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -52,7 +51,7 @@ async def test_one_entry_wakes_all_blocked_readers_on_another_node(tmp_path: Pat
         with servers.redis("n1") as writer, servers.redis("n2") as observer:
 
             async def wait_until_blocked(count: int) -> None:
-                assert await in_thread(lambda: wait_for(lambda: observer.info()["blocked_clients"] == count, 30))
+                await in_thread(lambda: wait_until(lambda: observer.info()["blocked_clients"] == count))
 
             await in_thread(lambda: writer.xadd("log", {"old": ""}, id="1-0"))
             readers = [await servers.connect_resp("n2") for _ in range(3)]
@@ -85,7 +84,7 @@ async def test_long_read_runs_in_slices(tmp_path: Path, monkeypatch: pytest.Monk
             monkeypatch.setattr(slices, "DIRECT_S", 0)
             await reader.send_all(b"XREAD %b 0\r\n" % options)
             if options.endswith(b"new"):
-                assert await in_thread(lambda: wait_for(lambda: client.info()["blocked_clients"] == 1, 30))
+                await in_thread(lambda: wait_until(lambda: client.info()["blocked_clients"] == 1))
                 await in_thread(lambda: client.rename("old", "new"))
             assert b"first" in await read_until(reader, b"!\r\n")
     assert sliced
@@ -153,7 +152,7 @@ async def test_blocked_consumers_learn_that_their_group_is_gone(tmp_path: Path, 
             readers = [await servers.connect_resp("n1") for _ in range(2)]
             for reader in readers:
                 await reader.send_all(b"XREADGROUP GROUP g ada BLOCK 0 STREAMS s >\r\n")
-            assert await in_thread(lambda: wait_for(lambda: client.info()["blocked_clients"] == 2, 30))
+            await in_thread(lambda: wait_until(lambda: client.info()["blocked_clients"] == 2))
             await in_thread(lambda: client.execute_command(*command.split()))
             with trio.fail_after(DEADLINE_S):
                 for reader in readers:
@@ -170,8 +169,8 @@ def real_redis(tmp_path: Path) -> Iterator[redis.Redis]:
     command = ["redis-server", "--port", "0", "--unixsocket", path.name, "--save", "", "--loglevel", "warning"]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.DEVNULL) as server:
         try:
-            wait_until(path.exists)
-            with redis.Redis(unix_socket_path=str(path), protocol=2) as client:
+            with redis.Redis(unix_socket_path=str(path), protocol=2, socket_timeout=DEADLINE_S) as client:
+                wait_until(lambda: path.exists() and client.ping(), ignoring=redis.ConnectionError)
                 yield client
         finally:
             server.kill()

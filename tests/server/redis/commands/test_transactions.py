@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ import redis
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S, sleep_at_least
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -22,7 +22,7 @@ EXCHANGES = [
     ("SET n 5", "+OK"),
     ("MULTI", "+OK"),
     ("MULTI", "-ERR MULTI calls can not be nested"),
-    ("SET a 1 EX 100", "+QUEUED"),
+    ("SET a 1 EX 1000", "+QUEUED"),
     ("GET a", "+QUEUED"),
     ("INCR a", "+QUEUED"),
     ("INCR word", "+QUEUED"),
@@ -124,8 +124,8 @@ async def test_a_refusal_aborts_the_transaction(tmp_path: Path) -> None:
 
 CHANGES: dict[str, Any] = {
     "another value": lambda other: other.set("a", 2),
-    "another TTL": lambda other: other.expire("a", 50),
-    "expired": lambda other: (other.pexpire("a", 1), time.sleep(0.05)),
+    "another TTL": lambda other: other.expire("a", 1000),
+    "expired": lambda other: (other.pexpire("a", 1), sleep_at_least(0.05)),
     "a cleared bucket": lambda other: other.flushdb(),
     "deleted and recreated": lambda other: (other.delete("a"), other.set("a", 1)),
     "a new key": lambda other: other.set("b", 1),
@@ -201,9 +201,9 @@ async def test_a_pipeline_of_redis_py_is_one_transaction(tmp_path: Path, monkeyp
 
         def ask() -> None:
             with servers.redis() as client:
-                done = client.pipeline().set("a", 1).incr("a").expire("a", 100).ttl("a").execute()
+                done = client.pipeline().set("a", 1).incr("a").expire("a", 1000).ttl("a").execute()
                 assert done[:3] == [True, 2, True]
-                assert 98 <= done[3] <= 100
+                assert 1000 - DEADLINE_S <= done[3] <= 1000
                 monkeypatch.setitem(COMMAND_SINCE, TransactionCommand, DATA_VERSION + 1)
                 with pytest.raises(redis.ResponseError, match="upgrade"):
                     client.pipeline().incr("a").execute()

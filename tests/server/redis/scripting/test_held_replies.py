@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
-import trio
 
 from huton.api.node import make_server_context
 from huton.errors import NoLeader, Overloaded, RequestError, SessionExpired, StorageFull
@@ -14,11 +12,11 @@ from huton.node.backend import ReactorBackend
 from tests.server.harness import Servers, open_servers, read_until
 from tests.server.redis.scripting.test_known_scripts import INCR, INCR_IF_PRESENT
 from tests.server.redis.test_resp import packed
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
-TIMEOUT_S = 0.5
+REQUEST_TIMEOUT_S = 0.5
 
 both_scripts = pytest.mark.parametrize("script", [INCR, INCR_IF_PRESENT], ids=["any key", "existing key"])
 
@@ -27,41 +25,28 @@ def increment(script: str) -> bytes:
     return packed([b"EVAL", script.encode(), b"1", b"n", b"1"])
 
 
-async def stop_followers(servers: Servers) -> tuple[str, list[str]]:
-    """Create the counter, and return the leader and the followers that were stopped."""
-    leader = await servers.cluster.leader()
-    with trio.fail_after(DEADLINE_S):
-        while True:
-            try:
-                await servers.cluster.node(leader).bucket("0").set(b"n", b"0")
-                break
-            except RequestError:
-                leader = await servers.cluster.leader()
-    followers = [name for name in servers.cluster.names if name != leader]
-    await servers.cluster.stop(*followers)
-    return leader, followers
+async def create_counter(servers: Servers) -> None:
+    await until(lambda: servers.node.bucket("0").set(b"n", b"0"), ignoring=RequestError)
 
 
 async def counter(servers: Servers, name: str) -> bytes | None:
     """Return the counter after a further write, which follows every retry of the increment in the log."""
     bucket = servers.cluster.node(name).bucket("0")
-    with trio.fail_after(DEADLINE_S):
-        while True:
-            with suppress(RequestError):
-                await bucket.set(b"later", b"")
-                return await bucket.get(b"n")
+    await until(lambda: bucket.set(b"later", b""), ignoring=RequestError)
+    return bucket.get_local(b"n")
 
 
 @pytest.mark.slow
 @both_scripts
 async def test_the_reply_is_held_until_the_outcome_is_known(tmp_path: Path, script: str) -> None:
     """The write is in the leader's log for several timeouts, and is applied once. Pipelined commands wait."""
-    async with open_servers(tmp_path, size=3, request_timeout=TIMEOUT_S) as servers:
-        leader, followers = await stop_followers(servers)
-        async with await servers.connect_resp(leader) as stream:
+    async with open_servers(tmp_path, size=3, request_timeout=REQUEST_TIMEOUT_S) as servers:
+        await create_counter(servers)
+        leader, followers, stream = await servers.stop_followers()
+        async with stream:
             await stream.send_all(increment(script))
             clock = servers.cluster.clock
-            await clock.sleep_until(clock.now() + round(2.5e9 * TIMEOUT_S))
+            await clock.sleep_until(clock.now() + round(2.5e9 * REQUEST_TIMEOUT_S))
             await stream.send_all(b"PING\r\n")
             await servers.cluster.start(*followers)
             assert await read_until(stream, b"+PONG\r\n") == b":1\r\n+PONG\r\n"
@@ -71,9 +56,10 @@ async def test_the_reply_is_held_until_the_outcome_is_known(tmp_path: Path, scri
 @pytest.mark.slow
 async def test_a_disconnect_ends_the_held_write(tmp_path: Path) -> None:
     """The node releases the connection although the outcome is still unknown."""
-    async with open_servers(tmp_path, size=3, request_timeout=TIMEOUT_S) as servers:
-        leader, _ = await stop_followers(servers)
-        async with await servers.connect_resp(leader) as stream:
+    async with open_servers(tmp_path, size=3, request_timeout=REQUEST_TIMEOUT_S) as servers:
+        await create_counter(servers)
+        leader, _, stream = await servers.stop_followers()
+        async with stream:
             await stream.send_all(increment(INCR))
             await stream.send_eof()
             assert await read_until(stream) == b""
