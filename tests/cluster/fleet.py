@@ -28,7 +28,6 @@ import pytest
 from click.testing import CliRunner
 
 import huton.sync
-from huton.cli.agent_process import wait_for
 from huton.cli.commands.keygen import keygen
 from huton.rpc.shared_directory import SharedDirectory
 from tests.node.cluster import free_address
@@ -53,9 +52,8 @@ class Machine:
         return (self._directory / "output").read_text()
 
     def wait_ready(self) -> None:
-        wait_for(lambda: "ready: " in self.output() or self._process.poll() is not None, DEADLINE_S)
+        wait_until(lambda: "ready: " in self.output() or self._process.poll() is not None, self.output)
         assert self._process.poll() is None, self.output()
-        assert "ready: " in self.output(), f"timed out waiting for {self._directory}: {self.output()}"
 
     def stop(self, number: signal.Signals) -> None:
         assert self._process.poll() is None, self.output()
@@ -117,7 +115,7 @@ class Fleet:
                 each.part == "voter" and each.address.split(":")[0] in running for each in voters
             )
 
-        wait_until(has_healed, lambda: f"timed out waiting for three voters: {db.members()}")
+        wait_until(has_healed, lambda: f"three voters: {db.members()}")
 
     def _next_command(self) -> list[str]:
         if (kind := next(self._kinds)) == "agent":
@@ -169,7 +167,7 @@ def run(
     with ExitStack() as stack:
         fleet = Fleet(directory, stack, kinds, pause_s)
         if grow:
-            with huton.sync.open(directory / "m0" / "data", shared=False) as single:
+            with huton.sync.open(directory / "m0" / "data", shared=False, request_timeout=DEADLINE_S) as single:
                 single.bucket("load").set("single", b"x")
             acknowledged.add("single")
         fleet.add(3)

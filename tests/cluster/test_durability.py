@@ -12,14 +12,14 @@ import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 import pytest
+import redis
 
 from tests.cluster.syscalls import TRACED, find_durability_violations, read_calls
-from tests.soak.connections import RedisConnection
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -60,7 +60,10 @@ def write_to_all(children: Sequence[Agent], markers: Sequence[str]) -> None:
     """Write one value per marker: sequentially on each node, and on all nodes concurrently."""
 
     def write_some(number: int) -> None:
-        with closing(RedisConnection(children[number].resp)) as client:
+        address = children[number].resp
+        with redis.Redis(
+            address.host, address.port, retry=None, socket_timeout=DEADLINE_S, socket_connect_timeout=DEADLINE_S
+        ) as client:
             for marker in markers[number :: len(children)]:
                 client.set(b"key/%d" % number, marker.encode())
 

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -29,9 +30,9 @@ async def write(bucket, begin):
             continue
         os.write(1, f"acknowledged {begin}/{number}\\n".encode())  # print() can be killed in the middle of a line.
 
-async def main(name, directory, bind, peers, run):
+async def main(name, directory, bind, peers, run, timeout):
     config = huton.Config(name=name, data_dir=directory, bind=bind, peers=peers, expect=3, election_timeout=0.3,
-                          heartbeat_interval=0.05, map_size_bytes=1 << 30)
+                          heartbeat_interval=0.05, map_size_bytes=1 << 30, request_timeout=float(timeout))
     async with huton.aio.open_node(config) as node:
         await node.wait_ready()
         bucket = node.bucket("b")
@@ -44,6 +45,8 @@ async def main(name, directory, bind, peers, run):
         await asyncio.to_thread(sys.stdin.readline)
         for entry in await bucket.scan():
             print("holds", entry.key.decode())
+        print("scanned", flush=True)
+        await asyncio.to_thread(sys.stdin.readline)  # The others still need a quorum for their scans.
 
 asyncio.run(main(*sys.argv[1:]))
 """
@@ -62,7 +65,7 @@ class EmbeddedProcess:
     @contextmanager
     def running(self) -> Iterator[None]:
         self._runs += 1
-        command = [sys.executable, "-c", PROGRAM, *self._arguments, str(self._runs)]
+        command = [sys.executable, "-c", PROGRAM, *self._arguments, str(self._runs), str(DEADLINE_S)]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, text=True)
         with self.process as process:
@@ -106,12 +109,13 @@ def test_no_acknowledged_write_is_lost_when_one_is_killed(tmp_path: Path) -> Non
         stack.enter_context(victim.running())
         victim.wait_for_more()
 
-        for word in ("stopped", "holds"):
+        for word in ("stopped", "scanned"):
             for member in members:
                 member.send_command()
-            if word == "stopped":
-                for member in members:
-                    wait_until(lambda member=member: bool(member.output("stopped")))  # type: ignore[misc]
+            for member in members:
+                wait_until(partial(member.output, word), word)
+        for member in members:
+            member.send_command()
         for member in members:
             assert member.process.wait(DEADLINE_S) == 0
 

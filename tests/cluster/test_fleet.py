@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,7 @@ from huton.replica.autopilot import controller
 from huton.rpc.shared_directory import SharedDirectory
 from tests.cluster import fleet
 from tests.node.cluster import free_address
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -52,13 +52,7 @@ def test_a_paused_member_is_removed_and_joins_again_under_its_clients(tmp_path: 
         client = stack.enter_context(redis.Redis(resp.host, resp.port))
         pid = agent.pid if kind == "agent" else SharedDirectory(data).owner_pid()
 
-        def eventually(call: Callable[[], object]) -> None:
-            def succeeds() -> object:
-                with suppress(redis.RedisError, huton.NoLeader, huton.OutcomeUnknown):
-                    return call()
-                return False
-
-            wait_until(succeeds)
+        eventually = partial(wait_until, ignoring=(redis.RedisError, huton.NoLeader, huton.OutcomeUnknown))
 
         eventually(lambda: db.bucket("b").set("k", b"old"))
         for _ in range(2):
@@ -75,7 +69,7 @@ def test_a_paused_member_is_removed_and_joins_again_under_its_clients(tmp_path: 
 
 @pytest.mark.skipif(not controller.__file__.endswith(".py"), reason="compiled code cannot be patched")
 def test_a_shared_node_is_ready_only_once_the_leader_agrees(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    settings = {"peers": str(free_address()), "expect": 1, "autopilot": True, "request_timeout": 60}
+    settings = {"peers": str(free_address()), "expect": 1, "autopilot": True, "request_timeout": DEADLINE_S}
     config = huton.Config(name="b", data_dir=tmp_path / "b", bind=free_address(), shared=True, **settings)
     with huton.sync.open(tmp_path / "a", shared=False, **settings):
         monkeypatch.setattr(controller, "is_ready", lambda *_: False)
@@ -84,4 +78,4 @@ def test_a_shared_node_is_ready_only_once_the_leader_agrees(tmp_path: Path, monk
             with pytest.raises(TimeoutError):
                 node.wait_ready(timeout=1)
             monkeypatch.undo()
-            node.wait_ready(timeout=60)
+            node.wait_ready(timeout=DEADLINE_S)

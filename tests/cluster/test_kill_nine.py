@@ -11,9 +11,11 @@ from typing import Final
 import pytest
 
 from huton.cli.demo.tour import find_leader
+from huton.errors import HutonError
 from tests.soak.report import Report
 from tests.soak.soak import Options, under_load
-from tests.support.waiting import DEADLINE_S
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -31,7 +33,7 @@ def test_cluster_under_load_survives_repeated_sigkill(tmp_path: Path, capsys: py
     gaps: list[float] = []
     with under_load(Options(seconds=60, seed=2, rate=150, clients=6, pause_s=DEADLINE_S), tmp_path, report) as cluster:
         for _ in range(KILLS):
-            victim = find_leader(list(cluster.members.values()))
+            victim = wait_until(cluster.leader, "a leader")
             with cluster.mark_unavailable(victim):
                 cluster.kill(victim)
                 killed = time.monotonic()
@@ -46,4 +48,22 @@ def test_cluster_under_load_survives_repeated_sigkill(tmp_path: Path, capsys: py
         print(
             f"\n{KILLS} leaders killed: median gap {statistics.median(gaps):.2f} s, longest {max(gaps):.2f} s ({shown})"
         )
-    assert statistics.median(gaps) < 10
+
+
+@pytest.mark.slow
+@pytest.mark.timing
+def test_writes_resume_within_ten_seconds_after_the_leader_is_killed(tmp_path: Path) -> None:
+    agents = make_agents("abc", tmp_path, request_timeout=10)
+    with stop_on_exit(agents):
+        for agent in agents:
+            agent.start()
+        for agent in agents:
+            agent.wait_ready()
+        leader = find_leader(agents)
+        survivor = next(agent for agent in agents if agent is not leader)
+
+        leader.kill()
+        killed = time.monotonic()
+        wait_until(lambda: survivor.client.set("gaps", b"key", b"value"), "a write", ignoring=HutonError)
+
+        assert time.monotonic() - killed < 10

@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.cli.demo.tour import find_leader, status_or_empty
+from huton.cli.demo.tour import status_or_empty
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -39,14 +39,6 @@ def ready(children: Sequence[Agent]) -> None:
         child.wait_ready(DEADLINE_S)
 
 
-def role(child: Agent) -> object:
-    return status_or_empty(child).get("role")
-
-
-def wait_for_role(child: Agent, *roles: str) -> None:
-    wait_until(lambda: role(child) in roles, lambda: f"{child.name} is still a {role(child)}")
-
-
 def keys_of(child: Agent) -> int:
     return sum(1 for _ in child.client.scan("0", b"key/"))
 
@@ -66,10 +58,27 @@ def frozen(children: Sequence[Agent]) -> Iterator[None]:
 # ------------------------------------------------------------------ leaders
 
 
-def settled_leader(children: Sequence[Agent]) -> Agent:
-    """Wait until exactly one member considers itself the leader, and return it."""
-    wait_until(lambda: sorted(map(str, map(role, children))) == ["follower", "follower", "leader"])
-    return find_leader(children)
+def wait_for_leader(children: Sequence[Agent], after_term: int = 0) -> tuple[Agent, int]:
+    """Return one of *children* that has just been the leader in a term after *after_term*, and that term."""
+
+    def find() -> tuple[Agent, int] | None:
+        for child in children:
+            status = status_or_empty(child)
+            if status.get("role") == "leader" and status["term"] > after_term:
+                return child, status["term"]
+        return None
+
+    return wait_until(find, "a leader")
+
+
+def wait_for_step_down(leader: Agent, term: int) -> None:
+    """Wait until *leader* no longer leads in *term*."""
+
+    def has_stepped_down() -> bool:
+        status = leader.client.status()
+        return status["role"] != "leader" or status["term"] > term
+
+    wait_until(has_stepped_down)
 
 
 @pytest.mark.slow
@@ -82,17 +91,18 @@ def test_leader_survives_stepping_down_twice(tmp_path: Path, deposed: bool) -> N
     with running(tmp_path) as children:
         stepped_down: Counter[str] = Counter()
         pids = [child.pid for child in children]
+        term = 0
         for number in range(4):
-            leader = settled_leader(children)
+            leader, term = wait_for_leader(children, after_term=term)
             others = [child for child in children if child is not leader]
             leader.client.set("0", b"key/%d" % number, b"v")
             if deposed:
                 with frozen([leader]):
-                    find_leader(others)
-                wait_for_role(leader, "follower")
+                    wait_for_leader(others, after_term=term)
+                wait_for_step_down(leader, term)
             else:
                 with frozen(others):
-                    wait_for_role(leader, "follower", "candidate")
+                    wait_for_step_down(leader, term)
             stepped_down[leader.name] += 1
             ready(children)
 
@@ -110,6 +120,16 @@ def descriptors(child: Agent) -> int:
     return sum(1 for _ in Path(f"/proc/{child.pid}/fd").iterdir())
 
 
+def descriptors_if_connected(children: Sequence[Agent]) -> dict[str, int]:
+    """Count the descriptors of each child. Return nothing unless all are connected before and after the count."""
+
+    def are_connected() -> bool:
+        return all(member["reachable"] for child in children for member in child.client.status()["members"])
+
+    counts = {child.name: descriptors(child) for child in children} if are_connected() else {}
+    return counts if are_connected() else {}
+
+
 def wait_for_descriptors(child: Agent, most: int) -> None:
     wait_until(
         lambda: descriptors(child) <= most,
@@ -122,8 +142,7 @@ def wait_for_descriptors(child: Agent, most: int) -> None:
 def test_killed_node_leaks_nothing_on_survivors_and_rejoins(tmp_path: Path) -> None:
     """Each node is killed in turn. The others keep serving and leak no descriptors or snapshots."""
     with running(tmp_path) as children:
-        settled_leader(children)
-        usual = {child.name: descriptors(child) for child in children}
+        usual = wait_until(lambda: descriptors_if_connected(children), "connections between all members")
         for number, departed in enumerate(children, 1):
             survivors = [child for child in children if child is not departed]
             departed.kill()

@@ -33,8 +33,10 @@ TINY: dict[str, Any] = {"checkpoint_bytes": 20_000, "log_entries_kept": 2, "log_
 
 async def test_python_api(tmp_path: Path) -> None:
     async with (
-        open_servers(tmp_path, peer_secret="members", client_token="clients", **TINY) as servers,
-        huton.connect(str(servers.node.address), token="clients") as remote,
+        open_servers(
+            tmp_path, peer_secret="members", client_token="clients", view_age_max=DEADLINE_S, **TINY
+        ) as servers,
+        huton.connect(str(servers.node.address), token="clients", request_timeout=DEADLINE_S) as remote,
     ):
         for node in (servers.node, remote):
             bucket = node.bucket("b")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -9,7 +10,7 @@ import attrs
 import pytest
 import trio
 
-from huton.errors import CompareFailed, NoLeader, NotAnInteger
+from huton.errors import CompareFailed, NoLeader, NotAnInteger, OutcomeUnknown
 from tests.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
 from tests.support.waiting import DEADLINE_S, until
 
@@ -42,11 +43,11 @@ async def test_data_survives_full_restart_after_log_compaction(tmp_path: Path) -
 @pytest.mark.slow
 async def test_write_without_leader_raises_no_leader(tmp_path: Path) -> None:
     """The write times out without effect, and writes succeed again once there is a leader."""
-    async with local_cluster(tmp_path, request_timeout=0.5) as cluster:
+    async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.node("n1").bucket("b").set(b"before", b"v")
-        await cluster.stop()
-        await cluster.start("n1")
+        await cluster.stop("n2", "n3")
+        await restart_with(cluster, "n1", request_timeout=0.5)
         bucket = cluster.node("n1").bucket("b")
 
         for _ in range(3):
@@ -57,8 +58,8 @@ async def test_write_without_leader_raises_no_leader(tmp_path: Path) -> None:
         await cluster.start("n2", "n3")
         await cluster.ready()
 
-        await bucket.set(b"after", b"v")
-        assert [entry.key for entry in await bucket.scan()] == [b"after", b"before"]
+        await until(lambda: bucket.set(b"after", b"v"), "a write", ignoring=(NoLeader, OutcomeUnknown))
+        assert [entry.key for entry in await cluster.node("n2").bucket("b").scan()] == [b"after", b"before"]
 
 
 async def fail_on_every_node(cluster: LocalCluster) -> None:
@@ -112,7 +113,8 @@ async def assert_bootstrapped(cluster: LocalCluster, *names: str) -> None:
     with trio.fail_after(DEADLINE_S):
         for name in names:
             await cluster.node(name).wait_ready()
-            await cluster.node(name).bucket("b").set(name.encode(), b"v")
+            write_name = partial(cluster.node(name).bucket("b").set, name.encode(), b"v")
+            await until(write_name, "a write", ignoring=(NoLeader, OutcomeUnknown))
     statuses = [cluster.node(name).status() for name in names]
     assert len({status.cluster_id for status in statuses}) == 1
     assert all(tuple(member.name for member in status.members) == names for status in statuses)

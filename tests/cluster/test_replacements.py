@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from huton.errors import OrderRefused
 from tests.cluster.load import Writer
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -40,11 +41,12 @@ def test_all_machines_are_replaced_under_load(tmp_path: Path) -> None:
             new.wait_ready(DEADLINE_S)
             wait_until(lambda: set(member_roles(new).values()) == {"voter"})  # noqa: B023  # called here
             before = writer.written
-            new.client.remove_member(old.name)
+            # The leader refuses while a remaining member is silent.
+            wait_until(lambda: new.client.remove_member(old.name) or True, ignoring=OrderRefused)  # noqa: B023
             assert old.wait() == 6
             wait_until(lambda: writer.written > before)  # noqa: B023
         writer.stop()
 
-        assert member_roles(new_members[1]) == dict.fromkeys("def", "voter")
+        wait_until(lambda: member_roles(new_members[1]) == dict.fromkeys("def", "voter"))
         for child in new_members:
             assert len(list(child.client.scan("load"))) == writer.written

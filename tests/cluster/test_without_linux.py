@@ -48,7 +48,7 @@ assert not hasattr(os, "fdatasync")
 
 def use(node, name):
     bucket = node.bucket(name)
-    with bucket.watch() as watch, node.lock(name) as lock:
+    with bucket.watch() as watch, node.lock(name, ttl=120) as lock:
         watch.next()
         bucket.set("k", b"1", holding=lock)
         assert watch.next().changes
@@ -58,7 +58,7 @@ def use(node, name):
     assert b"".join(node.backup())
 
 def config(name, **more):
-    return huton.Config(name=name, data_dir=name, bind="127.0.0.1:0", request_timeout=120, **more)
+    return huton.Config(name=name, data_dir=name, bind="127.0.0.1:0", request_timeout=120, view_age_max=120, **more)
 """
 
 PROGRAMS = {

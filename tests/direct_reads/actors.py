@@ -41,7 +41,7 @@ from huton.storage.mapped.layout import DATA_VERSION_MAX
 from huton.storage.mapped.publisher import ChangePublisher
 from huton.storage.mapped.tree import MappedTree
 from huton.storage.overlay import Overlay
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 
 class PausePoint(NamedTuple):
@@ -76,14 +76,6 @@ class Reply(NamedTuple):
     error: str | None
     is_direct: bool
     returned: int
-
-
-def wait_until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"timed out waiting for {what}")
-        time.sleep(0.002)
 
 
 class Program:

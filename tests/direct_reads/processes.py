@@ -33,6 +33,7 @@ from huton.rpc.shared_directory import SharedDirectory
 from huton.storage.lmdb import LmdbStorage
 from huton.storage.lmdb_state import LmdbState
 from huton.storage.mapped.publisher import ChangePublisher
+from tests.support.waiting import sleep_at_least, wait_until
 
 KEYS = ("k0", "k1", "k2")
 VIOLATION_FILE = "violation"
@@ -110,7 +111,7 @@ def read_forever(bucket: huton.sync.Bucket, history: History) -> None:
             for read in latest.values():
                 history.add(*read)
             history.add("direct", history.direct)
-        time.sleep(0.002)
+        sleep_at_least(0.002)
 
 
 def read_locally_forever(bucket: huton.sync.Bucket, history: History) -> None:
@@ -122,7 +123,7 @@ def read_locally_forever(bucket: huton.sync.Bucket, history: History) -> None:
             if (number := int(found or 0)) < highest:
                 history.add_violation(f"{history.name} read {highest} locally, and then {number}")
             highest = number
-        time.sleep(0.002)
+        sleep_at_least(0.002)
 
 
 def run_clients(node: huton.sync.Node, history: History, *, is_shared: bool) -> None:
@@ -145,7 +146,7 @@ def slow_down_node() -> None:
 
         def paused(*args: Any) -> object:
             if next(calls) < 3 or rng.random() < chance:
-                time.sleep(seconds)
+                sleep_at_least(seconds)
             return original(*args)
 
         setattr(owner, method, paused)
@@ -163,10 +164,10 @@ def slow_down_node() -> None:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         if rng.random() < 0.1:
             write(self, data, 0)
-            time.sleep(0.001)
+            sleep_at_least(0.001)
             for record, at in pending:
                 write(self, record[:-20], at)
-            time.sleep(0.001)
+            sleep_at_least(0.001)
         for record, at in pending:
             write(self, record, at)
         write(self, data, 0)
@@ -182,7 +183,7 @@ def run_program(program: Callable[[huton.Config, History], None], config: huton.
 
     def exit_with_parent(parent: int) -> None:
         while os.getppid() == parent:
-            time.sleep(0.5)
+            sleep_at_least(0.5)
         os._exit(1)
 
     threading.Thread(target=exit_with_parent, args=(os.getppid(),), daemon=True).start()
@@ -220,10 +221,11 @@ def worker(config: huton.Config, history: History) -> None:
 
 def promote_on_request(node: huton.sync.Node, request: Path) -> None:
     """Once the file *request* exists, make the learner *node* a voter, and then remove the file."""
-    while not request.exists():
-        time.sleep(0.01)
-    while not all(member.role == "voter" for member in node.members()):
-        with suppress(RequestError):
-            node.promote_member(node.name)
-        time.sleep(0.05)
+
+    def promote() -> bool:
+        node.promote_member(node.name)
+        return all(member.role == "voter" for member in node.members())
+
+    wait_until(request.exists)
+    wait_until(promote, ignoring=RequestError)
     request.unlink()

@@ -24,7 +24,7 @@ from huton.sim.consistency.history import Operation
 from tests.direct_reads import processes
 from tests.direct_reads.oracle import VIOLATION_EXIT_CODE, check_linearizable
 from tests.node.cluster import free_address
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import wait_until
 
 
 class Round:
@@ -48,7 +48,7 @@ class Round:
     def run(self, *, joins_embedded_node: bool) -> Iterator[None]:
         """Run the phases, and yield whenever the history so far is worth checking."""
         node = self._start(processes.shared_node)
-        self._wait(lambda: (self._first.data_dir / "shared.socket").exists(), "the node to listen")
+        wait_until(lambda: (self._first.data_dir / "shared.socket").exists(), "the node to listen")
         survivor, victim = self._start(processes.worker), self._start(processes.worker)
         self._wait_for_writes(victim)
         self._signal(victim, signal.SIGSTOP)
@@ -70,7 +70,7 @@ class Round:
         self._wait_for_writes(second)
         yield
         (request := self._directory / "promote").touch()
-        self._wait(lambda: not request.exists() or self._has_reported_violation(), "n2 to become a voter")
+        wait_until(lambda: not request.exists() or self._has_reported_violation(), "n2 to become a voter")
         self._wait_for_writes(second)
         # With three voters, the other two can elect a leader and write while n1 learns nothing.
         self._wait_for_writes(self._join("n3", learner=False))
@@ -117,17 +117,10 @@ class Round:
                 done += file.read().count(b'["done"')
                 return done >= self._writes or self._has_reported_violation()
 
-            self._wait(has_finished, f"{self._writes} writes by {name}")
+            wait_until(has_finished, f"{self._writes} writes by {name}")
 
     def _has_reported_violation(self) -> bool:
         return (self._directory / processes.VIOLATION_FILE).exists()
-
-    def _wait(self, condition: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + DEADLINE_S
-        while not condition():
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"timed out waiting for {what}")
-            time.sleep(0.01)
 
 
 def find_violations(directory: Path, totals: Counter[str]) -> Iterator[str]:

@@ -6,7 +6,6 @@ A scenario only makes calls and injects faults. ``Stage.violations`` then judges
 from __future__ import annotations
 
 import stat
-import time
 from collections.abc import Callable
 from itertools import count
 
@@ -20,8 +19,9 @@ from huton.storage.mapped.layout import (
     encode_header,
 )
 from huton.storage.mapped.publisher import SLACK_BYTES, VALUE_BYTES_MAX
-from tests.direct_reads.actors import Actor, wait_until
+from tests.direct_reads.actors import Actor
 from tests.direct_reads.stage import GRACE_S, KEY, Stage
+from tests.support.waiting import sleep_at_least, wait_until
 
 SCENARIOS: dict[str, Callable[[Stage], None]] = {}
 
@@ -300,7 +300,7 @@ def expired_key(stage: Stage) -> None:
     """A key has expired, and the leader has not removed it yet."""
     node, worker = stage.node("keep_expired_keys", "distrust_clock"), stage.worker()
     node.set(KEY, b"value 1", 0.05)
-    time.sleep(0.06)
+    sleep_at_least(0.06)
     node.set(b"other", b"value")
     stage.read_directly(worker)
     stage.read_directly(node)

@@ -14,6 +14,7 @@ from huton.sim.consistency.history import Operation
 from tests.direct_reads.actors import Actor, Call
 from tests.direct_reads.oracle import check_linearizable, check_never_going_back
 from tests.node.cluster import free_address
+from tests.support.waiting import DEADLINE_S
 
 KEY = b"key"
 
@@ -31,7 +32,7 @@ class Stage:
             bind="127.0.0.1:0",
             expect=1,
             election_timeout=0.3,
-            request_timeout=20.0,
+            request_timeout=DEADLINE_S / 2,  # A call must fail before the wait for its reply ends.
             map_size_bytes=1 << 28,
         )
         self.changes_file = self.config.data_dir / "shared.changes"

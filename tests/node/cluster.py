@@ -138,12 +138,15 @@ class LocalCluster:
 
     async def leader(self) -> str:
         """Return the name of the leader that all running nodes agree on."""
-        await until(lambda: self._agreed_leader() in self._nodes, "a leader that all agree on")
-        return self._agreed_leader()
+        return await until(self._agreed_leader, "a leader that all agree on")
+
+    async def sleep_at_least(self, seconds: float) -> None:
+        """Let time pass on the nodes' steady clock, which can be slower than the real one."""
+        await self.clock.sleep_until(self.clock.now() + round(seconds * 1e9))
 
     def _agreed_leader(self) -> str:
         leaders = {node.status().leader or "" for node in self.nodes.values()}
-        return leaders.pop() if len(leaders) == 1 else ""
+        return leaders.pop() if len(leaders) == 1 and leaders <= self._nodes.keys() else ""
 
     async def _run(self, config: Config, env: Env | None, *, task_status: trio.TaskStatus[Any]) -> None:
         gone = trio.Event()

@@ -19,7 +19,6 @@ import pytest
 import trio
 
 import huton
-from huton.cli.agent_process import wait_for
 from huton.node import object_store
 from huton.node.backup_objects import OWNER, BackupObjects
 from tests.support.agents import free_addresses
@@ -34,6 +33,13 @@ LARGE: Final = bytes(range(251)) * 25_000
 
 OLD_NAME: Final = "huton-00000000-20200101T000000Z-1.backup"
 LATER_NAME: Final = "huton-00000000-20210101T000000Z-2.backup"
+
+PATIENT_HUTON: Final = f"""
+import runpy, huton.node.object_store
+huton.node.object_store.REQUEST_TIMEOUT_S = {10 * DEADLINE_S}
+runpy.run_module("huton", run_name="__main__")
+"""
+"""The ``huton`` command, with S3 requests that do not time out during a test."""
 
 
 class Prefix:
@@ -68,6 +74,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.fixture
 def s3(endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Prefix]:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(object_store, "REQUEST_TIMEOUT_S", DEADLINE_S)
     with FaultyProxy(endpoint) as proxy:
         yield Prefix(endpoint, proxy)
 
@@ -88,14 +95,14 @@ def has_the_data(path: str, **settings: Any) -> bool:
         return db.bucket("b").get("k") == LARGE
 
 
-def fails_with(db: huton.sync.Node, text: str) -> bool:
-    return wait_for(lambda: text in (db.metrics().backups.error or ""), DEADLINE_S)
+def wait_for_error(db: huton.sync.Node, text: str) -> None:
+    wait_until(lambda: text in (db.metrics().backups.error or ""), lambda: f"{text!r} in {db.metrics().backups}")
 
 
 @contextmanager
 def run_agent(*options: str) -> Iterator[subprocess.Popen[bytes]]:
     common = ("--name=main", "--data-dir=data", "--bind=127.0.0.1:0", "--http=off", "--resp=off")
-    with subprocess.Popen([sys.executable, "-m", "huton", "agent", *common, *options]) as agent:
+    with subprocess.Popen([sys.executable, "-c", PATIENT_HUTON, "agent", *common, *options]) as agent:
         try:
             yield agent
         finally:
@@ -117,7 +124,8 @@ def test_one_configuration_starts_empty_and_later_restores(s3: Prefix, shared: b
 @pytest.mark.long
 def test_django_settings_restore_and_back_up(s3: Prefix, backup: bytes) -> None:
     s3.objects.put(OLD_NAME, backup)
-    cache = {"BACKEND": "huton.contrib.django.HutonCache", "LOCATION": "data", "OPTIONS": s3.automatic}
+    options = {**s3.automatic, "request_timeout": DEADLINE_S}
+    cache = {"BACKEND": "huton.contrib.django.HutonCache", "LOCATION": "data", "OPTIONS": options}
     program = (
         f"from django.conf import settings; settings.configure(CACHES={{'default': {cache}}})\n"
         "from django.core.cache import cache\n"
@@ -125,7 +133,7 @@ def test_django_settings_restore_and_back_up(s3: Prefix, backup: bytes) -> None:
         "while not select.select([0], [], [], 0.1)[0]: cache.get('k')"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE):
-        wait_until(lambda: bool(s3.names() - {OLD_NAME, OWNER}))
+        wait_until(lambda: s3.names() - {OLD_NAME, OWNER})
 
     assert has_the_data("copy", restore=s3.url)
 
@@ -150,7 +158,7 @@ def test_retention_deletes_only_this_clusters_backups(s3: Prefix) -> None:
             s3.objects.put(name, b"other")
         wait_until(lambda: first not in s3.names())
         s3.proxy.fault = lambda request: request.startswith("PUT")
-        assert fails_with(db, "403")
+        wait_for_error(db, "403")
 
         assert others <= s3.names()
         assert len(s3.names() - others) == 2
@@ -174,7 +182,7 @@ def test_failed_upload_leaves_no_object_and_reveals_no_key(
     Path("file").write_bytes(backup)
     s3.proxy.fault = lambda request: "partNumber=2" in request
     with open_node("data", restore="file", backup_url=s3.url, backup_interval=2) as db:
-        assert fails_with(db, "403 Forbidden (AccessDenied)")
+        wait_for_error(db, "403 Forbidden (AccessDenied)")
         assert (s3.names(), db.metrics().backups.file) == (set(), None)
         assert "dummy" not in caplog.text + repr(db.metrics())
 
@@ -243,7 +251,7 @@ def test_only_one_of_two_simultaneous_restores_starts(s3: Prefix, backup: bytes)
 def test_replaced_node_adds_no_backup_until_the_owner_is_deleted(s3: Prefix) -> None:
     with open_node("old", backup_interval=1, **s3.automatic) as old:
         open_node("new", **s3.automatic).close()
-        assert fails_with(old, "has diverged")
+        wait_for_error(old, "has diverged")
 
         s3.objects.delete(OWNER)
         wait_until(lambda: old.metrics().backups.error is None)
@@ -256,7 +264,7 @@ def test_agent_stops_while_the_server_hangs(s3: Prefix, option: str, hung: str) 
     with run_agent("--bootstrap", option, s3.url) as agent:
         assert s3.proxy.hanging.wait(DEADLINE_S)
         agent.terminate()
-        assert agent.wait(object_store.REQUEST_TIMEOUT_S - 5) == 0
+        assert agent.wait(DEADLINE_S) == 0
 
 
 @pytest.mark.parametrize("hung", [pytest.param(OLD_NAME, marks=pytest.mark.long), "PUT"])

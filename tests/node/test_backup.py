@@ -11,23 +11,19 @@ import pytest
 import trio
 
 import huton.node.backup
-from huton import Closed, Node, NoLeader, ViewExpired, open_node
+from huton import Closed, Node, NoLeader, OutcomeUnknown, ViewExpired, open_node
 from huton.kv.backup import BackupReader
 from tests.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 Pairs = list[tuple[bytes, bytes]]
 
 
-async def take_backup(node: Node, *, pause: float = 0.0, **options: Any) -> bytes:
-    """Return a complete backup, sleeping for *pause* seconds after each block."""
-    blocks = []
+async def take_backup(node: Node, **options: Any) -> bytes:
     async with aclosing(node.backup(**options)) as backup:
-        async for block in backup:
-            blocks.append(block)
-            await trio.sleep(pause)
-    return b"".join(blocks)
+        return b"".join([block async for block in backup])
 
 
 def pairs_in(backup: bytes) -> Pairs:
@@ -40,7 +36,7 @@ def pairs_in(backup: bytes) -> Pairs:
 @pytest.mark.slow
 async def test_backup_is_a_point_in_time_snapshot(tmp_path: Path) -> None:
     """Writes made during the backup are not included, not even partially."""
-    async with open_node(single_node_config(tmp_path, checkpoint_bytes=50_000)) as node:
+    async with open_node(single_node_config(tmp_path, checkpoint_bytes=50_000, view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 2_000)
         before, revision = local_contents(node), await node.bucket("c").set(b"last", b"1")
@@ -63,8 +59,9 @@ async def test_backup_is_linearizable_unless_local(tmp_path: Path) -> None:
         await cluster.ready()
         leader = await cluster.leader()
         one, other, *_ = (name for name in cluster.names if name != leader)
-        await cluster.node(leader).bucket("b").set(b"k", b"v")
-        assert pairs_in(await take_backup(cluster.node(one))) == [(b"k", b"v")]
+        await until(lambda: cluster.node(leader).bucket("b").set(b"k", b"v"), ignoring=(NoLeader, OutcomeUnknown))
+
+        assert pairs_in(await until(lambda: take_backup(cluster.node(one)), ignoring=NoLeader)) == [(b"k", b"v")]
 
         await wait_caught_up(cluster)
         await cluster.stop(leader, other)
@@ -82,10 +79,12 @@ async def test_idle_backup_expires(tmp_path: Path) -> None:
         await write(node, 2_000)
         async with aclosing(node.backup()) as slow, aclosing(node.backup()) as idle:
             await anext(idle)
-            begun = trio.current_time()
+            clock = node._backend.core.env.clock
+            begun = clock.now()
             async for _ in slow:
-                await trio.sleep(0.1)
-            assert trio.current_time() - begun > 0.6
+                await clock.sleep_until(clock.now() + 100_000_000)
+
+            assert clock.now() - begun > 600_000_000
             assert not node._backend.core._read_snapshots._deadlines
             with pytest.raises(ViewExpired, match=r"not read for 0\.3 seconds"):
                 await anext(idle)
@@ -95,8 +94,8 @@ async def test_idle_backup_expires(tmp_path: Path) -> None:
 async def test_backup_is_throttled_during_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The backup pauses before a block only if there was a write since the previous block."""
     monkeypatch.setattr(huton.node.backup, "DUTY_CYCLE_DIVISOR", 1 << 30)
-    monkeypatch.setattr(huton.node.backup, "PAUSE_NS_MAX", 500_000_000)
-    async with open_node(single_node_config(tmp_path)) as node:
+    monkeypatch.setattr(huton.node.backup, "PAUSE_NS_MAX", 100_000_000)
+    async with open_node(single_node_config(tmp_path, view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 2_000)
         async with aclosing(node.backup()) as blocks:
@@ -104,15 +103,17 @@ async def test_backup_is_throttled_during_writes(tmp_path: Path, monkeypatch: py
             await node.bucket("b").set(b"k", b"v")
             begun = trio.current_time()
             await anext(blocks)
-            assert trio.current_time() - begun >= 0.5
-            others = len([block async for block in blocks])
-            assert trio.current_time() - begun < 0.5 * others
+            assert trio.current_time() - begun >= 0.1
+
+            monkeypatch.setattr(huton.node.backup, "PAUSE_NS_MAX", 10 * DEADLINE_S * 10**9)
+            with trio.fail_after(DEADLINE_S):
+                assert len([block async for block in blocks]) > 1
 
 
 @pytest.mark.slow
 async def test_closing_the_node_aborts_its_backups(tmp_path: Path) -> None:
     """Reading from a closed data directory would crash the process."""
-    async with open_node(single_node_config(tmp_path)) as node:
+    async with open_node(single_node_config(tmp_path, view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 2_000)
         backup = node.backup()

@@ -19,12 +19,18 @@ from huton.node.backup_directory import BackupDirectory, BackupFile
 from huton.system import files
 from tests.storage.dict_state import DictState
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 CLUSTER = b"\xab" * 16
 SECOND = 10**9
+
+
+@pytest.fixture(autouse=True)
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup_directory, "STALL_S", DEADLINE_S)
+    monkeypatch.setattr(backup_directory, "CLEANUP_WAIT_S", DEADLINE_S)
 
 
 @pytest.fixture(params=["unnamed", "named"])
@@ -146,7 +152,5 @@ async def test_hung_disk_fails_the_backup_and_is_cleaned_up_later(path: Path, mo
             await save(directory, 1)
     responds.set()
 
-    with trio.fail_after(DEADLINE_S):
-        while names(path):
-            await trio.sleep(0.01)
+    await until(lambda: not names(path), "the cleanup")
     assert (await save(directory, 2)).revision == 2

@@ -17,26 +17,28 @@ from huton.eventloop.env import Clock
 from huton.node.bootstrap import _escape_unprintable
 from huton.node.system import system_env
 from tests.node.cluster import free_address, local_cluster
+from tests.support.steady_clock import SteadyClock
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
-@attrs.frozen
+@attrs.define
 class FastClock:
-    """A clock that runs *times* times as fast as *clock*."""
+    """A clock that runs *times* times as fast as *clock*, and is another *ahead_ns* ahead."""
 
     clock: Clock
     times: int = 3
+    ahead_ns: int = 0
 
     def now(self) -> int:
-        return self.clock.now() * self.times
+        return self.clock.now() * self.times + self.ahead_ns
 
     def utc(self) -> int:
         return self.clock.utc()
 
     async def sleep_until(self, deadline_ns: int) -> None:
-        await self.clock.sleep_until(-(-deadline_ns // self.times))
+        await self.clock.sleep_until(-((self.ahead_ns - deadline_ns) // self.times))
 
 
 def read_refusal(node: Node) -> str:
@@ -53,14 +55,16 @@ def test_unprintable_characters_from_peers_are_escaped() -> None:
     assert _escape_unprintable("a\n2026-01-01 \x1b[2J é") == r"a\n2026-01-01 \x1b[2J é"
 
 
-async def test_only_one_of_three_nodes_bootstraps(tmp_path: Path) -> None:
+async def test_only_one_of_three_nodes_bootstraps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With `--bootstrap --peers A,B,C` on three machines, one creates the cluster and two suggest `--join`."""
     addresses = {name: free_address() for name in ("a", "b", "c")}
-    ended = {}
+    ended, clock = {}, SteadyClock()
+    # Node a must not be taken for dead if it starts late.
+    monkeypatch.setattr("huton.bootstrap.single_node.PEER_TIMEOUT_NS", 3 * DEADLINE_S * 10**9)
 
     async def run(name: str) -> None:
         config = Config(name=name, data_dir=tmp_path / name, bind=addresses[name], peers=addresses.values(), expect=1)
-        env = system_env(config)
+        config, env = attrs.evolve(config, request_timeout=DEADLINE_S), clock.env(config)
         try:
             async with open_node(config, env=attrs.evolve(env, clock=FastClock(env.clock))) as node:
                 await node.bucket("b").set(b"k", b"v")
@@ -87,7 +91,7 @@ async def test_later_node_with_duplicate_name_stops(tmp_path: Path) -> None:
     env = system_env(first)
     env = attrs.evolve(env, clock=FastClock(env.clock, 10))
     async with open_node(first, env=env) as node:
-        await trio.sleep(0.2)
+        env.clock.ahead_ns = 100 * DEADLINE_S * 10**9
         with pytest.raises(NameTaken, match=f"'twin' is taken.* {first.bind}"):
             async with open_node(second, env=env):
                 await trio.sleep_forever()

@@ -19,6 +19,7 @@ from huton.node.clock_store import ClockStore
 from huton.node.system import system_env
 from huton.system.boot_clock import boot_clock_ns
 from tests.node.cluster import local_cluster, single_node_config
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 
@@ -46,7 +47,7 @@ class Machine:
 
     @asynccontextmanager
     async def run(self, path, **settings):
-        config = single_node_config(path, request_timeout=60, **settings)
+        config = single_node_config(path, **settings)
         async with open_node(config, env=self.env(config)) as node:
             await node.wait_ready()
             yield node
@@ -72,7 +73,7 @@ async def test_closed_time_counts_once_and_a_clock_set_back_revives_nothing(tmp_
             assert node.bucket("b").get_local("short") is None
             assert await hours_left(node) == 8
             assert bool(await node.rate_limit("api", 1, per=HOUR)) == (not done)
-            await node.queue("q").work(done.append, burst=True)
+            await node.queue("q", lease=DEADLINE_S).work(done.append, burst=True)
             assert len(done) == 1
 
 
@@ -135,7 +136,7 @@ async def test_first_read_after_a_suspend_sees_the_expiry(tmp_path, monkeypatch)
 
 @pytest.mark.long
 async def test_cluster_counts_its_downtime_but_not_one_fast_clock(tmp_path):
-    async with local_cluster(tmp_path, start=False, request_timeout=60) as cluster:
+    async with local_cluster(tmp_path, start=False) as cluster:
         machines = {name: Machine() for name in cluster.names}
 
         async def start():

@@ -63,9 +63,9 @@ async def test_cleared_and_expired_keys_are_not_returned(tmp_path: Path) -> None
         await bucket.set("other", b"2")
         assert try_get(node) is None
 
-        await bucket.set("a", b"3", ttl=100)
+        await bucket.set("a", b"3", ttl=1000)
         assert try_get(node) == b"3"
-        core_of(node).direct_reads.grant.cluster_time += 101 * 10**9
+        core_of(node).direct_reads.grant.cluster_time += 1001 * 10**9
         assert try_get(node) is None
 
 

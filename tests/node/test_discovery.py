@@ -33,6 +33,7 @@ async def fleet(directory: Path, names: str, **settings: Any) -> AsyncIterator[L
     """Prepare one node for each letter in *names*. Their settings differ only in the directory."""
     common = {"peers": f"{NAME}:{free_address().port}", "expect": 1, "autopilot": True, "insecure": True}
     common |= {"shared": False, "election_timeout": 0.4, "map_size_bytes": 1 << 30}
+    common |= {"request_timeout": DEADLINE_S, "view_age_max": DEADLINE_S}
     async with local_cluster(directory, start=False, steady=False) as cluster:
         cluster.configs = {name: make_directory_config(directory / name, common | settings) for name in names}
         yield cluster
@@ -147,7 +148,7 @@ async def test_unusable_settings_are_refused(tmp_path: Path, settings: dict[str,
 
 @asynccontextmanager
 async def voter_and_learner(directory: Path, dns: FakeDns, **settings: Any) -> AsyncIterator[LocalCluster]:
-    async with fleet(directory, "ab", request_timeout=DEADLINE_S, **settings) as cluster:
+    async with fleet(directory, "ab", **settings) as cluster:
         for number, name in enumerate("ab", start=2):
             dns.publish(2, number)
             configure(cluster, name, name=name)

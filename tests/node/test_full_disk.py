@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
 from collections.abc import Iterator
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,12 +16,12 @@ import trio
 
 from huton.api.node import Node
 from huton.api.open import open_node
-from huton.config import Address, Config
+from huton.config import Config
 from huton.errors import OutcomeUnknown, StorageFull
 from huton.node.system import system_env
 from huton.storage.interface import FreeSpace, Storage
-from tests.node.cluster import local_cluster
-from tests.support.waiting import DEADLINE_S, until
+from tests.node.cluster import local_cluster, single_node_config
+from tests.support.waiting import DEADLINE_S, sleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -31,9 +30,8 @@ VALUE = bytes(range(256)) * 40
 QUOTA: dict[str, Any] = {"checkpoint_bytes": 200_000, "log_entries_kept": 10, "log_bytes_kept": 0}
 
 
-def single_node_config(directory: Path, **settings: Any) -> Config:
-    config = Config(name="n1", data_dir=directory, bind=Address("127.0.0.1", 0), expect=1, **(QUOTA | settings))
-    return attrs.evolve(config, election_timeout=0.1, heartbeat_interval=0.02)
+def quota_config(directory: Path, **settings: Any) -> Config:
+    return single_node_config(directory, **(QUOTA | settings))
 
 
 async def fill(node: Node) -> int:
@@ -58,7 +56,7 @@ async def assert_readable(node: Node, count: int) -> None:
 @pytest.mark.slow
 async def test_full_quota_refuses_writes_but_serves_reads(tmp_path: Path) -> None:
     """The map size is the quota. After it is raised, the data is intact and writes work."""
-    async with open_node(single_node_config(tmp_path, map_size_bytes=4 * MIB)) as node:
+    async with open_node(quota_config(tmp_path, map_size_bytes=4 * MIB)) as node:
         await node.wait_ready()
         count = await fill(node)
         assert count > 50
@@ -66,10 +64,10 @@ async def test_full_quota_refuses_writes_but_serves_reads(tmp_path: Path) -> Non
             with pytest.raises(StorageFull):
                 await node.bucket("b").set(b"one more", VALUE)
             await assert_readable(node, count)
-    async with open_node(single_node_config(tmp_path, map_size_bytes=4 * MIB)) as node:
+    async with open_node(quota_config(tmp_path, map_size_bytes=4 * MIB)) as node:
         await node.wait_ready()
         await assert_readable(node, count)
-    async with open_node(single_node_config(tmp_path, map_size_bytes=64 * MIB)) as node:
+    async with open_node(quota_config(tmp_path, map_size_bytes=64 * MIB)) as node:
         await node.wait_ready()
         await assert_readable(node, count)
         await node.bucket("b").set(b"one more", VALUE)
@@ -87,19 +85,16 @@ async def test_leader_with_full_quota_steps_down(tmp_path: Path) -> None:
         await cluster.start()
         await cluster.ready()
         bucket = cluster.node(small).bucket("b")
-        number = 0
-        with trio.fail_after(DEADLINE_S):
-            while number < 400:
-                try:
-                    await bucket.set(b"%06d" % number, VALUE)
-                    number += 1
-                except StorageFull:
-                    await trio.sleep(0.05)
+        for number in range(400):
+            await until(partial(bucket.set, b"%06d" % number, VALUE), "a leader with space", ignoring=StorageFull)
 
-        leader = await cluster.leader()
-        assert leader != small
-        healthy = cluster.node(leader)
-        assert [name for name, report in (await healthy.report()).items() if report.full] == [small]
+        healthy = next(node for node in cluster.nodes.values() if node.name != small)
+
+        async def full_members() -> list[str]:
+            return [name for name, report in (await healthy.report()).items() if report.full]
+
+        await until(lambda: healthy.status().leader not in (None, small), "another leader")
+        assert await until(full_members) == [small]
         await assert_readable(healthy, 400)
         assert cluster.node(small).status().applied_index < healthy.status().applied_index
         await cluster.stop(small)
@@ -139,11 +134,7 @@ async def fill_quickly(node: Node, ttl: float | None = None) -> int:
 
 
 async def write_when_space_is_free(node: Node) -> int:
-    with trio.fail_after(DEADLINE_S):
-        while True:
-            with suppress(StorageFull):
-                return await node.bucket("b").set(b"one more", VALUE)
-            await trio.sleep(0.1)
+    return await until(lambda: node.bucket("b").set(b"one more", VALUE), "free space", ignoring=StorageFull)
 
 
 @pytest.mark.slow
@@ -174,8 +165,7 @@ async def test_expiry_frees_space_on_full_disks(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_log_does_not_fill_the_quota(tmp_path: Path) -> None:
     """With default settings, repeatedly overwriting a few large values never fills the quota."""
-    config = Config(name="n1", data_dir=tmp_path, bind=Address("127.0.0.1", 0), expect=1, map_size_bytes=16 * MIB)
-    async with open_node(attrs.evolve(config, election_timeout=0.1, heartbeat_interval=0.02)) as node:
+    async with open_node(single_node_config(tmp_path, map_size_bytes=16 * MIB)) as node:
         await node.wait_ready()
         with trio.fail_after(DEADLINE_S):
             for number in range(100):
@@ -195,7 +185,7 @@ class SlowCheckpoints:
         return getattr(self._storage, name)
 
     def checkpoint(self, *written: Any) -> None:
-        time.sleep(self.seconds)
+        sleep_at_least(self.seconds)
         self._storage.checkpoint(*written)
 
 
@@ -204,7 +194,7 @@ async def test_overwrites_during_slow_checkpoints_do_not_fill_the_quota(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next checkpoint fits, however many keys are overwritten during the current one."""
-    config = single_node_config(tmp_path, map_size_bytes=8 * MIB)
+    config = quota_config(tmp_path, map_size_bytes=8 * MIB)
     env, keys = system_env(config), Random(1)
 
     def open_storage(path: Path, name: str, incarnation: bytes) -> Storage:
@@ -224,7 +214,7 @@ async def test_overwrites_during_slow_checkpoints_do_not_fill_the_quota(
 
 async def test_free_space_is_counted_in_pages(tmp_path: Path) -> None:
     """Each write uses whole pages, however small it is."""
-    config = single_node_config(tmp_path, map_size_bytes=64 * MIB)
+    config = quota_config(tmp_path, map_size_bytes=64 * MIB)
     env, page = system_env(config), 16 << 10
 
     class OtherPages:
@@ -269,7 +259,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 async def test_node_recovers_when_another_program_frees_disk_space(small_disk: Path) -> None:
     """No restart is needed."""
-    config = single_node_config(small_disk / "n1", map_size_bytes=1 << 30, disk_reserve_bytes=8 * MIB)
+    config = quota_config(small_disk / "n1", map_size_bytes=1 << 30, disk_reserve_bytes=8 * MIB)
     async with open_node(config) as node:
         await node.wait_ready()
         bucket = node.bucket("b")
@@ -286,9 +276,5 @@ async def test_node_recovers_when_another_program_frees_disk_space(small_disk: P
             await bucket.set(b"k", b"more")
 
         ballast.unlink()
-        with trio.fail_after(DEADLINE_S):
-            while await bucket.get(b"k") != b"written":
-                try:
-                    await bucket.set(b"k", b"written")
-                except StorageFull:
-                    await trio.sleep(0.05)
+        await until(lambda: bucket.set(b"k", b"written"), "free space", ignoring=StorageFull)
+        assert await bucket.get(b"k") == b"written"

@@ -27,7 +27,7 @@ def on_real_nodes(test):
 
 @pytest.fixture
 def batches(monkeypatch):
-    """The number of writes in each batch that a node submits. Holds never time out."""
+    """The number of writes in each batch that a node submits. Holds and turns never time out."""
     sizes, submit_batch = [], WriteWaiters.submit_batch
 
     def record(self, now):
@@ -36,6 +36,8 @@ def batches(monkeypatch):
 
     monkeypatch.setattr(WriteWaiters, "submit_batch", record)
     monkeypatch.setattr(job_handoff, "HOLD_NS", 3600 * 10**9)
+    monkeypatch.setattr(waiters, "CLAIM_S", 3600)
+    monkeypatch.setattr("huton.api.queues.consumer.IDLE_CHECK_NS", 3600 * 10**9)
     return sizes
 
 
@@ -80,7 +82,10 @@ async def test_put_and_take_are_submitted_together(tmp_path, batches, is_remote)
 @on_real_nodes
 async def test_job_passes_a_paused_worker_without_using_a_try(tmp_path, monkeypatch):
     monkeypatch.setattr(waiters, "CLAIM_S", 0.05)
-    async with local_cluster(tmp_path, 1) as cluster, huton.connect(str(cluster.node("n1").address)) as client:
+    async with (
+        local_cluster(tmp_path, 1) as cluster,
+        huton.connect(str(cluster.node("n1").address), request_timeout=DEADLINE_S) as client,
+    ):
         node = cluster.node("n1")
         await node.wait_ready()
         queue = node.queue("q", lease=3600, tries=1)
@@ -94,7 +99,8 @@ async def test_job_passes_a_paused_worker_without_using_a_try(tmp_path, monkeypa
 
 
 @on_real_nodes
-async def test_poll_ends_after_its_wait_time_and_keeps_its_place(tmp_path):
+async def test_poll_ends_after_its_wait_time_and_keeps_its_place(tmp_path, monkeypatch):
+    monkeypatch.setattr(waiters, "CLAIM_S", 3600)
     async with local_cluster(tmp_path, 1) as cluster:
         node = cluster.node("n1")
         await node.wait_ready()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -20,8 +19,11 @@ from huton.kv.commands import Increment
 from huton.kv.queries import ScanQuery
 from huton.rpc.client_protocol import PendingCalls
 from tests.support.agents import free_addresses
+from tests.support.waiting import DEADLINE_S, sleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
+
+SETTINGS: dict[str, Any] = {"name": "a", "bind": "127.0.0.1:0", "expect": 1, "shared": False}
 
 
 @asynccontextmanager
@@ -33,7 +35,7 @@ async def prolonged(owner: type, name: str, call: Callable[[], Awaitable[object]
         result = original(*arguments)
         has_started.append(True)
         while not has_ended:
-            time.sleep(0.001)
+            sleep_at_least(0.001)
             pace()
         return result
 
@@ -42,8 +44,7 @@ async def prolonged(owner: type, name: str, call: Callable[[], Awaitable[object]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call)
             try:
-                while not has_started:
-                    await trio.sleep(0.01)
+                await until(lambda: has_started, f"a call of {name}")
                 yield
             finally:
                 has_ended.append(True)
@@ -56,8 +57,7 @@ def http_address() -> Address:
 
 @pytest.fixture
 async def node(tmp_path: Path, http_address: Address) -> AsyncIterator[huton.Node]:
-    async with huton.open(tmp_path, name="a", bind="127.0.0.1:0", http=http_address, expect=1, shared=False) as node:
-        await node.wait_ready()
+    async with huton.open(tmp_path, http=http_address, request_timeout=DEADLINE_S, **SETTINGS) as node:
         yield node
 
 
@@ -69,20 +69,23 @@ def kept_alive(monkeypatch: pytest.MonkeyPatch) -> trio.Event:
 
 
 async def test_probes_and_keep_alives_continue_during_a_long_command(
-    node: huton.Node, http_address: Address, kept_alive: trio.Event
+    node: huton.Node, http_address: Address, kept_alive: trio.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with huton.connect(str(node.address), request_timeout=120) as client:
+    monkeypatch.setattr("huton.server.http.routes.READY_TIMEOUT_S", DEADLINE_S)
+    async with huton.connect(str(node.address), request_timeout=DEADLINE_S) as client:
         async with prolonged(Increment, "apply", partial(client.bucket("b").increment, b"n")):
             await kept_alive.wait()
             assert node.bucket("b").get_local(b"n") is None
-            async with httpx.AsyncClient(base_url=f"http://{http_address}", timeout=60, trust_env=False) as http:
+            async with httpx.AsyncClient(
+                base_url=f"http://{http_address}", timeout=DEADLINE_S, trust_env=False
+            ) as http:
                 assert [(await http.get(path)).status_code for path in ("/health", "/ready")] == [200, 200]
         assert await client.bucket("b").get(b"n") == b"1"
 
 
 async def test_writes_and_keep_alives_continue_during_a_long_read(node: huton.Node, kept_alive: trio.Event) -> None:
     async with (
-        huton.connect(str(node.address), request_timeout=120) as client,
+        huton.connect(str(node.address), request_timeout=DEADLINE_S) as client,
         prolonged(ScanQuery, "evaluate", client.bucket("b").scan),
     ):
         await kept_alive.wait()
@@ -90,8 +93,14 @@ async def test_writes_and_keep_alives_continue_during_a_long_read(node: huton.No
 
 
 @pytest.mark.long
-async def test_default_leases_outlast_a_longer_command(node: huton.Node) -> None:
-    async with huton.connect(str(node.address)) as client, client.lock("l"), node.semaphore("s", 1):
+@pytest.mark.timing
+async def test_default_leases_outlast_a_longer_command(tmp_path: Path) -> None:
+    async with (
+        huton.open(tmp_path, **SETTINGS) as node,
+        huton.connect(str(node.address)) as client,
+        client.lock("l"),
+        node.semaphore("s", 1),
+    ):
         queue = client.queue("q")
         await queue.put(b"job")
         job = await queue.take()

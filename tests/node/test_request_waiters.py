@@ -39,7 +39,7 @@ def test_reads_wait_for_the_request_in_flight_only_if_there_are_many() -> None:
 @pytest.mark.anyio
 async def test_queued_reads_do_not_wait_forever_for_an_unanswered_request(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("huton.node.request_waiters.BATCH_WAIT_NS", 300_000_000)
-    async with local_cluster(tmp_path, request_timeout=60) as cluster:
+    async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.stop("n2", "n3")
         node = cluster.node("n1")

@@ -15,7 +15,8 @@ import huton.storage.bulk_load
 from huton import CompareFailed, Config, ConfigError, Node, StorageError, open_node
 from huton.config import Address
 from tests.node.cluster import free_address, local_contents, single_node_config, write
-from tests.support.waiting import DEADLINE_S, until
+from tests.node.test_clock_store import HOUR, Machine
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -33,39 +34,37 @@ def restore_config(directory: Path, backup: Path, **settings: Any) -> Config:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("steady_clock")
-async def test_restored_cluster_continues_from_the_backup(tmp_path: Path) -> None:
+async def test_restored_cluster_continues_from_the_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys keep their revisions. The cluster has a new id, and never reuses a revision of the old one."""
-    async with open_node(single_node_config(tmp_path / "old")) as node:
-        await node.wait_ready()
+    machine = Machine()
+    monkeypatch.setattr("huton.node.direct_reads.boot_clock_ns", machine.now)
+    async with machine.run(tmp_path / "old", view_age_max=DEADLINE_S) as node:
         await write(node, 2_000)
         brief, revision = node.bucket("brief"), await node.bucket("c").set(b"k", b"old")
-        await brief.set(b"later", b"", ttl=1000)
+        await brief.set(b"later", b"", ttl=10 * HOUR)
         before = await node.bucket("b").scan()
-        await brief.set(b"soon", b"", ttl=0.5)
+        await brief.set(b"soon", b"", ttl=HOUR)
         backup = await back_up(node, tmp_path / "backup")
         last = await node.bucket("c").set(b"k", b"newer than the backup")
         former = node.status().cluster_id
     # TTLs do not count down while no cluster is running.
-    await trio.sleep(1)
+    machine.hours = 2
 
-    config = restore_config(tmp_path / "new", backup)
-    async with open_node(config) as node:
-        await node.wait_ready()
+    async with machine.run(tmp_path / "new", restore=backup) as node:
         bucket = node.bucket("c")
         assert await node.bucket("brief").get(b"soon") == b""
-        assert 990 < (await node.bucket("brief").ttl(b"later") or 0) <= 1000
+        assert 9.5 * HOUR < (await node.bucket("brief").ttl(b"later") or 0) <= 10 * HOUR
         assert await node.bucket("b").scan() == before
         assert node.status().cluster_id != former
         with pytest.raises(CompareFailed):
             await bucket.compare_and_set(b"k", b"lost", expected_revision=last)
         assert await bucket.compare_and_set(b"k", b"new", expected_revision=revision) > (1 << 40) + revision
-        await until(lambda: node.bucket("brief").get_local(b"soon") is None, "the key to expire")
+        machine.hours = 4
+        assert await node.bucket("brief").get(b"soon") is None
 
     # The data directory now belongs to a cluster, so the backup is no longer needed.
     backup.unlink()
-    async with open_node(config) as node:
-        await node.wait_ready()
+    async with machine.run(tmp_path / "new", restore=backup) as node:
         assert await node.bucket("c").get(b"k") == b"new"
         assert await node.bucket("b").scan() == before
 
@@ -73,7 +72,7 @@ async def test_restored_cluster_continues_from_the_backup(tmp_path: Path) -> Non
 @pytest.mark.slow
 async def test_node_joining_a_restored_cluster_receives_the_restored_data(tmp_path: Path) -> None:
     """That data is in no log entry."""
-    async with open_node(single_node_config(tmp_path / "old")) as node:
+    async with open_node(single_node_config(tmp_path / "old", view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 500)
         backup = await back_up(node, tmp_path / "backup")
@@ -93,7 +92,7 @@ async def test_node_joining_a_restored_cluster_receives_the_restored_data(tmp_pa
 
 async def test_corrupt_backup_is_rejected_before_the_data_directory_is_created(tmp_path: Path) -> None:
     """So is a missing backup. The error gives the position of the corruption."""
-    async with open_node(single_node_config(tmp_path / "old")) as node:
+    async with open_node(single_node_config(tmp_path / "old", view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 500)
         backup = await back_up(node, tmp_path / "backup")
@@ -114,7 +113,7 @@ async def test_corrupt_backup_is_rejected_before_the_data_directory_is_created(t
 
 async def test_interrupted_restore_starts_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data directory belongs to no cluster until the restore is complete."""
-    async with open_node(single_node_config(tmp_path / "old")) as node:
+    async with open_node(single_node_config(tmp_path / "old", view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 500)
         backup, before = await back_up(node, tmp_path / "backup"), local_contents(node)
@@ -144,7 +143,7 @@ def test_restore_requires_a_single_node_cluster() -> None:
 
 async def test_gzip_backup_is_restored_from_a_pipe(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """A truncated backup can be retried. After a successful restore, later starts warn that they skip it."""
-    async with open_node(single_node_config(tmp_path / "old")) as node:
+    async with open_node(single_node_config(tmp_path / "old", view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 50)
         whole, before = (await back_up(node, tmp_path / "backup")).read_bytes(), local_contents(node)

@@ -49,6 +49,12 @@ TINY: dict[str, Any] = {"checkpoint_bytes": 50_000, "log_entries_kept": 10, "log
 PEER = NodeId("peer#" + "5" * 32)
 
 
+@pytest.fixture(autouse=True)
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_transfer, "OFFER_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton.peers.incoming.HANDSHAKE_TIMEOUT_NS", DEADLINE_S * 10**9)
+
+
 # ------------------------------------------------------------------ lagging followers
 
 
@@ -80,7 +86,7 @@ async def test_lagging_follower_gets_a_snapshot_during_writes(tmp_path: Path) ->
 
         assert len(local_contents(leader)) == 2600
         assert all(local_contents(node) == local_contents(leader) for node in cluster.nodes.values())
-        assert list((tmp_path / away / "snapshots").iterdir()) == []
+        await until(lambda: not any((tmp_path / away / "snapshots").iterdir()), "the removal of the temporary file")
         await cluster.stop()
         await cluster.start()
         await cluster.ready()
@@ -293,9 +299,7 @@ async def assert_unharmed(node: Node, directory: Path) -> None:
     """Assert that no snapshot data is left, and that the node accepts the next offer."""
     await until(lambda: list((directory / "snapshots").iterdir()) == [], "an empty directory")
     assert node.status().applied_index == 0
-    with trio.fail_after(DEADLINE_S):
-        while not await is_accepted(node):
-            await trio.sleep(0.005)
+    await until(lambda: is_accepted(node), "an accepted offer")
 
 
 @pytest.mark.parametrize(

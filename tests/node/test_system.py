@@ -25,12 +25,18 @@ from huton.node.system import (
     THREADS_MAX,
     system_env,
 )
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 LARGE = b"0123456789abcdef" * (1 << 20)
 """More data than the socket buffers of both sides can hold."""
+
+
+@pytest.fixture(autouse=True)
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton.node.system.USER_TIMEOUT_MS", 2 * DEADLINE_S * 1000)
 
 
 def make_env(*, may_block: bool = False) -> Env:
@@ -160,7 +166,7 @@ async def test_longer_send_timeout_tolerates_a_slow_receiver(monkeypatch: pytest
     for patient in (False, True):
         async with connected() as (near, far), trio.open_nursery() as nursery:
             if patient:
-                make_env().network.set_send_timeout(near, 60.0)
+                make_env().network.set_send_timeout(near, DEADLINE_S)
             failures: list[Exception] = []
 
             async def send(stream: trio.abc.Stream = near, failures: list[Exception] = failures) -> None:
@@ -170,9 +176,11 @@ async def test_longer_send_timeout_tolerates_a_slow_receiver(monkeypatch: pytest
                     failures.append(error)
 
             nursery.start_soon(send)
-            await trio.sleep(2)
             if patient:
+                await asleep_at_least(2)
                 assert await receive(far, len(LARGE)) == LARGE
+            else:
+                await until(failures.copy, "the connection to be dropped")
         assert bool(failures) is not patient
 
 

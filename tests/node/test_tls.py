@@ -120,7 +120,7 @@ async def test_member_without_valid_certificate_is_refused(
     """The other two members log the reason, and continue without it."""
     caplog.set_level(logging.WARNING)
     # The failing handshakes of all three nodes share one thread with the election.
-    async with local_cluster(tmp_path, start=False, election_timeout=1, request_timeout=60) as cluster:
+    async with local_cluster(tmp_path, start=False, election_timeout=1) as cluster:
         for name in cluster.names:
             certify(cluster, name, make_tls(tmp_path / f"tls-{name}", name))
         await cluster.start()
@@ -179,6 +179,7 @@ def test_tls_context_without_verification_is_rejected() -> None:
     Tls(accept=lax, dial=strict)
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_a_dialer_that_hangs_up_causes_no_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """TCP health checks do so, and so does a member that no longer needs the connection."""
     config = Config(name="a", data_dir=tmp_path / "a", bind="127.0.0.1:0", expect=1, tls=make_tls(tmp_path, "a"))

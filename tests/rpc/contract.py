@@ -9,6 +9,7 @@ import pytest
 
 import huton
 from huton.kv.backup import BackupReader
+from tests.support.waiting import DEADLINE_S
 
 __all__ = ["check_node"]
 
@@ -66,11 +67,11 @@ def check_locks(node: huton.sync.Node, name: str) -> None:
     bucket, fences = node.bucket(name), []
 
     def wait() -> None:
-        with node.lock(name) as lock:
+        with node.lock(name, ttl=DEADLINE_S) as lock:
             fences.append(lock.fence)
 
     waiting = threading.Thread(target=wait)
-    with node.lock(name) as lock:
+    with node.lock(name, ttl=DEADLINE_S) as lock:
         lock.check()
         with pytest.raises(huton.LockTaken), node.lock(name, timeout=0):
             pass
@@ -83,7 +84,7 @@ def check_locks(node: huton.sync.Node, name: str) -> None:
     assert fences[0] > lock.fence
     with pytest.raises(huton.LockLost):
         bucket.delete("held", holding=lock)
-    for term in node.lead(name):
+    for term in node.lead(name, ttl=DEADLINE_S):
         with term:
             term.check()
             assert bucket.delete("held", holding=term) == 1

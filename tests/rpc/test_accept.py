@@ -16,8 +16,8 @@ import pytest
 import huton
 from huton.cli.client.local_node import LocalNodeClient
 from huton.rpc.shared_directory import LOG_FILE, SOCKET_FILE, SharedDirectory, inspection_socket_location
-from tests.rpc.test_shared import make_config, owner_pid, wait_for
-from tests.support.waiting import DEADLINE_S
+from tests.rpc.test_shared import make_config, owner_pid
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -40,7 +40,7 @@ def test_a_node_survives_a_failed_accept(
     monkeypatch.setattr(socket.socket, "_accept", accept)
     with huton.sync.open_node(make_config(tmp_path, shared=False)) as node:
         directory, name = inspection_socket_location(tmp_path)
-        wait_for((directory.path / name).exists)
+        wait_until((directory.path / name).exists)
         with huton.sync.connect(str(node.address), request_timeout=DEADLINE_S) as far:
             far.bucket("b").set("k", b"1")
         assert LocalNodeClient(tmp_path, timeout=DEADLINE_S).get("b", b"k") == b"1"
@@ -59,7 +59,7 @@ def test_the_shared_process_survives_without_file_descriptors(tmp_path: Path) ->
         connection = SharedDirectory(tmp_path).connect()
         assert connection is not None
         with closing(connection):
-            wait_for(lambda: os.strerror(errno.EMFILE) in (tmp_path / LOG_FILE).read_text())
+            wait_until(lambda: os.strerror(errno.EMFILE) in (tmp_path / LOG_FILE).read_text())
         resource.prlimit(owner, resource.RLIMIT_NOFILE, limits)
 
         with huton.sync.open_node(make_config(tmp_path)) as other:
@@ -73,6 +73,6 @@ def test_the_socket_in_tmp_is_sticky(tmp_path: Path) -> None:
     """systemd-tmpfiles does not remove files with that bit."""
     with huton.sync.open_node(make_config(tmp_path, shared=False)):
         directory, name = inspection_socket_location(tmp_path)
-        wait_for((directory.path / name).exists)
+        wait_until((directory.path / name).exists)
 
         assert (directory.path / name).stat().st_mode & stat.S_ISVTX

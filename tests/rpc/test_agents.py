@@ -24,7 +24,9 @@ def agent(path: Path) -> Iterator[subprocess.Popen[bytes]]:
     arguments = (
         "--name one --bootstrap --bind 127.0.0.1:0 --resp off --http off --log-level warning --shared --data-dir"
     )
-    with subprocess.Popen([sys.executable, "-m", "huton", "agent", *arguments.split(), str(path)]) as process:
+    with subprocess.Popen(
+        [sys.executable, "-m", "huton", "agent", *arguments.split(), str(path), f"--request-timeout={DEADLINE_S}"]
+    ) as process:
         try:
             yield process
         finally:

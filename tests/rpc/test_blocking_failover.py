@@ -17,8 +17,8 @@ from huton.rpc.dial_race import DialRace
 from huton.rpc.known_members import KnownMembers
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import ClientWelcome
-from tests.rpc.test_failover_nodes import Nodes, wait_until
-from tests.support.waiting import DEADLINE_S
+from tests.rpc.test_failover_nodes import Nodes, connect
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -26,18 +26,18 @@ pytestmark = pytest.mark.real_time
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:
     with closing(Nodes(tmp_path)) as started:
-        started.start("a", expect=1).wait_ready(timeout=60)
+        started.start("a", expect=1).wait_ready(timeout=DEADLINE_S)
         yield started
 
 
 def test_silent_members_do_not_delay_a_blocking_read(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     """Dialing the silent members one at a time would use up the whole request timeout."""
-    monkeypatch.setattr(endpoints, "CONNECT_TIMEOUT_S", 60)
+    monkeypatch.setattr(endpoints, "CONNECT_TIMEOUT_S", DEADLINE_S)
     with ExitStack() as stack:
         silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4)]
         members = KnownMembers([*[f"127.0.0.1:{sock.getsockname()[1]}" for sock in silent], nodes.addresses["a"]])
         members.current = nodes.addresses["b"]  # Not running.
-        config = endpoints.ClientConfig((), None, None, request_timeout=20)
+        config = endpoints.ClientConfig((), None, None, request_timeout=DEADLINE_S)
         client = stack.enter_context(closing(endpoints.BlockingClusterClient(config, members)))
         assert client.call_node("status")
 
@@ -61,14 +61,14 @@ def test_a_race_prefers_a_member_in_contact_and_closes_the_other_connections() -
 
 
 def test_a_view_expires_at_once_when_its_member_is_gone(nodes: Nodes) -> None:
-    with huton.sync.connect(nodes.addresses["a"]) as client, client.view() as view:
+    with connect(nodes.addresses["a"]) as client, client.view() as view:
         nodes.stop("a")
         with pytest.raises(huton.ViewExpired):
             view.buckets()
 
 
 def test_a_closed_client_does_not_reconnect(nodes: Nodes) -> None:
-    with huton.sync.connect(nodes.addresses["a"]) as client:
+    with connect(nodes.addresses["a"]) as client:
         view = client.view()
         bucket = client.transaction().__enter__().bucket("b")
     for read in (view.buckets, lambda: bucket.get("k")):

@@ -12,6 +12,7 @@ import huton
 import huton.sync
 from huton.wire import FrameReader
 from huton.wire.rpc import ClientChallenge, ClientHello, decode_client_frame, encode_client_frame
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -22,11 +23,14 @@ def test_unauthenticated_clients_use_all_slots_and_lock_out_no_client(
     monkeypatch.setattr("huton.backend.remote.handlers.rpc_clients_max", lambda: 8)
     monkeypatch.setattr("huton.rpc.server.AUTH_TIMEOUT_S", 600.0)
     token = "a token of the tests"
-    config = huton.Config(name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, client_token=token)
+    config = huton.Config(
+        name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, client_token=token, request_timeout=DEADLINE_S
+    )
     with huton.sync.open_node(config) as node, ExitStack() as stack:
         node.wait_ready()
         silent = [
-            stack.enter_context(socket.create_connection((node.address.host, node.address.port), 30)) for _ in range(8)
+            stack.enter_context(socket.create_connection((node.address.host, node.address.port), DEADLINE_S))
+            for _ in range(8)
         ]
         for connection in silent:
             connection.sendall(encode_client_frame(ClientHello()))
@@ -36,7 +40,7 @@ def test_unauthenticated_clients_use_all_slots_and_lock_out_no_client(
             assert frame is not None
             assert isinstance(decode_client_frame(frame.kind, frame.payload), ClientChallenge)
 
-        with huton.sync.connect(str(node.address), token=token, request_timeout=30) as client:
+        with huton.sync.connect(str(node.address), token=token, request_timeout=DEADLINE_S) as client:
             assert client.bucket("b").increment("n") == 1
         assert silent[0].recv(1) == b""
         assert "evicted" in caplog.text

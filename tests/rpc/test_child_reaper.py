@@ -11,9 +11,12 @@ import pytest
 pytestmark = pytest.mark.real_time
 
 PROGRAM = """
-import ctypes, os, signal, subprocess, sys, time
+import ctypes, os, signal, subprocess, sys
 from pathlib import Path
 import huton
+
+sys.path.append(sys.argv[2])
+from tests.support.waiting import wait_until
 
 assert ctypes.CDLL(None).prctl(36, 1, 0, 0, 0) == 0  # PR_SET_CHILD_SUBREAPER
 config = huton.Config(name="one", data_dir="d", bind="127.0.0.1:0", expect=1, shared=True, request_timeout=120)
@@ -43,10 +46,7 @@ with huton.sync.open_node(config) as node:
     owners.append(owner())
     os.kill(owners[1], signal.SIGTERM)
 
-until = time.monotonic() + 60
-while left := [pid for pid in owners if Path(f"/proc/{pid}").exists()]:
-    assert time.monotonic() < until, left
-    time.sleep(0.02)
+wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in owners), f"the end of {owners}")
 assert own.wait() == 7
 """
 
@@ -56,7 +56,7 @@ assert own.wait() == 7
 @pytest.mark.parametrize("launcher", ["program", "worker"])
 def test_ended_processes_are_reaped(launcher: str, tmp_path: Path) -> None:
     """The first process and its standby are reaped, and the program still gets its own child's exit status."""
-    command = [sys.executable, "-c", PROGRAM, launcher]
+    command = [sys.executable, "-c", PROGRAM, launcher, str(Path(__file__).parents[2])]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False)
 
     assert result.returncode == 0, result.stderr

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -36,8 +36,12 @@ from huton.wire.rpc import (
 )
 from tests.node.test_tls import make_tls
 from tests.support.agents import free_addresses
+from tests.support.steady_clock import SteadyClock
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
+
+connect = partial(huton.sync.connect, request_timeout=DEADLINE_S)
 
 
 class Nodes:
@@ -49,13 +53,14 @@ class Nodes:
         self._stacks: dict[str, ExitStack] = {}
 
     def start(self, name: str, **settings: Any) -> huton.sync.Node:
+        settings |= {"request_timeout": DEADLINE_S, "view_age_max": DEADLINE_S}
         config = huton.Config(name=name, data_dir=self._directory / name, bind=self.addresses[name], **settings)
         stack = self._stacks[name] = ExitStack()
         return stack.enter_context(huton.sync.open_node(config))
 
     def start_three(self) -> None:
         for node in [self.start(name, expect=3, peers=self.addresses["a"]) for name in "abc"]:
-            node.wait_ready(timeout=60)
+            node.wait_ready(timeout=DEADLINE_S)
 
     def stop(self, name: str) -> None:
         self._stacks.pop(name).close()
@@ -66,7 +71,9 @@ class Nodes:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[Nodes]:
+def nodes(tmp_path: Path, steady_clock: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
+    """Clients run on a steady clock too, so that a stall does not move them to another member."""
+    monkeypatch.setattr("huton.backend.remote.open.system_clock", SteadyClock)
     with closing(Nodes(tmp_path)) as started:
         yield started
 
@@ -76,7 +83,7 @@ class RawClient:
 
     def __init__(self, address: str, *, updates: bool = False) -> None:
         host, _, port = address.rpartition(":")
-        self._socket = socket.create_connection((host, int(port)), 60)
+        self._socket = socket.create_connection((host, int(port)), DEADLINE_S)
         self._reader = FrameReader(FRAME_BYTES_MAX)
         self.welcome = self.request(ClientHello(1, 2, 0, updates))
 
@@ -96,20 +103,13 @@ class RawClient:
         self._socket.close()
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
 @pytest.mark.slow
 def test_calls_watches_and_blocking_reads_leave_a_cut_off_member(nodes: Nodes) -> None:
     """Members a and b restart with an allow list that lacks c, which cuts c off."""
     nodes.start_three()
     with (
-        huton.sync.connect(nodes.addresses["c"], request_timeout=60) as writer,
-        huton.sync.connect(nodes.addresses["c"], request_timeout=60) as watcher,
+        connect(nodes.addresses["c"]) as writer,
+        connect(nodes.addresses["c"]) as watcher,
         watcher.bucket("b").watch(since=writer.bucket("b").set("n", b"1")) as watch,
     ):
         assert writer.status().name == "c"
@@ -118,7 +118,7 @@ def test_calls_watches_and_blocking_reads_leave_a_cut_off_member(nodes: Nodes) -
         for name in "ab":
             nodes.start(name, allow_members=("a", "b"))
         assert writer.bucket("b").increment("n") == 2
-        while not (batch := watch.next(timeout=60)).changes:
+        while not (batch := watch.next(timeout=DEADLINE_S)).changes:
             pass
         assert [change.value for change in batch.changes] == [b"2"]
         assert writer.status().name != "c"
@@ -128,8 +128,8 @@ def test_calls_watches_and_blocking_reads_leave_a_cut_off_member(nodes: Nodes) -
 @pytest.mark.slow
 def test_a_member_out_of_contact_tells_clients_or_disconnects_them(nodes: Nodes) -> None:
     """Older clients are disconnected only if they wait for a quorum."""
-    nodes.start("a", expect=2, peers=nodes.addresses["b"], request_timeout=60)
-    nodes.start("b", expect=2, peers=nodes.addresses["a"]).wait_ready(timeout=60)
+    nodes.start("a", expect=2, peers=nodes.addresses["b"])
+    nodes.start("b", expect=2, peers=nodes.addresses["a"]).wait_ready(timeout=DEADLINE_S)
     with ExitStack() as stack:
         waiting, idle, newer = (
             stack.enter_context(closing(RawClient(nodes.addresses["a"], updates=updates)))
@@ -146,12 +146,12 @@ def test_a_member_out_of_contact_tells_clients_or_disconnects_them(nodes: Nodes)
 def test_an_idle_client_survives_the_replacement_of_all_members(nodes: Nodes) -> None:
     """The client connected before the new member existed."""
     first = nodes.start("a", expect=1)
-    first.wait_ready(timeout=60)
-    with huton.sync.connect(nodes.addresses["a"], request_timeout=30) as client:
+    first.wait_ready(timeout=DEADLINE_S)
+    with connect(nodes.addresses["a"]) as client:
         assert client.bucket("b").increment("n") == 1
         with closing(RawClient(nodes.addresses["a"], updates=True)) as listener:
             second = nodes.start("b", join=nodes.addresses["a"])
-            second.wait_ready(timeout=60)
+            second.wait_ready(timeout=DEADLINE_S)
             while len(listener.receive().members) < 2:
                 pass
         wait_until(lambda: [member.part for member in second.members()] == ["voter", "voter"])
@@ -163,10 +163,10 @@ def test_an_idle_client_survives_the_replacement_of_all_members(nodes: Nodes) ->
 
 def test_a_stalled_tls_handshake_does_not_hold_up_other_addresses(nodes: Nodes, tmp_path: Path) -> None:
     """The first address accepts the TCP connection and then stays silent."""
-    nodes.start("a", expect=1, tls=make_tls(tmp_path / "one", "a")).wait_ready(timeout=60)
+    nodes.start("a", expect=1, tls=make_tls(tmp_path / "one", "a")).wait_ready(timeout=DEADLINE_S)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         addresses = [f"127.0.0.1:{silent.getsockname()[1]}", nodes.addresses["a"]]
-        with huton.sync.connect(addresses, tls=make_tls(tmp_path / "web", "web"), request_timeout=60) as client:
+        with connect(addresses, tls=make_tls(tmp_path / "web", "web")) as client:
             assert client.status().name == client.name == "a"
 
 
@@ -174,7 +174,7 @@ def test_wrong_tokens_are_counted(nodes: Nodes) -> None:
     """A missing token does not count as a wrong one."""
     node = nodes.start("a", expect=1, client_token="right")
     for token in ("wrong", None, "also wrong"):
-        with pytest.raises(huton.NotCertified), huton.sync.connect(nodes.addresses["a"], token=token):
+        with pytest.raises(huton.NotCertified), connect(nodes.addresses["a"], token=token):
             pass
     assert node.metrics().wrong_tokens == 2
 
@@ -182,7 +182,7 @@ def test_wrong_tokens_are_counted(nodes: Nodes) -> None:
 def test_the_member_enforces_its_value_limit(nodes: Nodes) -> None:
     """A client may have checked a value against the limit of another member, or not at all."""
     node = nodes.start("a", expect=1, max_value_bytes=10)
-    node.wait_ready(timeout=60)
+    node.wait_ready(timeout=DEADLINE_S)
     long = bytes(11)
     refused: list[Command] = [
         Set(b"b", b"k", long),
@@ -193,9 +193,8 @@ def test_the_member_enforces_its_value_limit(nodes: Nodes) -> None:
         TransactionCommand((), (), (Set(b"b", b"k", long),)),
     ]
     with closing(RawClient(nodes.addresses["a"])) as client:
-        while (started := client.request(BeginSession(1))).error == "NotUpgraded":
-            time.sleep(0.02)
-        session = int.from_bytes(started.data, "big")
+        # The request fails with NotUpgraded until the node has raised its data version.
+        session = int.from_bytes(wait_until(lambda: client.request(BeginSession(1)).data, "a session"), "big")
         errors = [
             client.request(WriteRequest(1, session, sequence, sequence, encode_command(command))).error
             for sequence, command in enumerate([*refused, Set(b"b", b"fits", bytes(10))], start=1)

@@ -19,8 +19,8 @@ import pytest
 import huton
 from huton.rpc import shared_directory
 from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
-from tests.rpc.test_shared import owner_pid, wait_for
-from tests.support.waiting import DEADLINE_S
+from tests.rpc.test_shared import owner_pid
+from tests.support.waiting import DEADLINE_S, wait_until
 from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -63,14 +63,14 @@ def test_node_and_standby_get_the_new_settings(tmp_path: Path) -> None:
             invalid.sendall(b"\xff{\n")
         with busy(new):
             old.close()
-            wait_for(lambda: owner_pid(tmp_path) != first)
+            wait_until(lambda: owner_pid(tmp_path) != first)
         new.bucket("b").set("k", bytes(2000))
-        wait_for(lambda: len(set(node_processes(tmp_path)) - {first}) == 2)
+        wait_until(lambda: len(set(node_processes(tmp_path)) - {first}) == 2)
         os.kill(owner_pid(tmp_path), signal.SIGKILL)
         new.bucket("b").set("k", bytes(2000))
 
     assert (tmp_path / LOG_FILE).read_text().count("handing over") == 1
-    wait_for(lambda: not any(path.is_socket() for path in tmp_path.iterdir()))
+    wait_until(lambda: not any(path.is_socket() for path in tmp_path.iterdir()))
 
 
 def test_old_environment_of_the_same_version_can_be_deleted(tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ def test_old_environment_of_the_same_version_can_be_deleted(tmp_path: Path) -> N
         with open_directory(data) as node, busy(node):
             old.communicate()
             (release / "data").unlink()
-            wait_for(lambda: owner_pid(data) != first)
+            wait_until(lambda: owner_pid(data) != first)
             shutil.rmtree(release)
             assert bytes(release) not in Path(f"/proc/{owner_pid(data)}/environ").read_bytes()
 
@@ -108,7 +108,7 @@ def test_node_stays_if_its_successor_fails(
             code = "import huton.server.shared_process as m; m.system_env = lambda *_, **__: os._exit(1); m.main()"
             monkeypatch.setattr(shared_directory, "NODE_PROCESS_CODE", code)
         with open_directory(tmp_path, bind=f"127.0.0.1:{taken.getsockname()[1]}"), busy(old):
-            wait_for(lambda: "keeps its previous code and settings" in caplog.text)
+            wait_until(lambda: "keeps its previous code and settings" in caplog.text)
 
         assert reason in caplog.text
         assert owner_pid(tmp_path) == first

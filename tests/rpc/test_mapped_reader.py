@@ -261,6 +261,7 @@ def test_closed_reader_declines(store: Store) -> None:
     assert store.get(b"a") is DECLINED
 
 
+@pytest.mark.real_time
 def test_reader_imports_neither_raft_nor_lmdb() -> None:
     program = "import sys, huton.rpc.mapped_reader; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()

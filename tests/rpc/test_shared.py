@@ -9,9 +9,9 @@ import socket
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import attrs
 import pytest
@@ -19,7 +19,7 @@ import pytest
 import huton
 from huton.rpc.shared_directory import OWNER_FILE, SOCKET_FILE
 from tests.rpc.contract import check_node
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -32,25 +32,26 @@ def owner_pid(path: Path) -> int:
     return int((path / OWNER_FILE).read_text())
 
 
-def wait_for(condition: Callable[[], object]) -> None:
-    until = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < until
-        time.sleep(0.01)
+wait_for = wait_until
+
+
+def patient_config(path: Path, **options: Any) -> huton.Config:
+    """Return the configuration of the fixture ``path``. Programs must match it, or they log a warning."""
+    return attrs.evolve(make_config(path, **options), view_age_max=DEADLINE_S)
 
 
 @pytest.fixture(scope="module")
 def path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A shared directory that stays open in another process. Its path exceeds the length limit of a socket path."""
     path = tmp_path_factory.mktemp("shared") / ("long" * 30) / "one"
-    with huton.sync.open_node(make_config(path)) as node:
+    with huton.sync.open_node(patient_config(path)) as node:
         node.wait_ready()
         yield path
 
 
 @pytest.fixture
 def node(path: Path) -> Iterator[huton.sync.Node]:
-    with huton.sync.open_node(make_config(path)) as node:
+    with huton.sync.open_node(patient_config(path)) as node:
         yield node
 
 
@@ -73,7 +74,7 @@ def test_shared_node_passes_the_public_store_checks(path: Path) -> None:
     """This includes the checks of local reads."""
 
     async def check() -> None:
-        async with huton.aio.open_node(make_config(path)) as node:
+        async with huton.aio.open_node(patient_config(path)) as node:
             await huton.testing.check_store(node)
             await huton.testing.check_local_reads(node, node.bucket("contract"))
 
@@ -82,7 +83,8 @@ def test_shared_node_passes_the_public_store_checks(path: Path) -> None:
 
 WORKER = """
 import sys, huton
-config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, shared=True, request_timeout=120)
+config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, shared=True,
+                      request_timeout=120, view_age_max=120)
 with huton.sync.open_node(config) as node:
     for _ in range(int(sys.argv[2])):
         node.bucket("counted").increment("n")
@@ -104,7 +106,7 @@ def test_nothing_is_lost_or_doubled_when_the_owner_is_killed(path: Path, node: h
         for thread in threads:
             thread.start()
         for at in (20, 150):
-            wait_for(lambda at=at: len(counts) >= at)
+            wait_until(lambda at=at: len(counts) >= at)
             os.kill(owner_pid(path), signal.SIGKILL)
             seen = counter.get("n")
             local = counter.get_local("n")
@@ -123,7 +125,7 @@ def test_only_views_end_when_the_owner_is_killed(path: Path, node: huton.sync.No
     """A lock stays held, and a watch and a transaction continue. A view raises ViewExpired."""
     bucket = node.bucket("open")
     bucket.set("a", b"1")
-    with node.lock("open", ttl=60) as lock, bucket.watch(since=1) as watch, node.view() as view:
+    with node.lock("open", ttl=DEADLINE_S) as lock, bucket.watch(since=1) as watch, node.view() as view:
         while not any(change.value == b"1" for change in watch.next().changes):
             pass
         with node.transaction() as transaction:
@@ -145,23 +147,26 @@ def test_only_views_end_when_the_owner_is_killed(path: Path, node: huton.sync.No
 def test_lock_of_a_dead_client_expires(path: Path, node: huton.sync.Node) -> None:
     """A forked child also cannot release its parent's lock."""
     program = """
-import os, sys, huton
-config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, shared=True, request_timeout=120)
-with huton.sync.open_node(config) as node, node.lock("left", ttl=1) as lock, node.lock("parents") as kept:
+import logging, os, sys, huton
+config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, shared=True,
+                      request_timeout=120, view_age_max=120)
+with huton.sync.open_node(config) as node, node.lock("parents", ttl=120) as kept:
     child = os.fork()
     if not child:
         kept.__exit__(None, None, None)
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0
     node.bucket("left").set("k", b"", holding=kept)
-    print(lock.fence, flush=True)
-    os._exit(0)
+    logging.disable()  # The next lock may expire before the exit.
+    with node.lock("left", ttl=1) as lock:
+        print(lock.fence, flush=True)
+        os._exit(0)
 """
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program, str(path)]
     result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert result.stderr == ""
 
-    with node.lock("left", timeout=DEADLINE_S) as lock:
+    with node.lock("left", ttl=DEADLINE_S, timeout=DEADLINE_S) as lock:
         assert lock.fence > int(result.stdout)
 
 
@@ -171,7 +176,8 @@ def test_forked_child_opens_its_own_connection(path: Path) -> None:
     program = """
 import os, sys, huton
 from contextlib import ExitStack
-config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, shared=True, request_timeout=120)
+config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, shared=True,
+                      request_timeout=120, view_age_max=120)
 stack = ExitStack()
 bucket = stack.enter_context(huton.sync.open_node(config)).bucket("forked")
 bucket.set("k", b"parent")
@@ -193,14 +199,14 @@ def test_exclusive_open_of_a_shared_directory_is_refused(path: Path) -> None:
     """The error suggests shared=True."""
     with (
         pytest.raises(huton.DirectoryLocked, match="shared=True"),
-        huton.sync.open_node(make_config(path, shared=False)),
+        huton.sync.open_node(patient_config(path, shared=False)),
     ):
         pass
 
 
 def test_different_node_name_is_refused(path: Path) -> None:
     """Otherwise a program could use the wrong node unnoticed."""
-    config = attrs.evolve(make_config(path), name="two")
+    config = attrs.evolve(patient_config(path), name="two")
     with (
         pytest.raises(huton.ConfigError, match="belongs to the node 'one', not to 'two'"),
         huton.sync.open_node(config),
@@ -212,7 +218,7 @@ def test_different_settings_are_logged_as_warnings(
     path: Path, node: huton.sync.Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     """They are not refused, because old and new settings coexist during a rolling deployment."""
-    config = attrs.evolve(make_config(path), checkpoint_bytes=1 << 20, client_token="secret")
+    config = attrs.evolve(patient_config(path), checkpoint_bytes=1 << 20, client_token="secret")
     config = attrs.evolve(config, election_timeout=1)  # This equals the default, 1.0.
     with caplog.at_level("WARNING"), huton.sync.open_node(config) as another:
         assert another.name == node.name
@@ -236,7 +242,7 @@ def test_shared_open_of_an_exclusively_opened_directory_is_refused(tmp_path: Pat
 def test_timeout_names_a_hung_owner(path: Path, node: huton.sync.Node) -> None:
     """The owner is not replaced, because it may resume."""
     process = owner_pid(path)
-    with huton.sync.open_node(make_config(path, timeout=0.5)) as client:
+    with huton.sync.open_node(patient_config(path, timeout=0.5)) as client:
         os.kill(process, signal.SIGSTOP)
         try:
             with pytest.raises(huton.NoLeader, match=f"no reply from process {process}"):

@@ -30,8 +30,8 @@ from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.bridge.test_single_command import make_every_call
 from tests.node.test_tls import make_tls
 from tests.rpc.test_handover import open_directory
-from tests.rpc.test_shared import owner_pid, wait_for
-from tests.support.waiting import DEADLINE_S
+from tests.rpc.test_shared import owner_pid
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
@@ -56,7 +56,7 @@ def client(server: huton.sync.Node) -> Iterator[huton.sync.Node]:
 
 def open_link(node: huton.sync.Node) -> DirectLink:
     writer = node._inner._backend.thread_writer
-    wait_for(lambda: node.bucket("warm").set("k", b"") and writer.link is not None and not writer.link._user)
+    wait_until(lambda: node.bucket("warm").set("k", b"") and writer.link is not None and not writer.link._user)
     return writer.link
 
 
@@ -132,7 +132,7 @@ def test_the_link_is_avoided_only_while_many_threads_write(client: huton.sync.No
     loan = open_link(client).loan
     call(client._loop, None, write_at_once)
     assert client.bucket("b").set("k", b"") > loan.revision
-    wait_for(lambda: client.bucket("b").set("k", b"") <= loan.revision)
+    wait_until(lambda: client.bucket("b").set("k", b"") <= loan.revision)
 
 
 def test_crowded_calls_run_in_a_task(client: huton.sync.Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -200,14 +200,14 @@ def test_closing_leaves_a_sent_write_in_doubt(client: huton.sync.Node) -> None:
 def test_an_evicted_session_is_replaced(client: huton.sync.Node, server: huton.sync.Node) -> None:
     command, results = encode_close_client_session(open_link(client).loan.session.id), []
     server._loop.run_sync(server._inner._backend.core.driver.start_write, command, results.append)
-    wait_for(lambda: results)
+    wait_until(lambda: results)
     assert [client.bucket("b").increment("n") for _ in range(2)] == [1, 2]
 
 
 def test_an_idle_link_is_closed(client: huton.sync.Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(thread_writes, "IDLE_S", 0.01)
     client.bucket("b").set("k", b"")
-    wait_for(lambda: client._inner._backend.thread_writer._writes_left > 0)
+    wait_until(lambda: client._inner._backend.thread_writer._writes_left > 0)
 
 
 @pytest.mark.parametrize("remote", [False, True])
@@ -257,7 +257,7 @@ def test_a_deleted_directory_is_reported(tmp_path: Path) -> None:
 
 FORKING = """
 import os, sys, huton.sync
-node = huton.sync.connect(sys.argv[1], token="secret", request_timeout=60)
+node = huton.sync.connect(sys.argv[1], token="secret", request_timeout=120)
 bucket = node.bucket("b")
 while node._inner._backend.thread_writer.link is None:
     bucket.set("k", b"")

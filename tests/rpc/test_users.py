@@ -16,8 +16,8 @@ import pytest
 import huton
 from huton.rpc.shared_directory import inspection_socket_location
 from huton.storage.permissions import inherit_access_recursively
-from tests.rpc.test_shared import make_config, owner_pid, wait_for
-from tests.support.waiting import DEADLINE_S
+from tests.rpc.test_shared import make_config, owner_pid
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users"), pytest.mark.real_time]
 
@@ -72,7 +72,7 @@ def test_files_created_by_root_belong_to_the_service_user(path: Path, shared: bo
     with huton.sync.open_node(make_config(path, shared=shared)) as node:
         node.bucket("b").set("k", b"1")
         runtime_dir, name = inspection_socket_location(path)
-        wait_for((runtime_dir.path / name).exists)
+        wait_until((runtime_dir.path / name).exists)
 
         assert foreign_files(path) == foreign_files(runtime_dir.path) == []
     assert foreign_files(path) == []

@@ -257,9 +257,10 @@ class Client(threading.Thread):
 
     def check_expired(self) -> None:
         with self.use("brief") as key:
+            call = self._report.now_ns()
             if self.get(key) is None:
                 self._key_pool.retire(key)
-            elif self._report.now_ns() > key.expires + EXPIRY_GRACE_NS:
+            elif call > key.expires + EXPIRY_GRACE_NS:
                 self._report.add_finding(
                     "expiry", f"{key.name!r} still exists {EXPIRY_GRACE_NS // 10**9} s after its TTL"
                 )

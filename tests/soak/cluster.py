@@ -6,26 +6,23 @@ import os
 import shutil
 import signal
 import threading
-import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import combinations
+from itertools import combinations, count
 from pathlib import Path
 from typing import Final
 
 import attrs
 
-from huton.cli.agent_process import AgentFailed, AgentProcess, wait_for
+from huton.cli.agent_process import AgentProcess
 from huton.cli.demo.tour import status_or_empty
 from huton.config import Address
 from huton.errors import HutonError
 from tests.soak.peer_proxy import Links, Pair
 from tests.soak.report import Report
+from tests.support.waiting import wait_until
 
-__all__ = ["START_TIMEOUT_S", "Cluster", "Member", "serving"]
-
-START_TIMEOUT_S: Final = 120.0
-"""Timeout for a process to start and for each administrative operation, in seconds."""
+__all__ = ["Cluster", "Member", "serving"]
 
 REMOVED_EXIT_CODE: Final = 6
 """The exit code of a member that was removed."""
@@ -49,6 +46,10 @@ class Member(AgentProcess):
     def is_responsive(self) -> bool:
         """Return whether the process answers status requests, even if it is not ready."""
         return bool(status_or_empty(self))
+
+    def wait_for_start(self) -> None:
+        """Wait until the process is responsive or has exited."""
+        wait_until(lambda: self.is_responsive() or not self.running, f"{self.name} to accept requests")
 
 
 class Cluster:
@@ -137,10 +138,7 @@ class Cluster:
             member.start()
             member.should_run = True
         for member in members:
-            if not wait_for(lambda: member.is_responsive() or not member.running, START_TIMEOUT_S):  # noqa: B023  # called here
-                raise AgentFailed(
-                    f"{member.name} accepts no requests {START_TIMEOUT_S:g} s after starting:\n{member.log_tail()}"
-                )
+            member.wait_for_start()
 
     def restart_exited(self) -> None:
         """Restart the members that exited unexpectedly."""
@@ -198,8 +196,7 @@ class Cluster:
             }
             return parts == {"voter"} or not member.running
 
-        if not wait_for(votes, START_TIMEOUT_S):
-            raise AgentFailed(f"{member.name} is not a voter after {START_TIMEOUT_S:g} s:\n{member.log_tail()}")
+        wait_until(votes, f"{member.name} to become a voter")
 
     def remove_member(self, member: Member) -> None:
         """Remove *member* from the cluster, and delete its data."""
@@ -209,7 +206,7 @@ class Cluster:
             self._voter_sets = (before, after)
             member.should_run = False
             self.retry_admin_request(f"remove {member.name}", lambda one: _remove(one, member.name))
-            wait_for(lambda: not member.running, START_TIMEOUT_S)
+            wait_until(lambda: not member.running, f"{member.name} to exit after its removal")
             code = member.wait()
             self.links.close_listener(member.name)
             if code != REMOVED_EXIT_CODE:
@@ -231,22 +228,15 @@ class Cluster:
         self.wait_for_vote(member, {one["incarnation"] for one in known if one["name"] == member.name})
 
     def retry_admin_request(self, what: str, request: Callable[[Member], object]) -> None:
-        """Send *request* to each available member in turn until one executes it.
+        """Send *request* to each available member in turn until one executes it."""
+        turns = count()
 
-        Raises:
-            AgentFailed: no member executed it within ``START_TIMEOUT_S``.
-        """
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while True:
-            for member in self.available_members():
-                try:
-                    request(member)
-                except HutonError as error:
-                    if time.monotonic() > deadline:
-                        raise AgentFailed(f"{what}: refused for {START_TIMEOUT_S:g} s; last error: {error}") from error
-                    time.sleep(0.2)
-                else:
-                    return
+        def ask_next_member() -> bool:
+            members = self.available_members()
+            request(members[next(turns) % len(members)])
+            return True
+
+        wait_until(ask_next_member, what, ignoring=HutonError)
 
 
 def _remove(at: Member, name: str) -> None:

@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from tests.soak.cluster import START_TIMEOUT_S, Cluster, Member
+from tests.soak.cluster import Cluster, Member
 from tests.soak.peer_proxy import Pair
 from tests.soak.report import Report
+from tests.support.waiting import DEADLINE_S, sleep_at_least
 
 __all__ = ["FaultInjector"]
 
@@ -94,7 +95,7 @@ class FaultInjector:
                 with self._cluster.mark_unavailable(member):
                     self._cluster.stop(member)
                     self._cluster.start(member)
-                member.wait_ready(START_TIMEOUT_S)
+                member.wait_ready(DEADLINE_S)
 
     def freeze(self) -> None:
         """Pause one member, often the leader, with SIGSTOP, then resume it."""
@@ -183,7 +184,7 @@ class FaultInjector:
         self._log(f"restore the connections {format_pairs(pairs)}")
 
     def _pause(self, shortest_s: float, longest_s: float) -> None:
-        time.sleep(max(0.0, min(self._rng.uniform(shortest_s, longest_s), self._deadline - time.monotonic())))
+        sleep_at_least(max(0.0, min(self._rng.uniform(shortest_s, longest_s), self._deadline - time.monotonic())))
 
     def _log(self, text: str) -> None:
         self._report.log(text)

@@ -7,22 +7,24 @@ import random
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import attrs
 
 import huton
-from huton.cli.agent_process import stop_on_exit, wait_for
+from huton.cli.agent_process import stop_on_exit
 from huton.raft import core
 from tests.soak.clients import Client, HttpClient, RedisClient, deflate, operation
-from tests.soak.cluster import START_TIMEOUT_S, Cluster, Member
-from tests.soak.connections import RedisConnection
+from tests.soak.cluster import Cluster, Member
+from tests.soak.connections import RedisConnection, Refused, UnknownOutcome
 from tests.soak.faults import FaultInjector
 from tests.soak.growth import GrowthMonitor, check_growth
 from tests.soak.keys import Key, KeyPool
 from tests.soak.report import Report
 from tests.soak.watchdog import StallDetector, Watchdog
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 __all__ = ["Options", "soak", "under_load"]
 
@@ -69,7 +71,7 @@ def soak(options: Options, directory: Path, report: Report) -> None:
         growth.start()
         injector = FaultInjector(cluster, report, random.Random(options.seed), time.monotonic() + options.seconds)
         injector.run()
-        time.sleep(min(options.pause_s, options.seconds / 10))  # Detect stalls after the last fault.
+        sleep_at_least(min(options.pause_s, options.seconds / 10))  # Detect stalls after the last fault.
         growth.stop.set()
         growth.join()
     report.log(f"faults     {', '.join(f'{name} {count}' for name, count in sorted(injector.fault_counts.items()))}")
@@ -96,7 +98,7 @@ def under_load(options: Options, directory: Path, report: Report) -> Iterator[Cl
     with stop_on_exit(cluster.processes), closing(cluster.links), closing(key_pool):
         cluster.start(*cluster.members.values())
         for member in cluster.members.values():
-            member.wait_ready(START_TIMEOUT_S)
+            member.wait_ready(DEADLINE_S)
         for thread in threads:
             thread.start()
         try:
@@ -125,13 +127,16 @@ def lose_power(cluster: Cluster, key_pool: KeyPool, report: Report) -> None:
         cluster.start(*members)
     keys = key_pool.remaining_keys()
     for member in members:
-        member.wait_ready(START_TIMEOUT_S)
+        member.wait_ready(DEADLINE_S)
         read_all(member, keys, report)
     for key in keys:
         key_pool.check_history(key)
     with closing(RedisConnection(members[0].resp)) as connection:
-        if not wait_for(lambda: connection.execute(b"DBSIZE") == len(set(connection.names(b""))), START_TIMEOUT_S):
-            report.add_finding("expiry", f"DBSIZE still counts expired keys after {START_TIMEOUT_S:g} s")
+        wait_until(
+            lambda: connection.execute(b"DBSIZE") == len(set(connection.names(b""))),
+            "DBSIZE to stop counting expired keys",
+            ignoring=(Refused, UnknownOutcome),
+        )
 
 
 def read_all(member: Member, keys: Sequence[Key], report: Report) -> None:
@@ -140,7 +145,8 @@ def read_all(member: Member, keys: Sequence[Key], report: Report) -> None:
         for first in range(0, len(keys), PAGE):
             page = keys[first : first + PAGE]
             call = report.now_ns()
-            values = connection.get_all([key.name for key in page])
+            read = partial(connection.get_all, [key.name for key in page])
+            values = wait_until(read, f"a read from {member.name}", ignoring=(Refused, UnknownOutcome))
             returned = report.now_ns()
             label = f"the last reader at {member.name}"
             for key, value in zip(page, values, strict=True):

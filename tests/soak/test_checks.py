@@ -167,8 +167,9 @@ def test_unknown_increments_fill_the_gaps_of_a_counter() -> None:
 
 
 @pytest.fixture
-def links() -> Iterator[tuple[Links, Address, socket.socket]]:
+def links(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Links, Address, socket.socket]]:
     """Yield a proxy for member b, the proxy's address, and b's listening socket."""
+    monkeypatch.setattr("tests.soak.peer_proxy.HELLO_TIMEOUT_S", DEADLINE_S)
     with closing(Links()) as links, socket.create_server(("127.0.0.1", 0)) as member:
         with socket.create_server(("127.0.0.1", 0)) as probe:
             proxy_address = Address("127.0.0.1", probe.getsockname()[1])
@@ -181,7 +182,7 @@ def dial(proxy_address: Address) -> tuple[socket.socket, bytes]:
     """Connect to *proxy_address* as member a. Return the connection and the hello frame that was sent."""
     hello = Hello(cluster_id=None, node=NodeId(f"a#{'0' * 32}"), expected=None, address="127.0.0.1:1")
     hello_frame = encode_frame(FrameKind.HANDSHAKE, encode_handshake(hello))
-    connection = socket.create_connection((proxy_address.host, proxy_address.port), 10)
+    connection = socket.create_connection((proxy_address.host, proxy_address.port), DEADLINE_S)
     connection.sendall(hello_frame)
     return connection, hello_frame
 

@@ -16,6 +16,8 @@ from tests.soak.keys import KeyPool
 from tests.soak.report import Report
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.real_time
+
 
 class Store:
     """A correct in-memory replacement for ``RedisConnection``."""
@@ -134,10 +136,9 @@ def use(store: Store, answers: float) -> Report:
 
 @pytest.fixture(autouse=True)
 def check_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Check short histories in this process, and allow only 100 ms of grace after a TTL."""
+    """Check short histories in this process."""
     monkeypatch.setattr(keys, "ProcessPoolExecutor", lambda count, mp_context: ThreadPoolExecutor(count))
     monkeypatch.setattr(keys, "WINDOW_OPERATIONS", 20)
-    monkeypatch.setattr(clients, "EXPIRY_GRACE_NS", 100_000_000)
 
 
 def test_a_correct_store_has_no_findings() -> None:
@@ -155,9 +156,14 @@ def test_a_correct_store_has_no_findings() -> None:
         (ScansBadly, "history"),
         (ScansTwice, "answer"),
         (Breaks, "answer"),
-        (NeverEnds, "expiry"),
     ],
 )
 def test_a_faulty_store_is_detected(store: type[Store], kind: str) -> None:
     """The checks use only the replies that the client received."""
     assert kind in use(store(), inf).findings
+
+
+def test_a_key_that_never_expires_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(clients, "EXPIRY_GRACE_NS", 100_000_000)
+
+    assert "expiry" in use(NeverEnds(), inf).findings

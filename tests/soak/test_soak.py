@@ -12,7 +12,7 @@ from tests.soak.report import Report
 from tests.soak.soak import Options, soak
 from tests.soak.watchdog import StallDetector, Watchdog
 from tests.support.agents import stop_on_exit
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc, and all of 127.0.0.0/8"),
@@ -22,10 +22,10 @@ pytestmark = [
 
 @pytest.mark.long
 def test_a_short_soak_has_no_findings(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Run three agents with clients and faults. The pause limit is generous, because other tests share the CPU."""
+    """Run three agents with clients and faults. No stall reaches the pause limit."""
     report = Report()
 
-    soak(Options(seconds=8, seed=1, rate=100, clients=6, pause_s=60), tmp_path, report)
+    soak(Options(seconds=8, seed=1, rate=100, clients=6, pause_s=DEADLINE_S), tmp_path, report)
 
     assert report.findings == {}
     output = capsys.readouterr().out
@@ -39,7 +39,7 @@ def test_a_short_soak_has_no_findings(tmp_path: Path, capsys: pytest.CaptureFixt
 def member_that_is(program: str, cluster: Cluster) -> Member:
     """Return a member of *cluster* that runs *program* instead of an agent."""
     member = next(iter(cluster.members.values()))
-    member.command = (sys.executable, "-c", f"import signal, sys, time; {program}")
+    member.command = (sys.executable, "-c", f"import signal, sys; {program}")
     return member
 
 
@@ -67,7 +67,7 @@ def test_a_nonzero_exit_after_sigterm_is_reported(tmp_path: Path) -> None:
     """A clean shutdown must exit with code 0."""
     report = Report()
     cluster = Cluster(tmp_path, report)
-    member = member_that_is("signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); time.sleep(60)", cluster)
+    member = member_that_is("signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); signal.pause()", cluster)
     with stop_on_exit([member]):
         member.start()
         cluster.stop(member)

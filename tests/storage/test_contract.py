@@ -477,6 +477,7 @@ def test_500_byte_keys_and_1_mib_values_are_stored(disk: Disk, storage: Storage)
 # -------------------------------------------------------------------------- concurrency and closing
 
 
+@pytest.mark.real_time
 def test_log_writes_checkpoints_and_reads_run_concurrently(storage: Storage) -> None:
     """Each runs in its own thread, and readers never see a partial checkpoint."""
     rounds = 60

@@ -314,6 +314,7 @@ def test_records_left_by_a_failed_sync_are_rewritten(disk: LmdbDisk, monkeypatch
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 def test_entries_can_be_read_during_writes(disk: LmdbDisk) -> None:
     """A reader thread never sees a gap when the journal is reset."""
     storage = open_with_journal(disk)

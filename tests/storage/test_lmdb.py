@@ -38,6 +38,7 @@ from tests.storage.harness import (
     read_all,
     snapshot_at,
 )
+from tests.support.waiting import DEADLINE_S
 
 SALT = layout.checksum_salt(CLUSTER_INFO.cluster_id)
 NODE_SALT = layout.checksum_salt(IDENTITY.incarnation)
@@ -111,6 +112,7 @@ def contents(path: Path) -> dict[str, tuple[bytes, int]]:
 # -------------------------------------------------------------------------- lock, format, identity
 
 
+@pytest.mark.real_time
 def test_directory_cannot_be_opened_twice(path: Path) -> None:
     """The lock excludes both other processes and a second open in the same process."""
     storage = open_storage(path)
@@ -567,6 +569,7 @@ def test_free_space_reports_the_system_page_size(path: Path) -> None:
     storage.close()
 
 
+@pytest.mark.real_time
 def test_concurrent_aborted_writes_do_not_deadlock(tmp_path: Path) -> None:
     """This runs in a subprocess, because some versions of the lmdb package block all threads."""
     program = """
@@ -589,7 +592,7 @@ for each in threads:
 for each in threads:
     each.join()
 """
-    subprocess.run([sys.executable, "-c", program, str(tmp_path / "log")], timeout=60, check=True)
+    subprocess.run([sys.executable, "-c", program, str(tmp_path / "log")], timeout=DEADLINE_S, check=True)
 
 
 def test_partly_built_state_is_deleted_after_a_kill(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

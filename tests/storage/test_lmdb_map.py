@@ -101,6 +101,7 @@ def test_view_of_an_earlier_commit_postpones_growth(state: LmdbState, monkeypatc
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 def test_threads_read_while_the_map_grows(state: LmdbState, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lmdb_map, "READERS_TIMEOUT_S", 200)
     done = threading.Event()

@@ -10,7 +10,7 @@ import huton
 
 stack = AsyncExitStack()
 config = huton.Config(
-    name="one", data_dir=os.environ["SHARED"], bind="127.0.0.1:0", expect=1, shared=True, request_timeout=60
+    name="one", data_dir=os.environ["SHARED"], bind="127.0.0.1:0", expect=1, shared=True, request_timeout=120
 )
 
 

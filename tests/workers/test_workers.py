@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.workers.server import SERVERS, Client, counting, kill, serving, wait_for
+from tests.support.waiting import wait_until
+from tests.workers.server import SERVERS, Client, counting, kill, serving
 
 pytestmark = pytest.mark.real_time
 
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.real_time
 def wait_for_progress(clients: list[Client]) -> None:
     """Wait until 20 more requests have succeeded."""
     before = sum(len(client.ended_at) for client in clients)
-    assert wait_for(lambda: sum(len(client.ended_at) for client in clients) >= before + 20)
+    wait_until(lambda: sum(len(client.ended_at) for client in clients) >= before + 20)
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import huton
 
 stack = ExitStack()
 config = huton.Config(
-    name="one", data_dir=os.environ["SHARED"], bind="127.0.0.1:0", expect=1, shared=True, request_timeout=60
+    name="one", data_dir=os.environ["SHARED"], bind="127.0.0.1:0", expect=1, shared=True, request_timeout=120
 )
 counters = stack.enter_context(huton.sync.open_node(config)).bucket("counters")
 

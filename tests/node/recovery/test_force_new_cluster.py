@@ -55,7 +55,7 @@ async def run_until_exit(config: Config) -> None:
 @pytest.mark.slow
 async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
     """It uses higher revisions. Old members stop, and can rejoin with empty data directories."""
-    async with local_cluster(tmp_path, request_timeout=DEADLINE_S) as cluster:
+    async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         node = cluster.node("n2")
         await write(node, 50)
@@ -93,7 +93,7 @@ async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_newest_of_several_directories_is_chosen(tmp_path: Path) -> None:
     """Directories that are in use, invalid or from different clusters are rejected."""
-    async with local_cluster(tmp_path, request_timeout=DEADLINE_S) as cluster:
+    async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.stop("n3")
         for name in ("n1", "n2"):
@@ -118,8 +118,12 @@ async def test_newest_of_several_directories_is_chosen(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lock", ["nothing", "a secret", "certificates"])
-async def test_probe_reports_which_members_are_alive(tmp_path: Path, lock: str) -> None:
+async def test_probe_reports_which_members_are_alive(
+    tmp_path: Path, lock: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A stopped member is not alive, and neither is one that was replaced by a new data directory."""
+    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton.node.recovery.probe.HANDSHAKE_TIMEOUT_S", DEADLINE_S)
     settings: dict[str, Any] = {"peer_secret": lock if lock == "a secret" else None}
     if lock == "certificates":
         settings["tls"] = make_tls(tmp_path / "tls", "n1", "n2", "n3")
@@ -187,7 +191,7 @@ async def test_readable_part_of_corrupt_state_is_recovered(
     path = tmp_path / "data"
     file = path / "state.0" / "data.mdb"
     stored = {b"%05d" % number: bytes(300) for number in range(2_000)}
-    async with open_node(single_node_config(path, checkpoint_bytes=500_000, request_timeout=DEADLINE_S)) as node:
+    async with open_node(single_node_config(path, checkpoint_bytes=500_000)) as node:
         await node.wait_ready()
         await node.bucket("b").set_many(stored)
         await until(lambda: b"\x0101000" in file.read_bytes(), "a checkpoint")
@@ -231,7 +235,7 @@ async def test_damaged_job_is_dropped_and_reported(tmp_path: Path) -> None:
 
     async with open_node(single_node_config(path)) as node:
         await node.wait_ready()
-        await node.queue("mail").work(run, burst=True)
+        await node.queue("mail", lease=DEADLINE_S).work(run, burst=True)
     assert sorted(found) == values
 
 

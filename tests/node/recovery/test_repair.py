@@ -24,6 +24,11 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 TINY: dict[str, Any] = {"checkpoint_bytes": 50_000, "log_entries_kept": 10, "log_bytes_kept": 0}
 
 
+@pytest.fixture(autouse=True)
+def _verify_the_whole_state_at_startup(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.node.recovery.startup.VERIFY_BUDGET_NS", DEADLINE_S * 10**9)
+
+
 def damage(data_dir: Path) -> None:
     """Corrupt a key in the root page, which makes some child pages unreachable."""
     (state,) = data_dir.glob("state.*")
@@ -83,7 +88,7 @@ async def test_member_that_meets_damage_while_applying_stops_and_is_repaired(
     """Its next start finds the damage, although it has no time to check the whole state."""
     monkeypatch.setattr("huton.node.recovery.startup.VERIFY_BUDGET_NS", 0)
     monkeypatch.setattr("huton.node.scrub.PAUSE_NS", 10**12)
-    async with local_cluster(tmp_path, request_timeout=DEADLINE_S, checkpoint_bytes=50_000) as cluster:
+    async with local_cluster(tmp_path, checkpoint_bytes=50_000) as cluster:
         leader = cluster.node(await cluster.leader())
         away = next(name for name in cluster.names if name != leader.name)
         file = tmp_path / away / "state.0" / "data.mdb"
@@ -113,11 +118,8 @@ async def test_scrub_stops_a_running_node_on_corruption(tmp_path: Path, monkeypa
         async with open_node(config) as node:
             await node.wait_ready()
             await write(node, 1500)
-            while True:
-                # Repeat, because a checkpoint may have written a new root page.
-                with suppress(CorruptRecord, IndexError):
-                    damage(tmp_path)
-                await trio.sleep(0.01)
+            # Repeat, because a checkpoint may have written a new root page.
+            await until(lambda: damage(tmp_path), "the node to stop", ignoring=(CorruptRecord, IndexError))
 
 
 async def test_scrub_retries_when_too_many_files_or_views_are_open(

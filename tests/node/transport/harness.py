@@ -13,12 +13,12 @@ from huton.config import Address, Config
 from huton.errors import RemoteError, WrongCluster
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
-from huton.node.system import system_env
 from huton.node.transport.connections import PeerTransport
 from huton.peers import AddressBook, Peers
 from huton.raft.types import Member, NodeId
 from huton.wire import AdminMessage, BootstrapMessage, DurableState, Frame, FrameReader, Hello, PeerMessage, ProcessId
 from tests.node.cluster import free_address
+from tests.support.steady_clock import SteadyClock
 
 __all__ = ["CLUSTER", "RecordingNode"]
 
@@ -41,7 +41,7 @@ class RecordingNode:
         self.reaches: list[NodeId] = []
         self.losses: list[NodeId] = []
         self.refusals: list[RemoteError] = []
-        self.env = env or system_env(Config(name=name, data_dir=Path("unused")))
+        self.env = env or SteadyClock().env(Config(name=name, data_dir=Path("unused")))
         self.links = self.make_transport()
 
     def make_transport(self, *seeds: Address) -> PeerTransport:

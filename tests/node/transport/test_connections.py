@@ -6,14 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import attrs
 import pytest
 import trio
 import trio.testing
 
 from huton.api.node import Node
 from huton.api.open import open_node
-from huton.config import Address, Config
 from huton.errors import WrongCluster
 from huton.node.transport import handshake_policy
 from huton.peers import connection, incoming
@@ -35,6 +33,7 @@ from huton.wire import (
     encode_handshake,
     encode_message,
 )
+from tests.node.cluster import single_node_config
 from tests.node.transport.harness import CLUSTER, RecordingNode
 from tests.support.waiting import DEADLINE_S, until
 
@@ -43,13 +42,19 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 NON_MEMBER = NodeId("unknown#" + "5" * 32)
 
 
+@pytest.fixture(autouse=True)
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(incoming, "HANDSHAKE_TIMEOUT_NS", 2 * DEADLINE_S * 10**9)
+    monkeypatch.setattr("huton.node.system.USER_TIMEOUT_MS", DEADLINE_S * 1000)
+    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+
+
 # ------------------------------------------------------------------ incoming connections
 
 
 @asynccontextmanager
 async def open_single_node(directory: Path) -> AsyncIterator[Node]:
-    config = Config(name="n1", data_dir=directory, bind=Address("127.0.0.1", 0), expect=1, map_size_bytes=1 << 30)
-    async with open_node(attrs.evolve(config, election_timeout=0.1, heartbeat_interval=0.02)) as node:
+    async with open_node(single_node_config(directory)) as node:
         await node.wait_ready()
         yield node
 
@@ -328,17 +333,14 @@ async def test_full_send_queue_drops_messages(monkeypatch: pytest.MonkeyPatch) -
             one.links.send(two.member.id, big)
             await trio.lowlevel.checkpoint()
         reader = FrameReader(FRAME_BYTES_MAX)
-        frames = 0
-        with trio.move_on_after(0.3):
-            while True:
-                reader.feed(await stream.receive_some())
-                while reader.next_frame() is not None:
-                    frames += 1
-        assert 10 <= frames < 200, "whole frames, and not all of them"
-        one.links.send(two.member.id, message(1))
+        payloads: list[bytes] = []
         with trio.fail_after(DEADLINE_S):
-            while reader.next_frame() is None:
+            while encode_message(message(1)) not in payloads:
+                one.links.send(two.member.id, message(1))  # Dropped while the queue is full.
                 reader.feed(await stream.receive_some())
+                payloads += [bytes(frame.payload) for frame in iter(reader.next_frame, None)]
+
+        assert 10 <= payloads.count(encode_message(big)) < 200, "whole frames, and not all of them"
         await stream.aclose()
         await listener.aclose()
         nursery.cancel_scope.cancel()
