@@ -181,10 +181,10 @@ def show_client_commands(terminal: Terminal, agents: Sequence[AgentProcess]) -> 
 
 def supervise_agents(terminal: Terminal, agents: Sequence[AgentProcess]) -> None:
     """Restart any agent that exits, until Ctrl-C."""
-    terminal.line()
-    terminal.line("Kill a node if you like; the demo restarts it after 3 seconds.")
-    terminal.line("Press Ctrl-C to stop the demo.")
     try:
+        terminal.line()
+        terminal.line("Kill a node if you like; the demo restarts it after 3 seconds.")
+        terminal.line("Press Ctrl-C to stop the demo.")
         while True:
             for agent in agents:
                 if agent.exit_code is not None:
