@@ -13,13 +13,10 @@ from typing import Final
 
 import click
 
-from huton.cli.agent_process import wait_for
 from tests.queues.applications import LIBRARIES, Application
 from tests.queues.brokers import Broker, Fault, HutonBroker, open_huton, open_sentinel
 from tests.queues.speed import TABLE_HEAD, compare, open_setups
-
-TIMEOUT_S: Final = 600.0
-"""How long the applications may take to make the expected progress, in seconds."""
+from tests.support.waiting import sleep_at_least, wait_until
 
 FAULT_S: Final = 5.0
 """How long each fault lasts at least, in seconds."""
@@ -108,23 +105,29 @@ def _inject(fault: Fault, broker: Broker, applications: Sequence[Application], j
         if isinstance(broker, HutonBroker):
             _wait_for_all(applications, lambda each: each.has_run_any_of_last(first))
             click.echo(f"    all libraries had run a new job after {time.monotonic() - started:.0f} s", err=True)
-        time.sleep(max(0, started + FAULT_S - time.monotonic()))
+        sleep_at_least(max(0, started + FAULT_S - time.monotonic()))
     broker.wait_ready()
 
 
 def _wait_for_all(applications: Sequence[Application], condition: Callable[[Application], bool]) -> None:
-    if not wait_for(lambda: all(map(condition, applications)), TIMEOUT_S, interval=0.1):
-        stuck = [f"{each.library}: {each.counts()}" for each in applications if not condition(each)]
-        raise click.ClickException(f"not enough progress within {TIMEOUT_S:g} s: {', '.join(stuck)}")
+    """Wait until *condition* holds for each application, for as long as those that lag make progress."""
+
+    def lagging() -> dict[str, tuple[int, int]]:
+        counts = {each.library: each.counts() for each in applications if not condition(each)}
+        return {library: (each.acknowledged, each.finished) for library, each in counts.items()}
+
+    while before := lagging():
+        sleep_at_least(0.1)  # Counting is expensive.
+        wait_until(lambda: lagging() != before, f"more acknowledged or finished jobs than {before}")
 
 
 def _wait_until_idle(applications: Sequence[Application], idle_timeout: float, done_timeout: float) -> None:
     """Wait until nothing has changed for *idle_timeout* seconds, or for *done_timeout* if all jobs have finished."""
-    while True:
-        before = [application.counts() for application in applications]
-        timeout = min(idle_timeout, done_timeout) if all(each.is_done() for each in applications) else idle_timeout
-        if not wait_for(lambda old=before: [each.counts() for each in applications] != old, timeout, interval=1):
-            return
+    counts, idle_s = None, 0
+    while idle_s < (min(idle_timeout, done_timeout) if all(each.is_done() for each in applications) else idle_timeout):
+        sleep_at_least(1)  # A stall of any length counts as one second.
+        before, counts = counts, [application.counts() for application in applications]
+        idle_s = idle_s + 1 if counts == before else 0
 
 
 @main.command()

@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -16,12 +15,12 @@ from typing import Final, Literal, Protocol
 import attrs
 import redis
 
-from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit
 from huton.cli.demo.tour import status_or_empty
 from huton.config import Address
 from huton.errors import HutonError
 from tests.soak.peer_proxy import Links
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 __all__ = ["Broker", "Failure", "Fault", "HutonBroker", "open_huton", "open_sentinel", "start_sentinel"]
 
@@ -66,7 +65,7 @@ class Broker(Protocol):
 class HutonBroker:
     """Agents in broker mode, which are also the clients' Sentinels."""
 
-    agents: dict[str, AgentProcess]
+    agents: dict[str, Agent]
     links: Links
 
     @property
@@ -79,7 +78,7 @@ class HutonBroker:
 
     def prepare(self, fault: Fault) -> AbstractContextManager[None]:
         before = {name: self._count_commands(name) for name in self.agents}
-        time.sleep(SAMPLE_S)
+        sleep_at_least(SAMPLE_S)
         idle, *_, busy = sorted(self.agents, key=lambda name: self._count_commands(name) - before[name])
         victim, other = (busy, idle) if fault.has_clients else (idle, busy)
         self.move_leader(victim if fault.is_leader else other)
@@ -93,11 +92,10 @@ class HutonBroker:
         def leads() -> bool:
             if status_or_empty(self.agents[leader]).get("role") == "leader":
                 return True
-            with suppress(HutonError):
-                self.agents[leader].client.transfer_leadership(leader)
+            self.agents[leader].client.transfer_leadership(leader)
             return False
 
-        wait_until(leads, lambda: f"{leader} did not become the leader")
+        wait_until(leads, f"{leader} to lead", ignoring=HutonError)
 
     @contextmanager
     def failed(self, name: str, failure: Failure) -> Iterator[None]:
@@ -139,7 +137,8 @@ def open_huton(
     A partition needs *with_proxies*, which routes the agents' traffic through this process.
     """
     directory.mkdir(exist_ok=True)
-    agents, links = make_agents(names, directory), Links()
+    # Clients leave an agent that is cut off when its requests time out, so the agents keep their default timeout.
+    agents, links = make_agents(names, directory, request_timeout=None), Links()
     with ExitStack() as stack:
         stack.callback(links.close)
         stack.enter_context(stop_on_exit(agents))
@@ -285,19 +284,16 @@ class SentinelBroker:
 
     def wait_ready(self) -> None:
         def is_healthy() -> bool:
-            try:
-                return self._primary.client.info("replication").get("slave0", {}).get("state") == "online" and all(
-                    sentinel.client.sentinel_master("huton")["num-other-sentinels"] == 2
-                    and any(
-                        replica["flags"] == "slave" and replica["master-link-status"] == "ok"
-                        for replica in sentinel.client.sentinel_slaves("huton")
-                    )
-                    for sentinel in self._sentinels
+            return self._primary.client.info("replication").get("slave0", {}).get("state") == "online" and all(
+                sentinel.client.sentinel_master("huton")["num-other-sentinels"] == 2
+                and any(
+                    replica["flags"] == "slave" and replica["master-link-status"] == "ok"
+                    for replica in sentinel.client.sentinel_slaves("huton")
                 )
-            except redis.RedisError:
-                return False
+                for sentinel in self._sentinels
+            )
 
-        wait_until(is_healthy, "the replica or the Sentinels did not recover")
+        wait_until(is_healthy, "the replica and the Sentinels", ignoring=redis.RedisError)
 
     @contextmanager
     def prepare(self, fault: Fault) -> Iterator[None]:

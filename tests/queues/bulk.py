@@ -25,7 +25,7 @@ from django.conf import settings
 from django.core.cache import cache
 from dramatiq.brokers.redis import RedisBroker
 
-from huton.cli.agent_process import make_agents, stop_on_exit
+from tests.support.agents import make_agents, stop_on_exit
 
 
 def check_celery(url: str, count: int) -> None:

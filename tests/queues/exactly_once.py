@@ -11,9 +11,7 @@ import asyncio
 import multiprocessing
 import sys
 import tempfile
-import time
 from collections import Counter
-from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -22,15 +20,14 @@ import trio
 import huton
 import huton.aio
 import huton.sync
-from huton.bench.clusters import huton_cluster
-from huton.cli.agent_process import wait_for
-from tests.support.waiting import wait_until
+from huton.bench import clusters
+from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S as TIMEOUT_S  # noqa: F401  # for workflows.py
 
 RUNTIMES = ("trio", "asyncio", "threads", "asyncio")
 CONCURRENCY = 8
 BATCH = 50
 KILLS_PER_LEADER_KILL = 4
-TIMEOUT_S = 300
 UNAVAILABLE = (huton.NoLeader, huton.OutcomeUnknown, huton.Overloaded)
 
 
@@ -45,7 +42,7 @@ def count_effect(transaction, number):
 
 def run_worker(runtime, addresses, separate_ack):
     async def work(module):
-        async with module.connect(addresses) as node:
+        async with module.connect(addresses, request_timeout=DEADLINE_S) as node:
 
             async def handle(job):
                 await node.transact(count_effect, job.value, finishing=None if separate_ack else job)
@@ -57,7 +54,7 @@ def run_worker(runtime, addresses, separate_ack):
     elif runtime == "asyncio":
         asyncio.run(work(huton.aio))
     else:
-        with huton.sync.connect(addresses) as node:
+        with huton.sync.connect(addresses, request_timeout=DEADLINE_S) as node:
             open_queue(node).work(
                 lambda job: node.transact(count_effect, job.value, finishing=None if separate_ack else job),
                 concurrency=CONCURRENCY,
@@ -74,7 +71,7 @@ def enqueue_batch(transaction, numbers):
 
 def run_producer(addresses, jobs, allowed):
     """Enqueue the jobs, but only as many as *allowed* says, so that producing continues during the faults."""
-    with huton.sync.connect(addresses) as node:
+    with huton.sync.connect(addresses, request_timeout=DEADLINE_S) as node:
         for first in range(0, jobs, BATCH):
             wait_until(lambda first=first: first < allowed.value)
             numbers = list(range(first, min(first + BATCH, jobs)))
@@ -82,11 +79,8 @@ def run_producer(addresses, jobs, allowed):
 
 
 def until_available(call):
-    deadline = time.monotonic() + TIMEOUT_S
-    while time.monotonic() < deadline:
-        with suppress(*UNAVAILABLE):
-            return call()
-    raise click.ClickException(f"the cluster was unavailable for {TIMEOUT_S} s")
+    """Return the result of *call*, which is repeated while the cluster is unavailable."""
+    return wait_until(lambda: [call()], "an available cluster", ignoring=UNAVAILABLE)[0]
 
 
 @click.command(help=__doc__)
@@ -94,6 +88,7 @@ def until_available(call):
 @click.option("--kills", default=40, type=click.IntRange(min=1), show_default=True, help="Number of workers to kill.")
 @click.option("--separate-ack", is_flag=True, help="Acknowledge after the transaction, which must repeat effects.")
 def main(jobs, kills, separate_ack):
+    clusters.START_TIMEOUT_S = DEADLINE_S
     context = multiprocessing.get_context("spawn")
     processes = []
 
@@ -102,14 +97,17 @@ def main(jobs, kills, separate_ack):
         processes[-1].start()
         return processes[-1]
 
-    with tempfile.TemporaryDirectory(prefix="huton-trial-") as directory, huton_cluster(Path(directory)) as cluster:
+    with (
+        tempfile.TemporaryDirectory(prefix="huton-trial-") as directory,
+        clusters.huton_cluster(Path(directory)) as cluster,
+    ):
         addresses = [str(agent.peer) for agent in cluster.agents]
 
         def start_worker(number):
             first = number % len(addresses)
             return start(run_worker, RUNTIMES[number], addresses[first:] + addresses[:first], separate_ack)
 
-        with huton.sync.connect(addresses) as node:
+        with huton.sync.connect(addresses, request_timeout=DEADLINE_S) as node:
             queue, allowed = open_queue(node), context.RawValue("q", 0)
             producer = start(run_producer, addresses, jobs, allowed)
             workers = [start_worker(number) for number in range(len(RUNTIMES))]
@@ -118,10 +116,9 @@ def main(jobs, kills, separate_ack):
                 def is_reached():
                     if producer.exitcode or any(worker.exitcode is not None for worker in workers):
                         raise click.ClickException("a worker or the producer exited by itself")
-                    return until_available(queue.counts).finished >= count
+                    return queue.counts().finished >= count
 
-                if not wait_for(is_reached, TIMEOUT_S, interval=0.05):
-                    raise click.ClickException(f"fewer than {count} jobs finished: {queue.counts()}")
+                wait_until(is_reached, lambda: f"{count} finished jobs: {queue.counts()}", ignoring=UNAVAILABLE)
 
             try:
                 for kill in range(1, kills + 1):
@@ -134,7 +131,7 @@ def main(jobs, kills, separate_ack):
                         leader = cluster.agents[cluster.leader()]
                         leader.kill()
                         leader.start()
-                        leader.wait_ready(TIMEOUT_S)
+                        leader.wait_ready(DEADLINE_S)
                 wait_until_finished(jobs)
             finally:
                 for process in processes:

@@ -15,10 +15,10 @@ import attrs
 import click
 
 from huton.bench.clusters import cpu_seconds, parse_agent_command, redis_server
-from huton.cli.agent_process import wait_for
 from huton.config import parse_address
 from tests.queues.applications import Application
 from tests.queues.brokers import HutonBroker, open_huton, start_sentinel
+from tests.support.waiting import wait_until
 
 __all__ = ["TABLE_HEAD", "Setup", "compare", "open_setups"]
 
@@ -27,7 +27,6 @@ TABLE_HEAD: Final = (
     "|---|---|---|---|---|---|---|"
 )
 
-TIMEOUT_S: Final = 600.0
 WARM_UP_JOBS: Final = 10
 
 
@@ -115,7 +114,5 @@ def _run_jobs(application: Application, jobs: int) -> float:
     """Enqueue and finish *jobs* jobs, and return the seconds that they took."""
     started = time.monotonic()
     application.enqueue(jobs)
-    # A round on Redis takes about half a second, so a longer interval would understate its speed.
-    if not wait_for(application.is_done, TIMEOUT_S, interval=0.025):
-        raise click.ClickException(f"{application.library} did not finish in {TIMEOUT_S:g} s: {application.counts()}")
+    wait_until(application.is_done, lambda: f"the jobs of {application.library}: {application.counts()}")
     return time.monotonic() - started

@@ -22,6 +22,8 @@ from distributed import Client
 from huton.sim.mutation.mutants import PACKAGE_DIR, find_mutants, mutated_package
 from tests.support.waiting import DEADLINE_S, wait_until
 
+pytestmark = pytest.mark.real_time
+
 LOOPBACK_ONLY = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")
 CAMPAIGN = ("--time", "1s", "--explain", "0", "--jobs", "1", "--journal", "journal")
 
@@ -51,12 +53,11 @@ class Cluster:
 
     def add_worker(self, *, code: Path = PACKAGE_DIR.parent, threads: int = 1) -> tuple[subprocess.Popen[str], str]:
         """Start a worker that imports huton from *code*. Return its process and its address once it has joined."""
-        with Client(self.address, set_as_default=False) as client:
+        with Client(self.address, timeout=DEADLINE_S, set_as_default=False) as client:
             before = client.nthreads().keys()
             options = (*LOOPBACK_ONLY, "--no-nanny", "--nthreads", str(threads))
             process = self._start("distributed.cli.dask_worker", self.address, *options, code=code)
-            wait_until(lambda: bool(client.nthreads().keys() - before))
-            (address,) = client.nthreads().keys() - before
+            (address,) = wait_until(lambda: client.nthreads().keys() - before)
         return process, address
 
     def campaign(self, name: str, *options: str, code: Path = PACKAGE_DIR.parent) -> subprocess.Popen[str]:
@@ -92,8 +93,8 @@ def test_results_equal_those_of_one_machine_although_a_worker_is_killed(cluster:
         (victim, victim_address), _ = cluster.add_worker(code=code), cluster.add_worker(code=code)
         remote = cluster.campaign("remote", "--seeds", "40", "--dask", cluster.address, code=code)
         wait_for_reports(tmp_path / "remote", 2)
-        with Client(cluster.address, set_as_default=False) as client:
-            wait_until(lambda: bool(client.processing()[victim_address]))
+        with Client(cluster.address, timeout=DEADLINE_S, set_as_default=False) as client:
+            wait_until(lambda: client.processing()[victim_address] or remote.poll() is not None)
         victim.kill()
         result = finish(remote)
 

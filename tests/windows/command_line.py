@@ -14,8 +14,8 @@ from types import SimpleNamespace
 from huton.base.pytest_session import configs
 from huton.cli.commands.backup import _write_file
 from huton.testing.search.rerun import current_test_id
+from tests.support.waiting import wait_until
 from tests.windows.embedded import VALUE, open_embedded
-from tests.windows.programs import wait_for
 
 HUTON = (sys.executable, "-m", "huton")
 
@@ -50,7 +50,7 @@ def recovery_replaces_the_directory() -> None:
         open_embedded("a", name="a", bind="127.0.0.1:0", expect=1) as node,
         open_embedded("b", name="b", bind="127.0.0.1:0", join=[str(node.address)]),
     ):
-        wait_for(lambda: [member.role for member in node.status().members] == ["voter", "voter"])
+        wait_until(lambda: [member.role for member in node.status().members] == ["voter", "voter"])
         node.bucket("b").set("k", VALUE)
     subprocess.run([*HUTON, "recover", "--data-dir", "a", "--take-over"], check=True)
     with open_embedded("a", name="a", bind="127.0.0.1:0", expect=1) as node:
@@ -61,7 +61,7 @@ def failed_test_may_be_on_another_drive() -> None:
     os.environ["PYTEST_CURRENT_TEST"] = "test_a.py::test_a (call)"
     Path("test_a.py").touch()
     configs.append(SimpleNamespace(rootpath=Path.cwd(), invocation_params=SimpleNamespace(dir=Path("Q:/"))))
-    assert current_test_id(wait_for) == str(Path.cwd() / "test_a.py::test_a")
+    assert current_test_id(wait_until) == str(Path.cwd() / "test_a.py::test_a")
 
 
 if __name__ == "__main__":

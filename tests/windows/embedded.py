@@ -17,7 +17,7 @@ from huton.errors import CorruptRecord, DirectoryLocked
 from huton.storage.directory import DataDirectory
 from huton.storage.lmdb_env import LmdbEnvironment, create_environment
 from huton.system import files
-from tests.windows.programs import DEADLINE_S, wait_for
+from tests.support.waiting import DEADLINE_S, asleep_at_least, wait_until
 
 MIB = 1 << 20
 VALUE = bytes(range(256)) * 1024
@@ -73,14 +73,14 @@ def command_line_keeps_text_and_backups_are_scheduled() -> None:
         node.bucket("b").set("*", "数据".encode())
         command = [sys.executable, "-m", "huton", "scan", "*", "--bucket", "b", "--data-dir", "c"]
         assert (output := subprocess.check_output(command)) == "*\t数据\n".encode(), output
-        wait_for(lambda: any(Path("backups").glob("*.backup")))
+        wait_until(lambda: any(Path("backups").glob("*.backup")))
 
 
 @huton.testing.simulate(seeds=1, loop="asyncio")
 async def virtual_timers_are_exact(cluster) -> None:
     await cluster.bucket("b").set("key", b"value")
-    later = asyncio.create_task(asyncio.sleep(0.005))
-    await asyncio.sleep(0.001)
+    later = asyncio.create_task(asleep_at_least(0.005))
+    await asleep_at_least(0.001)
     for _ in range(3):
         await asyncio.sleep(0)
     assert not later.done()

@@ -8,8 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -20,18 +19,9 @@ import trio
 import huton.sync
 from huton.system import local_sockets
 from huton.tasks import Tasks
-
-DEADLINE_S = 120
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 open_data = partial(huton.sync.open, "data", timeout=DEADLINE_S, request_timeout=DEADLINE_S)
-
-
-def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError
-        time.sleep(0.05)
 
 
 @contextmanager
@@ -58,7 +48,7 @@ def has_exited(pid: int) -> bool:
 
 def kill(pid: int) -> None:
     os.kill(pid, signal.SIGTERM)  # On Windows, this is TerminateProcess.
-    wait_for(lambda: has_exited(pid))
+    wait_until(lambda: has_exited(pid))
 
 
 # ---------------------------------------------------------------- data directories
@@ -76,7 +66,7 @@ def count_until_stopped() -> None:
 def two_processes_count_while_the_node_is_killed() -> None:
     with python(__file__, "count_until_stopped") as other, open_data() as node:
         bucket = node.bucket("b")
-        wait_for(lambda: bucket.get("count"))
+        wait_until(lambda: bucket.get("count"))
         for turn in range(40):
             if turn == 20:
                 kill(owner_pid())
@@ -108,7 +98,7 @@ def node_moves_to_new_settings() -> None:
     with open_data(max_value_bytes=2000):
         first, node = owner_pid(), open_data(max_value_bytes=4000)
     with node:
-        wait_for(lambda: has_exited(first))
+        wait_until(lambda: has_exited(first))
         node.bucket("b").get("k")  # The client learns the new limit when it has reconnected.
         node.bucket("b").set("k", bytes(3000))
     assert Path("data/shared.log").read_text().count("handing over") == 1
@@ -129,7 +119,7 @@ def local_sockets_need_the_directory() -> None:
             accepted, _ = trio.run(listening.accept)
             assert accepted.getpeername() == client.getsockname()
             assert local_sockets.count_hung_up([accepted.fileno()]) == 0
-        wait_for(lambda: local_sockets.count_hung_up([accepted.fileno()]))
+        wait_until(lambda: local_sockets.count_hung_up([accepted.fileno()]))
     assert local_sockets.connect(ours) is None
 
     from huton.system.loopback import EVENT_NAME, kernel32
@@ -188,9 +178,9 @@ def worker_survives_a_crash_and_reloads() -> None:
         first = crash_once.enqueue().result(timeout=DEADLINE_S)
         assert not any(map(has_exited, first))
         Path("changed.py").touch()
-        wait_for(lambda: all(map(has_exited, first)))
+        wait_until(lambda: all(map(has_exited, first)))
         second = crash_once.enqueue().result(timeout=DEADLINE_S)
-    wait_for(lambda: all(map(has_exited, second)))
+    wait_until(lambda: all(map(has_exited, second)))
 
 
 @tasks.task
@@ -207,7 +197,7 @@ def interrupt_worker(name: str) -> str:
 
 @tasks.task(timeout=0.5, tries=1)
 def hang() -> None:
-    time.sleep(600)
+    sleep_at_least(600)
 
 
 def each_pool_runs_tasks_and_stops() -> None:

@@ -1,13 +1,12 @@
 """The tests of a project that uses huton. ``windows_check.py`` copies this file, and runs pytest on it."""
 
-import time
 from datetime import UTC, datetime
 
 import pytest
 
 import huton
 from tests.node.cluster import local_cluster
-from tests.windows.programs import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, sleep_at_least
 
 
 async def visit(node):
@@ -15,7 +14,7 @@ async def visit(node):
 
 
 def visit_later(node):
-    time.sleep(20)
+    sleep_at_least(20)
     assert datetime.now(UTC) < datetime(2026, 1, 2, tzinfo=UTC)
     node.bucket("visits").set(node.name, b"yes")
 

@@ -16,8 +16,9 @@ from pathlib import Path
 import pytest
 
 import huton.sync
-from huton.cli.agent_process import make_agents, stop_on_exit
-from tests.windows.programs import DEADLINE_S, open_data
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.waiting import DEADLINE_S
+from tests.windows.programs import open_data
 from tests.windows.wine import ROOT, python_under_wine
 
 pytestmark = [pytest.mark.real_time, pytest.mark.timeout(900)]  # The first test also sets Wine up.
@@ -49,10 +50,6 @@ def run(python: list[str], *arguments: str, exit_code: int = 0) -> str:
     output = (done.stdout + done.stderr).decode(errors="replace").replace("\r\n", "\n")
     if done.returncode != exit_code:
         print(output, *[log.read_text(errors="replace") for log in Path().glob("*/shared.log")])
-        if "AssertionError" not in output and re.search(
-            r"^\S*(TimeoutError|NoLeader|OutcomeUnknown)", output, re.MULTILINE
-        ):
-            raise TimeoutError
     assert done.returncode == exit_code
     return output
 
