@@ -199,7 +199,7 @@ class AdminRequests:
         """
         previous = self._status().leader
         if to is None or to != previous:
-            await self._request_transfer(to)
+            await self._request_transfer(to, previous)
             with trio.move_on_after(self._timeout_s):
                 while (leader := self._status().leader) is None or leader == previous:
                     await self._role_changed.wait()
@@ -210,8 +210,15 @@ class AdminRequests:
                     f"{member_name(leader)} became leader instead of {member_name(to)}: retry the transfer"
                 )
 
-    async def _request_transfer(self, to: NodeId | None) -> None:
-        request = partial(self.request, lambda number: AdminTransferLeadership(id=number, to=to))
+    async def _request_transfer(self, to: NodeId | None, previous: NodeId | None) -> None:
+        def make_request(id: int) -> AdminTransferLeadership:
+            leader = self._status().leader
+            if to is None and previous not in (None, leader):
+                # A retry must not move leadership again. A transfer to the current leader does nothing.
+                return AdminTransferLeadership(id=id, to=leader)
+            return AdminTransferLeadership(id=id, to=to)
+
+        request = partial(self.request, make_request)
         for _ in range(round(ELIGIBLE_WAIT_S / RETRY_DELAY_S)):
             with suppress(InvalidRequest):
                 await request()

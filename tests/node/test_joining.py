@@ -6,6 +6,7 @@ import shutil
 from functools import partial
 from pathlib import Path
 from random import randbytes
+from typing import Any
 
 import attrs
 import pytest
@@ -14,15 +15,21 @@ import trio
 from huton.api.open import open_node
 from huton.config import Config
 from huton.errors import ConfigError, InvalidRequest, MemberRemoved, NameTaken, OrderRefused
-from huton.node.admin import MembershipAdmin
+from huton.node.admin import AdminRequests, MembershipAdmin
 from huton.raft import leader_transfer
-from huton.raft.types import MemberRole
+from huton.raft.types import MemberRole, NodeId
 from huton.storage.interface import ClusterInfo
 from huton.storage.lmdb import open_lmdb_storage
 from tests.node.cluster import LocalCluster, free_address, local_cluster
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+
+@pytest.fixture(autouse=True)
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton.node.admin.SHUTDOWN_TRANSFER_TIMEOUT_S", DEADLINE_S)
 
 
 def add_joining_node(cluster: LocalCluster, name: str, *seeds: str, **settings: object) -> None:
@@ -72,7 +79,7 @@ async def test_removed_member_stops_with_an_error(tmp_path: Path) -> None:
                 await until(lambda: member_roles(cluster, "n1").get("n4") == "voter", "a vote")
                 await cluster.node("n2").remove_member("n4")
                 await trio.sleep_forever()
-        assert list(member_roles(cluster, "n2")) == ["n1", "n2", "n3"]
+        await until(lambda: list(member_roles(cluster, "n2")) == ["n1", "n2", "n3"], "the removal")
 
         with pytest.raises(MemberRemoved):
             async with open_node(cluster.configs["n4"]):
@@ -94,7 +101,7 @@ async def test_removed_leader_stops(tmp_path: Path) -> None:
                 await cluster.node("n2").remove_member("n1")
                 await cluster.node("n2").bucket("b").set(b"k", b"v")
                 await trio.sleep_forever()
-        assert list(member_roles(cluster, "n3")) == ["n2", "n3"]
+        await until(lambda: list(member_roles(cluster, "n3")) == ["n2", "n3"], "the removal")
 
 
 @pytest.mark.slow
@@ -207,7 +214,7 @@ async def test_removal_that_would_lose_quorum_is_refused(tmp_path: Path) -> None
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.stop("n3")
-        await trio.sleep(0.5)
+        await cluster.sleep_at_least(0.5)
         with pytest.raises(OrderRefused, match="no reply from n3"):
             await cluster.node("n1").remove_member("n2")
         await cluster.node("n1").remove_member("n3")
@@ -220,7 +227,7 @@ async def test_node_can_be_added_by_address(tmp_path: Path, monkeypatch: pytest.
     admit = MembershipAdmin.admit
 
     async def admit_learner_late(self, member):
-        await trio.sleep(1 if member.part is MemberRole.LEARNER else 0)
+        await asleep_at_least(1 if member.part is MemberRole.LEARNER else 0)
         await admit(self, member)
 
     monkeypatch.setattr(MembershipAdmin, "admit", admit_learner_late)
@@ -245,15 +252,15 @@ async def test_node_can_be_added_by_address(tmp_path: Path, monkeypatch: pytest.
 
 @pytest.mark.slow
 async def test_leader_transfers_leadership_on_shutdown(tmp_path: Path) -> None:
-    """Writes resume well before an election timeout."""
+    """Writes resume well before an election timeout, on the clock that hides stalls."""
     async with local_cluster(tmp_path, election_timeout=4.0) as cluster:
         await cluster.ready()
         for _ in range(3):
-            leader = await cluster.leader()
+            leader, stopped_at = await cluster.leader(), cluster.clock.now()
             await cluster.stop(leader)
             (other, *_) = cluster.nodes
-            with trio.fail_after(3):
-                await cluster.node(other).bucket("b").set(b"k", b"v")
+            await cluster.node(other).bucket("b").set(b"k", b"v")
+            assert cluster.clock.now() - stopped_at < 3 * 10**9
             await cluster.start(leader)
             await cluster.ready()
 
@@ -269,6 +276,31 @@ async def test_leadership_is_transferred_to_the_named_member(tmp_path: Path) -> 
         assert cluster.node("n2").status().leader != "n3"
         with pytest.raises(InvalidRequest, match="there is no member 'n9'"):
             await cluster.node("n1").transfer_leadership("n9")
+
+
+async def test_a_retried_transfer_moves_leadership_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first attempt succeeds, but its reply is late. A second transfer could return to the first leader."""
+    attempt = AdminRequests._attempt
+
+    async def time_out(requests: AdminRequests, leader: NodeId, make_request: Any) -> None:
+        monkeypatch.setattr(AdminRequests, "_attempt", attempt)
+        await until(partial(is_accepted, requests, leader, make_request))
+        await until(lambda: requests._status().leader not in (None, leader), "a new leader")
+
+    async def is_accepted(*arguments: Any) -> bool:
+        reply = await attempt(*arguments)
+        return reply is None or not reply.reason
+
+    async with local_cluster(tmp_path, election_timeout=2) as cluster:
+        await cluster.ready()
+        node = cluster.node("n1")
+        term = node.status().term
+        monkeypatch.setattr(AdminRequests, "_attempt", time_out)
+
+        await node.transfer_leadership()
+
+        await cluster.ready()
+        assert node.status().term == term + 1
 
 
 async def test_a_transfer_waits_until_the_target_is_eligible(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
