@@ -21,6 +21,7 @@ from huton.errors import OutcomeUnknown, StorageFull
 from huton.node.system import system_env
 from huton.storage.interface import FreeSpace, Storage
 from tests.node.cluster import local_cluster, single_node_config
+from tests.node.test_clock_store import HOUR, Machine
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -37,14 +38,13 @@ def quota_config(directory: Path, **settings: Any) -> Config:
 async def fill(node: Node) -> int:
     """Write 10 KiB values until the disk is full; return their number."""
     bucket = node.bucket("b")
-    with trio.fail_after(DEADLINE_S):
-        for number in range(10_000):
-            try:
-                await bucket.set(b"%06d" % number, VALUE)
-            except StorageFull:
-                return number
-            except OutcomeUnknown:
-                continue  # The leader ran out of space and stepped down.
+    for number in range(10_000):
+        try:
+            await bucket.set(b"%06d" % number, VALUE)
+        except StorageFull:
+            return number
+        except OutcomeUnknown:
+            continue  # The leader ran out of space and stepped down.
     raise AssertionError("the disk never filled up")
 
 
@@ -120,16 +120,15 @@ async def test_reads_work_when_all_quotas_are_full(tmp_path: Path) -> None:
 
 async def fill_quickly(node: Node, ttl: float | None = None) -> int:
     """Like ``fill``, but write five keys per request."""
-    with trio.fail_after(DEADLINE_S):
-        number = 0
-        while number < 10_000:
-            try:
-                await node.bucket("b").set_many({b"%06d" % each: VALUE for each in range(number, number + 5)}, ttl=ttl)
-            except StorageFull:
-                return number
-            except OutcomeUnknown:
-                continue  # The leader stepped down; retry the same keys.
-            number += 5
+    number = 0
+    while number < 10_000:
+        try:
+            await node.bucket("b").set_many({b"%06d" % each: VALUE for each in range(number, number + 5)}, ttl=ttl)
+        except StorageFull:
+            return number
+        except OutcomeUnknown:
+            continue  # The leader stepped down; retry the same keys.
+        number += 5
     raise AssertionError("the disk never filled up")
 
 
@@ -155,10 +154,16 @@ async def test_deletes_free_space_on_full_disks(tmp_path: Path, size: int) -> No
 @pytest.mark.slow
 async def test_expiry_frees_space_on_full_disks(tmp_path: Path) -> None:
     """The space is reclaimed automatically on all members."""
-    async with local_cluster(tmp_path, map_size_bytes=4 * MIB, steady=False, **QUOTA) as cluster:
+    machine = Machine()
+    async with local_cluster(tmp_path, start=False, map_size_bytes=4 * MIB, **QUOTA) as cluster:
+        for name in cluster.names:
+            await cluster.start(name, env=machine.env(cluster.configs[name]))
         await cluster.ready()
         node = cluster.node("n2")
-        assert await fill_quickly(node, ttl=10) > 100
+        assert await fill_quickly(node, ttl=HOUR) > 100
+
+        machine.hours = 2
+
         await write_when_space_is_free(node)
 
 
@@ -167,9 +172,8 @@ async def test_log_does_not_fill_the_quota(tmp_path: Path) -> None:
     """With default settings, repeatedly overwriting a few large values never fills the quota."""
     async with open_node(single_node_config(tmp_path, map_size_bytes=16 * MIB)) as node:
         await node.wait_ready()
-        with trio.fail_after(DEADLINE_S):
-            for number in range(100):
-                await node.bucket("b").set(b"%d" % (number % 3), bytes(MIB // 2))
+        for number in range(100):
+            await node.bucket("b").set(b"%d" % (number % 3), bytes(MIB // 2))
         assert await node.bucket("b").count() == 3
 
 

@@ -71,7 +71,7 @@ def kept_alive(monkeypatch: pytest.MonkeyPatch) -> trio.Event:
 async def test_probes_and_keep_alives_continue_during_a_long_command(
     node: huton.Node, http_address: Address, kept_alive: trio.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("huton.server.http.routes.READY_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton.server.common.listener.AUTH_TIMEOUT_S", DEADLINE_S)
     async with huton.connect(str(node.address), request_timeout=DEADLINE_S) as client:
         async with prolonged(Increment, "apply", partial(client.bucket("b").increment, b"n")):
             await kept_alive.wait()

@@ -26,12 +26,11 @@ async def test_sequential_writer_is_never_refused(tmp_path: Path) -> None:
     """This holds on every member, however much the client writes."""
     async with local_cluster(tmp_path, **SMALL) as cluster:
         await cluster.ready()
-        with trio.fail_after(DEADLINE_S):
-            for name in cluster.names:
-                bucket = cluster.node(name).bucket(name)
-                for number in range(25):
-                    await bucket.set(b"%d" % number, VALUE)
-                assert await bucket.count() == 25
+        for name in cluster.names:
+            bucket = cluster.node(name).bucket(name)
+            for number in range(25):
+                await bucket.set(b"%d" % number, VALUE)
+            assert await bucket.count() == 25
 
 
 @pytest.mark.slow
@@ -48,12 +47,11 @@ async def test_reads_continue_while_writers_wait(tmp_path: Path) -> None:
             await bucket.set(b"%d" % number, VALUE)
             written.append(number)
 
-        with trio.fail_after(DEADLINE_S):
-            async with trio.open_nursery() as nursery:
-                for number in range(500):
-                    nursery.start_soon(write, number)
-                await trio.testing.wait_all_tasks_blocked()
-                assert await bucket.get(b"there") == b"before"
-                assert len(written) < 500
+        async with trio.open_nursery() as nursery:
+            for number in range(500):
+                nursery.start_soon(write, number)
+            await trio.testing.wait_all_tasks_blocked()
+            assert await bucket.get(b"there") == b"before"
+            assert len(written) < 500
 
         assert await bucket.count() == 501

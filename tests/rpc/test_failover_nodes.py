@@ -22,6 +22,7 @@ from huton.kv.commands import (
     TransactionCommand,
     encode_command,
 )
+from huton.rpc import failover
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import (
     BeginSession,
@@ -104,15 +105,18 @@ class RawClient:
 
 
 @pytest.mark.slow
-def test_calls_watches_and_blocking_reads_leave_a_cut_off_member(nodes: Nodes) -> None:
+def test_calls_watches_and_blocking_reads_leave_a_cut_off_member(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     """Members a and b restart with an allow list that lacks c, which cuts c off."""
     nodes.start_three()
+    probe_timeout_ns = failover.PROBE_TIMEOUT_NS
+    monkeypatch.setattr(failover, "PROBE_TIMEOUT_NS", DEADLINE_S * 10**9)  # The clients stay at c during the setup.
     with (
         connect(nodes.addresses["c"]) as writer,
         connect(nodes.addresses["c"]) as watcher,
         watcher.bucket("b").watch(since=writer.bucket("b").set("n", b"1")) as watch,
     ):
         assert writer.status().name == "c"
+        monkeypatch.setattr(failover, "PROBE_TIMEOUT_NS", probe_timeout_ns)
         for name in "ab":
             nodes.stop(name)
         for name in "ab":

@@ -32,9 +32,6 @@ def owner_pid(path: Path) -> int:
     return int((path / OWNER_FILE).read_text())
 
 
-wait_for = wait_until
-
-
 def patient_config(path: Path, **options: Any) -> huton.Config:
     """Return the configuration of the fixture ``path``. Programs must match it, or they log a warning."""
     return attrs.evolve(make_config(path, **options), view_age_max=DEADLINE_S)
