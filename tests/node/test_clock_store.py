@@ -5,8 +5,6 @@ from unittest.mock import AsyncMock
 
 import attrs
 import pytest
-import trio
-import trio.lowlevel
 
 from huton import open_node
 from huton.backend.submit import submit
@@ -19,7 +17,7 @@ from huton.node.clock_store import ClockStore
 from huton.node.system import system_env
 from huton.system.boot_clock import boot_clock_ns
 from tests.node.cluster import local_cluster, single_node_config
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 
@@ -40,7 +38,7 @@ class Machine:
         return self.now() + (500_000 + self.wrong_hours) * HOUR * 10**9
 
     async def sleep_until(self, deadline_ns):
-        await trio.sleep(max(0, deadline_ns - self.now() + 1000) / 1e9)
+        await asleep_at_least(max(0, deadline_ns - self.now() + 1000) / 1e9)
 
     def env(self, config):
         return attrs.evolve(system_env(config), clock=self, boot_id=self.boot_id)
