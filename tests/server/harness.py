@@ -137,6 +137,8 @@ async def wait_until_only_client(servers: Servers) -> None:
 
     async def is_alone() -> bool:
         async with await servers.connect_resp() as stream:
+            await stream.send_all(b"PING\r\n")  # A client counts from its first reply on.
+            await read_until(stream, b"+PONG\r\n")
             await stream.send_all(b"INFO clients\r\nQUIT\r\n")
             return b"connected_clients:1\r\n" in await read_until(stream)
 

@@ -83,4 +83,4 @@ async def test_keep_alive_restarts_the_timeout_of_redis_asyncio(tmp_path, monkey
             # The write cannot finish before the client has restarted its timeout.
             patch.setattr(slices._ThreadComputation, "run_slice", lambda work: bool(restarts) and run_slice(work))
             assert await trio.to_thread.run_sync(asyncio.run, write(servers.resp["n1"].port)) == b"2000"
-    assert set(restarts) == {30}
+    assert set(restarts) == {DEADLINE_S}

@@ -12,6 +12,7 @@ from huton.errors import WrongType
 from huton.kv.redis.command_table import TABLE
 from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers, read_until
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -83,7 +84,8 @@ async def test_one_command_can_set_more_than_ten_thousand_fields(tmp_path: Path)
 
 async def test_hashes_through_client_libraries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Covers RESP3, cursors in and outside MULTI, the paths that bypass the table, and a cluster that is too old."""
-    async with open_servers(tmp_path) as servers:
+    # An election would add an entry to the log.
+    async with open_servers(tmp_path, election_timeout=DEADLINE_S) as servers:
         fields = {b"%03d" % number: b"v" * number for number in range(200)}
 
         def use() -> None:

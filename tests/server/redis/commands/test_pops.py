@@ -12,7 +12,7 @@ import trio
 
 from huton.server.redis.client_io import StreamTransport
 from tests.server.harness import Servers, open_servers, read_until
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -161,7 +161,8 @@ async def test_client_that_hangs_up_leaves_the_queue(tmp_path: Path) -> None:
 )
 async def test_element_for_a_client_that_has_gone_is_put_back(tmp_path: Path, command: str) -> None:
     """The client closes its connection while the pop is being committed."""
-    async with open_clients(tmp_path) as clients:
+    # An election would add an entry to the log.
+    async with open_clients(tmp_path, election_timeout=DEADLINE_S) as clients:
         await clients.ask("RPUSH l a b c\r\nRPUSH m c\r\nZADD z 1 a 2 b 3 c")
         read = "LRANGE l 0 -1\r\nLRANGE m 0 -1\r\nZRANGE z 0 -1 WITHSCORES"
         contents, node = await clients.ask(read), clients.servers.node
