@@ -337,7 +337,8 @@ func main() {
 					if number >= requests {
 						return
 					}
-				} else if !time.Now().Before(end) {
+				} else if number > n && !time.Now().Before(end) {
+					// Each client sends at least one request, even if it starts late.
 					return
 				}
 				key := number
