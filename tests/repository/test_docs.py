@@ -40,6 +40,7 @@ from huton.raft.core import HANDLERS
 from huton.server.redis.command_table import listed_commands
 from huton.sim.exhaust.scopes import SCOPES
 from tests.support.agents import free_addresses
+from tests.support.patience import patient_environment
 from tests.support.waiting import DEADLINE_S, wait_until
 from tools import command_tables
 
@@ -250,7 +251,7 @@ class Shell:
             **inherited,
             **{name: f"127.0.0.1:{self._ports[port]}" for name, port in defaults.items()},
             "PATH": f"{self._files}{os.pathsep}{inherited['PATH']}",
-            "PYTHONPATH": str(ROOT),
+            **patient_environment(ROOT),
             "CURL_HOME": str(self._files),
             # In its default temporary directory, pytest first removes old runs, which can take a minute.
             "PYTEST_DEBUG_TEMPROOT": str(self._files),
@@ -288,7 +289,7 @@ class Shell:
         self._process.stdin.flush()
         wait_until(
             lambda: done.exists() or self._process.poll() is not None,
-            lambda: f"not done after {DEADLINE_S:g} s:\n{commands}\n{err.read_text()}",
+            lambda: f"the end of\n{commands}\n{err.read_text()}",
         )
         assert self._process.poll() is None, f"the shell ended:\n{commands}\n{err.read_text()}"
         return out.read_text(), err.read_text(), not failed.read_text()
@@ -320,36 +321,33 @@ def wait_for_agents(shell: Shell, commands: str) -> None:
             continue
         option = re.search(r"--http[ =](\S+)", command)
         address = parse_address(option[1] if option else shell.environment["HUTON_HTTP"])
-        client = HttpClient(address)
+        client = HttpClient(address, timeout=DEADLINE_S)
         if "--tls-ca" in command:
             token = (shell.home / "token").read_text().strip()
-            client = HttpClient(address, load_client_tls(shell.home / "ca.crt"), token)
+            client = HttpClient(address, load_client_tls(shell.home / "ca.crt"), token, timeout=DEADLINE_S)
+        will_vote = "--join" in command and not re.search("--learner|--autopilot", command)
+        wait_until(partial(is_ready, client, will_vote), f"the agent of {command}", ignoring=HutonError)
 
-        def serves(client: HttpClient = client) -> bool:
-            try:
-                client.get("0", b"ready?")
-            except HutonError:
-                return False
-            return True
 
-        wait_until(serves, lambda: f"agent is not ready: {command}")
+def is_ready(client: HttpClient, will_vote: bool) -> bool:
+    client.get("0", b"ready?")
+    status = client.status()
+    return not will_vote or any(
+        each["name"] == status["name"] and each["part"] == "voter" for each in status["members"]
+    )
 
 
 def wait_for_survivors(shell: Shell) -> None:
     """Wait until all remaining agents serve requests again, after an election if necessary."""
 
     def serves(client: HttpClient) -> bool:
-        try:
+        with suppress(Unreachable):  # This agent was stopped.
             client.get("0", b"ready?")
-        except Unreachable:
-            pass  # This agent was stopped.
-        except HutonError:
-            return False
         return True
 
     for port in PORTS[2::3]:
-        client = HttpClient(parse_address(f"127.0.0.1:{shell.localize(port)}"))
-        wait_until(partial(serves, client), lambda: f"the agent on port {port} did not recover")
+        client = HttpClient(parse_address(f"127.0.0.1:{shell.localize(port)}"), timeout=DEADLINE_S)
+        wait_until(partial(serves, client), f"the agent on port {port}", ignoring=HutonError)
 
 
 def run_block(shell: Shell, block: Block, output: Block | None) -> None:
@@ -379,9 +377,17 @@ def run_session(shell: Shell, block: Block) -> None:
     for part in re.split(r"(?m)^\$ ", shell.localize(block.text))[1:]:
         match = re.match(r"((?:.*\\\n)*.*)\n?", part)
         assert match is not None
-        out, err, _ = shell.run(match[1])
-        expected = part[match.end() :]
-        assert pattern_of(expected).fullmatch((out + err).strip()), f"{block}: $ {match[1]}\nprinted\n{out}{err}"
+        check = partial(check_command, shell, block, match[1], part[match.end() :])
+        if match[1].startswith("timeout "):  # After a stall, its time can run out before it has printed anything.
+            wait_until(check, ignoring=AssertionError)
+        else:
+            check()
+
+
+def check_command(shell: Shell, block: Block, command: str, expected: str) -> bool:
+    out, err, _ = shell.run(command)
+    assert pattern_of(expected).fullmatch((out + err).strip()), f"{block}: $ {command}\nprinted\n{out}{err}"
+    return True
 
 
 # ------------------------------------------------------------------- examples
@@ -412,10 +418,11 @@ def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.real_time
 @pytest.mark.timeout(600)
 def test_the_queue_tutorial_finds_its_bug(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Write the tutorial's files, and run its test before and after the fix."""
-    monkeypatch.setitem(globals(), "DEADLINE_S", 280.0)
+    monkeypatch.setattr("tests.support.waiting.DEADLINE_S", 280)  # The search takes minutes of CPU time.
     with open_shell(tmp_path) as shell:
         for block in blocks_of(QUEUE_SEARCH[0]):
             if block.key == QUEUE_SEARCH:
