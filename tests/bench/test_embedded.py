@@ -29,7 +29,7 @@ def test_a_long_stall_counts_for_every_timer_that_it_delays() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.real_time
+@pytest.mark.timing
 def test_stalls_during_checkpoints_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The benchmark recognizes checkpoints by the node's log messages."""
     monkeypatch.setattr("huton.bench.embedded_stalls.LOADS", [("load", 1, 1000, True)])

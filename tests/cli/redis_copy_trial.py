@@ -15,8 +15,8 @@ from pathlib import Path
 
 import redis
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit
 from tests.conformance.servers import open_redis
+from tests.support.agents import Agent, make_agents, stop_on_exit
 
 FILL = {
     "list": "redis.call('RPUSH', 'list', value)",
@@ -33,7 +33,7 @@ def memory_mib(pid: int, field: str) -> int:
     return int(match[1]) >> 10 if match else 0
 
 
-def measure(agent: AgentProcess, *arguments: str) -> str:
+def measure(agent: Agent, *arguments: str) -> str:
     agent_cpu, cpu, peak, agent_peak = cpu_seconds(agent.pid), 0.0, 0, 0
     with subprocess.Popen([sys.executable, "-m", "huton", *arguments, "--address", str(agent.http)]) as command:
         while command.poll() is None:
@@ -49,7 +49,7 @@ def main(count: int = 1_000_000) -> None:
         (agent,) = make_agents("a", Path(directory))
         with stop_on_exit([agent]), redis.Redis(address.host, address.port, socket_timeout=None) as client:
             agent.start()
-            agent.wait_ready(120)
+            agent.wait_ready()
             for name, step in FILL.items():
                 client.eval(f"for n = 1, {count} do local value = string.format('%064d', n) {step} end", 0)
                 for verb in ("import", "export"):

@@ -11,6 +11,7 @@ from huton.base.text import EscapingFormatter, escape_controls, quote_bytes
 from huton.cli.commands.keys import escape_bytes
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
+from tests.support.waiting import DEADLINE_S
 
 BIDI = "\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
 ESCAPED = "".join(f"\\x{byte:02x}" for byte in BIDI.encode())
@@ -39,7 +40,7 @@ async def test_the_status_page_escapes_lock_and_bucket_names(tmp_path: Path) -> 
 
     async with open_servers(tmp_path) as servers:
         await servers.node.bucket(f"bucket{BIDI}").set(b"k", b"v")
-        async with servers.node.lock(f"held-{BIDI}"):
+        async with servers.node.lock(f"held-{BIDI}", ttl=DEADLINE_S):
             text = await in_thread(lambda: read(f"http://{servers.http['n1']}/"))
 
     assert f"held-{ESCAPED}" in text

@@ -52,7 +52,7 @@ def test_commands_read_and_write(path: Path, tmp_path: Path) -> None:
         assert run(path, "import", tmp_path / "rows.csv", "--bucket", "copy").exit_code == 0
         assert "only a running node" in run(path, "transfer").stderr
 
-    with huton.sync.open(path, shared=False) as db:
+    with huton.sync.open(path, shared=False, request_timeout=DEADLINE_S) as db:
         assert db.bucket("copy").get("new") == b"1"
 
 
@@ -104,7 +104,7 @@ def test_program_starts_with_its_own_settings_during_a_command(path: Path, share
 
 
 def test_read_continues_when_the_program_closes(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    db = huton.sync.open(path, shared=False)
+    db = huton.sync.open(path, shared=False, request_timeout=DEADLINE_S)
 
     def connect(client: DirectoryClient) -> object:
         monkeypatch.undo()

@@ -35,7 +35,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 
 def connect(agent: Agent, db: int) -> Any:
-    return redis.Redis(agent.resp.host, agent.resp.port, db)
+    return redis.Redis(agent.resp.host, agent.resp.port, db, socket_timeout=DEADLINE_S)
 
 
 def run(agent: Agent, *arguments: object) -> Result:

@@ -20,8 +20,8 @@ import huton
 import huton.cli.commands.watch
 from huton.cli import main
 from huton.errors import MemberRemoved
-from tests.rpc.test_shared import wait_for
 from tests.support.jobs import add_run
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -30,6 +30,9 @@ NO_RUNNING_NODE: Final = {"agent", "demo", "keygen", "recover", "restore"}
 
 TESTED_ELSEWHERE: Final = {"ui", "worker"}
 """The commands that serve until they are interrupted."""
+
+PATIENT: Final = {"request_timeout": DEADLINE_S, "election_timeout": DEADLINE_S}
+"""Only the steps change the leader."""
 
 STEPS: Final[list[tuple[str, str, dict[str, Any]]]] = [
     # command line, a part of its text, some fields of its last JSON line
@@ -103,7 +106,7 @@ def test_bucket_option_is_the_same_everywhere() -> None:
 def running(kind: str, path: Path) -> Iterator[tuple[huton.sync.Node, str]]:
     """Run the node "a". Yield a handle for it, and its HTTP address if it has one."""
     if kind != "agent":
-        config = huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=kind == "shared")
+        config = huton.Config(name="a", data_dir=path, bind="127.0.0.1:0", expect=1, shared=kind == "shared", **PATIENT)
         with huton.sync.open_node(config) as node:
             node.wait_ready()
             yield node, ""
@@ -121,15 +124,16 @@ def running(kind: str, path: Path) -> Iterator[tuple[huton.sync.Node, str]]:
         anywhere,
         "--resp",
         "off",
+        *(f"--{name.replace('_', '-')}={seconds}" for name, seconds in PATIENT.items()),
     ]
     with (
         log.open("w") as file,
         subprocess.Popen([sys.executable, "-m", "huton", "agent", *options], stderr=file) as process,
     ):
         try:
-            wait_for(lambda: "ready:" in log.read_text())
+            wait_until(lambda: "ready:" in log.read_text())
             ports = dict(re.findall(r"(peers|HTTP clients) are served at ([0-9.:]+)", log.read_text()))
-            with huton.sync.connect(ports["peers"]) as node:
+            with huton.sync.connect(ports["peers"], request_timeout=DEADLINE_S) as node:
                 yield node, ports["HTTP clients"]
         finally:
             process.kill()
@@ -158,10 +162,12 @@ def test_every_command(kind: str, option: str, as_json: bool, tmp_path: Path, mo
         for name in "bc":
             join = [f"127.0.0.1:{closed.getsockname()[1]}"]
             stack.enter_context(suppress(MemberRemoved))
-            config = huton.Config(name=name, data_dir=tmp_path / name, bind="127.0.0.1:0", join=join, learner=True)
+            config = huton.Config(
+                name=name, data_dir=tmp_path / name, bind="127.0.0.1:0", join=join, learner=True, **PATIENT
+            )
             names[name] = str(stack.enter_context(huton.sync.open_node(config)).address)
-        assert node.lock("nightly").acquire()
-        mail = node.queue("mail")
+        assert node.lock("nightly", ttl=DEADLINE_S).acquire()
+        mail = node.queue("mail", lease=DEADLINE_S)
         for _ in mail.put_many([b"hello"] * 3):
             mail.take().fail("bounced")
         connection = [option, http if option == "--address" else str(tmp_path / "a")]
@@ -170,7 +176,7 @@ def test_every_command(kind: str, option: str, as_json: bool, tmp_path: Path, mo
             if line == "tasks list":
                 node.transact(lambda transaction: add_run(transaction, 1, "FAILED"))
             if line == "transfer b":
-                wait_for(lambda: [member.part for member in node.status().members].count("voter") == 2)
+                wait_until(lambda: [member.part for member in node.status().members].count("voter") == 2)
             words = [word.format(**names) for word in line.split()]
             result = CliRunner().invoke(main, [*words, *connection, *["--json"] * as_json])
 

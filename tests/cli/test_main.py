@@ -21,6 +21,7 @@ from click.testing import CliRunner
 from huton.cli import main
 from huton.cli.client.http_client import HttpClient
 from huton.server.agent import ListenAddresses
+from tests.cli.commands.test_status import wait_for_reason
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -190,6 +191,7 @@ def test_agent_runs_from_env_variables_and_stops_cleanly(tmp_path: Path) -> None
         "HUTON_RESP": "off",
         "HUTON_HTTP": str(child.http),
         "HUTON_LOG_LEVEL": "warning",
+        "HUTON_REQUEST_TIMEOUT": str(DEADLINE_S),
     }
     command = [sys.executable, "-m", "huton", "agent"]
     with subprocess.Popen(command, env={**os.environ, **environment}, stderr=subprocess.PIPE) as process:
@@ -405,7 +407,7 @@ def test_scan_prints_one_line_per_key_in_order(agent: Agent) -> None:
 def test_scan_reads_multiple_pages(agent: Agent) -> None:
     """A bucket with more keys than one page holds is listed completely."""
     written = {f"{n:05d}".encode(): b"%d" % n for n in range(2_500)}
-    with redis.Redis(agent.resp.host, agent.resp.port) as server:
+    with redis.Redis(agent.resp.host, agent.resp.port, socket_timeout=DEADLINE_S) as server:
         server.execute_command("SELECT", "7")
         server.mset(written)
 
@@ -474,7 +476,7 @@ def test_unreachable_agent_exits_with_code_3() -> None:
 @pytest.mark.slow
 def test_lost_quorum_exits_with_code_3(tmp_path: Path) -> None:
     """The last of three members cannot serve requests, and reports that within the request timeout."""
-    children = make_agents(["a", "b", "c"], tmp_path)
+    children = make_agents(["a", "b", "c"], tmp_path, request_timeout=1)
     with stop_on_exit(children):
         for child in children:
             child.start()
@@ -489,6 +491,5 @@ def test_lost_quorum_exits_with_code_3(tmp_path: Path) -> None:
 
         assert read.returncode == 3
         assert written.returncode in (3, 4)
-        waited = run_huton(children[0], "status", "--wait", "--timeout", "1")
-        assert (waited.returncode, b"a cannot reach b, c" in waited.stderr) == (3, True)
+        wait_for_reason(children[0].http, "a cannot reach b, c")
         assert run_huton(children[0], "status").returncode == 0

@@ -16,6 +16,7 @@ import huton
 import huton.cli.progress
 from huton.cli import main
 from huton.cli.progress import Progress, show_file_progress
+from tests.support.waiting import DEADLINE_S
 
 
 def test_line_has_the_rate_and_an_estimate_if_the_total_is_known() -> None:
@@ -58,7 +59,7 @@ def test_transfers_show_progress_only_on_a_terminal(
         assert text.endswith(b"\r\x1b[K$"), "the line is erased at the end"
         return text.decode()
 
-    with huton.sync.open("data", shared=False), open(device, "w", closefd=False) as stderr:
+    with huton.sync.open("data", shared=False, request_timeout=DEADLINE_S), open(device, "w", closefd=False) as stderr:
         for line, expected in (
             ("import table.csv", " 2 rows "),
             ("export", "export [########--------] 50%  1 keys"),
@@ -69,7 +70,7 @@ def test_transfers_show_progress_only_on_a_terminal(
             monkeypatch.setattr(sys, "stderr", stderr)
             main(words, standalone_mode=False)
             assert expected in shown()
-        with huton.sync.open("restored", shared=False, restore="saved") as node:
+        with huton.sync.open("restored", shared=False, request_timeout=DEADLINE_S, restore="saved") as node:
             assert node.bucket("0").get("b") == b"2"
         assert "restore [################] 100%" in shown()
         monkeypatch.undo()

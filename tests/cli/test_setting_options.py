@@ -23,6 +23,7 @@ from huton.cli import main
 from huton.config import Config, Settings
 from huton.errors import ConfigError
 from huton.kv.limits import VALUE_BYTES_CAP
+from tests.support.waiting import DEADLINE_S
 
 SOURCES: Final = ("options", "variables", "file")
 NUMBERS: Final = settings_of_kind(Kind.COUNT, Kind.BYTES, Kind.SECONDS)
@@ -187,7 +188,9 @@ def test_a_node_starts_with_one_warning_for_a_capped_size(
     name: str, cap: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The quota also lowers the defaults of the other sizes, which deserves no warning."""
-    with huton.sync.open("data", shared=False, map_size_bytes=64 << 20, **{name: 32 << 20}) as node:
+    with huton.sync.open(
+        "data", shared=False, map_size_bytes=64 << 20, request_timeout=DEADLINE_S, **{name: 32 << 20}
+    ) as node:
         node.bucket("b").set("k", b"v")
 
     warnings = [message.split(",")[0] for message in caplog.messages if "capped" in message]

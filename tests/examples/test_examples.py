@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ import pytest
 
 from huton.config import Address
 from tests.support.agents import free_addresses, make_agents, stop_on_exit
+from tests.support.patience import patient_environment
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -61,7 +62,7 @@ def test_a_users_own_program_embeds_a_node_and_serves_http(tmp_path: Path) -> No
     with stop_on_exit([one, two]), three.log.open("wb") as log:
         one.start()
         two.start()
-        with subprocess.Popen(program, stderr=log, env={**os.environ, "PYTHONPATH": str(EXAMPLES.parent)}) as process:
+        with subprocess.Popen(program, stderr=log, env={**os.environ, **patient_environment(ROOT)}) as process:
             try:
                 wait_until(lambda: curl(url) == "nothing is stored yet\n")
 
@@ -112,7 +113,7 @@ def test_the_dict_version_behaves_the_same(tmp_path: Path) -> None:
 @pytest.mark.parametrize("options", ["", " --preload"])
 def test_three_workers_share_their_notes(tmp_path: Path, options: str) -> None:
     """A dict would be private to one worker. With ``--preload``, the module is imported before the workers fork."""
-    with served(EXAMPLES, "flask_workers", tmp_path, GUNICORN_CMD_ARGS=options) as ask:
+    with served(EXAMPLES, "flask_workers", tmp_path, GUNICORN_CMD_ARGS=f"--timeout {DEADLINE_S}{options}") as ask:
         write_and_read(ask)
 
 
@@ -141,7 +142,7 @@ def shell(command: str, directory: Path) -> dict[str, Any]:
     return {
         "args": ["bash", "-c", command],
         "cwd": directory,
-        "env": {**os.environ, "PYTHONPATH": str(ROOT), "PATH": path},
+        "env": {**os.environ, **patient_environment(ROOT), "PATH": path},
     }
 
 
@@ -177,12 +178,10 @@ def served(work_dir: Path, name: str, directory: Path, **environment: str) -> It
 
     def answers() -> bool:
         assert process.poll() is None, (directory / "server.log").read_text()
-        with suppress(ConnectionError):
-            return ask("GET", "/notes/missing")[0] == 404
-        return False
+        return ask("GET", "/notes/missing")[0] == 404
 
     with started(command, directory, "server.log", **environment) as process:
-        wait_until(answers, lambda: (directory / "server.log").read_text())
+        wait_until(answers, lambda: (directory / "server.log").read_text(), ignoring=ConnectionError)
         yield ask
 
 
@@ -243,16 +242,15 @@ def test_a_page_shows_votes_as_they_come(tmp_path: Path) -> None:
             connection.close()
 
     def shows() -> bool:
-        with suppress(ConnectionError), asked("GET", "/") as page:
+        with asked("GET", "/") as page:
             return b"EventSource" in page.read()
-        return False
 
     def vote() -> bytes:
         with asked("POST", "/votes/tea") as answer:
             return answer.read()
 
     with started(f"{command} --port {bind.port}", tmp_path, "server.log"):
-        wait_until(shows)
+        wait_until(shows, ignoring=ConnectionError)
         assert vote() == b"1"
         with asked("GET", "/changes") as events:
             seen = events.readline()

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-import trio
 
 from huton import open_node
 from huton.base.address import parse_address
@@ -201,12 +200,12 @@ def test_nothing_is_unpickled() -> None:
 
 
 @pytest.mark.anyio
+@pytest.mark.real_time
 async def test_data_on_disk_is_not_encrypted(tmp_path: Path) -> None:
     """A stored value appears as plain text in the files."""
     async with open_node(single_node_config(tmp_path)) as node:
-        with trio.fail_after(60):
-            await node.wait_ready()
-            await node.bucket("b").set("k", b"a confidential value")
+        await node.wait_ready()
+        await node.bucket("b").set("k", b"a confidential value")
 
     assert b"a confidential value" in content_of(tmp_path)
 

@@ -169,6 +169,7 @@ def test_a_journal_of_other_runs_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="needs /proc")
 def test_no_worker_outlives_a_campaign_that_is_killed(tmp_path: Path) -> None:
     """Orphaned workers would use the CPU for minutes, and hold their memory forever."""
@@ -189,4 +190,4 @@ def test_no_worker_outlives_a_campaign_that_is_killed(tmp_path: Path) -> None:
         left = workers(campaign.pid)
         campaign.kill()
 
-    wait_until(lambda: not any(map(runs, left)))
+    wait_until(lambda: not any(map(runs, left)), ignoring=OSError)

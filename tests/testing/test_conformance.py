@@ -12,6 +12,7 @@ import pytest
 import trio
 
 import huton
+from tests.support.waiting import DEADLINE_S
 from tests.testing.wrong_stores import WRONG_STORES
 
 
@@ -22,9 +23,12 @@ async def check(node: huton.Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.real_time
+@pytest.mark.usefixtures("steady_clock")
 def test_embedded_node_conforms_on_trio(tmp_path: Path) -> None:
     async def main() -> None:
-        config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
+        config = huton.Config(
+            name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1, request_timeout=DEADLINE_S
+        )
         async with huton.open_node(config) as node:
             await check(node)
 
@@ -32,15 +36,17 @@ def test_embedded_node_conforms_on_trio(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.real_time
+@pytest.mark.timing
 def test_remote_client_conforms_on_asyncio(tmp_path: Path) -> None:
-    """The embedded node that serves the client competes with it."""
+    """The embedded node that serves the client competes with it. The client must renew a lock within a second."""
 
     async def main() -> None:
-        config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
+        config = huton.Config(
+            name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1, request_timeout=DEADLINE_S
+        )
         async with huton.aio.open_node(config) as node:
             await huton.testing.check_local_reads(node, node.bucket("contract"))
-            async with huton.aio.connect(str(node.address)) as client:
+            async with huton.aio.connect(str(node.address), request_timeout=DEADLINE_S) as client:
                 await huton.testing.check_store(client, others=[node])
 
     asyncio.run(main())
@@ -122,7 +128,9 @@ class FaultyStore:
 @pytest.mark.real_time
 def test_faulty_store_fails_with_expected_and_actual_result(tmp_path: Path) -> None:
     """Altering the result of any one of five methods makes ``check_store`` fail."""
-    config = huton.Config(name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1)
+    config = huton.Config(
+        name="one", data_dir=tmp_path / "one", bind="127.0.0.1:0", expect=1, request_timeout=DEADLINE_S
+    )
 
     async def main() -> None:
         async with huton.open_node(config) as node:

@@ -16,6 +16,7 @@ from hypothesis.stateful import invariant, rule, run_state_machine_as_test
 from huton.testing import Cluster, Inconsistent, Operation, SeenTransaction, check_linearizable, check_serializable
 from huton.testing.machine import ClusterMachine
 from huton.testing.strategies import Run, runs
+from tests.support.patience import patient_environment
 
 ROOT = Path(__file__).parents[2]
 
@@ -42,13 +43,14 @@ def test_a_job_survives_its_node(huton_cluster):
 
 PROCESSES = """
 from huton.cli.client.http_client import HttpClient
+from tests.support.waiting import DEADLINE_S
 
 
 def test_three_processes_lose_one(huton_processes):
     one, two, three = huton_processes.names
-    HttpClient(huton_processes.http(one)).set("jobs", b"a", b"b")
+    HttpClient(huton_processes.http(one), timeout=DEADLINE_S).set("jobs", b"a", b"b")
     huton_processes.kill(one)
-    assert HttpClient(huton_processes.http(two)).get("jobs", b"a") == b"b"
+    assert HttpClient(huton_processes.http(two), timeout=DEADLINE_S).get("jobs", b"a") == b"b"
 """
 
 
@@ -58,7 +60,7 @@ def run_project(directory: Path, test: str) -> str:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "HUTON_"))}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "huton.fixtures"]
     done = subprocess.run(
-        command, cwd=directory, env={**environment, "PYTHONPATH": str(ROOT)}, capture_output=True, text=True
+        command, cwd=directory, env={**environment, **patient_environment(ROOT)}, capture_output=True, text=True
     )
     return done.stdout
 

@@ -9,11 +9,14 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
+import attrs
 import pytest
 from click.testing import CliRunner
 
-import huton.cli.client.failover
 from huton.cli import main
+from huton.cli.client.failover import PROBE_TIMEOUT_S
+from huton.cli.client.http_client import HttpClient
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -83,8 +86,13 @@ def fake_agent(behavior: str, received: list[str]) -> Iterator[str]:
 def test_which_agents_receive_a_request(
     command: str, agents: str, code: int, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if "hung" in agents:
-        monkeypatch.setattr(huton.cli.client.failover, "PROBE_TIMEOUT_S", 0.5)
+    def probe(client: HttpClient, is_ready=HttpClient.is_ready) -> bool:
+        """Let the probe of a hung agent time out at once, and no other."""
+        assert client.timeout == PROBE_TIMEOUT_S
+        is_hung = agents.split()[addresses.index(str(client.address))] == "hung"
+        return is_ready(attrs.evolve(client, timeout=0.01 if is_hung else DEADLINE_S))
+
+    monkeypatch.setattr(HttpClient, "is_ready", probe)
     received: list[str] = []
     with ExitStack() as stack:
         addresses = [stack.enter_context(fake_agent(behavior, received)) for behavior in agents.split()]

@@ -14,6 +14,7 @@ import pytest
 from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.config import Address
 from huton.errors import ConfigError, InvalidRequest, NoLeader, OrderRefused, OutcomeUnknown
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -38,7 +39,7 @@ def server(handle: Callable[[socket.socket], None]) -> Iterator[HttpClient]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=accept, daemon=True)
         thread.start()
-        yield HttpClient(Address("127.0.0.1", listener.getsockname()[1]), timeout=20)
+        yield HttpClient(Address("127.0.0.1", listener.getsockname()[1]), timeout=DEADLINE_S)
         thread.join()
 
 
@@ -150,8 +151,8 @@ def test_retry_timeout_waits_for_leader() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=serve, args=(listener,), daemon=True)
         thread.start()
-        client = HttpClient(Address("127.0.0.1", listener.getsockname()[1]))
+        client = HttpClient(Address("127.0.0.1", listener.getsockname()[1]), timeout=DEADLINE_S)
         with pytest.raises(NoLeader):
             client.set("b", b"k", b"")
-        assert attrs.evolve(client, retry_timeout=20.0).set("b", b"k", b"") == 7
+        assert attrs.evolve(client, retry_timeout=DEADLINE_S).set("b", b"k", b"") == 7
         thread.join()

@@ -15,6 +15,7 @@ import huton
 import huton.backend.remote.handlers
 import huton.server.http.buckets
 from huton.cli import main
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
 
@@ -35,7 +36,7 @@ def test_an_older_node_answers_only_three_reads(tmp_path: Path, monkeypatch: pyt
         return False
 
     monkeypatch.setattr(huton.backend.remote.handlers, "wants_http", never)
-    with huton.sync.open(tmp_path, shared=False) as node:
+    with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
         node.bucket("0").set("k", b"v")
 
         assert [run("get k", tmp_path), run("scan", tmp_path)] == [(0, "v"), (0, "k\tv\n")]
@@ -46,7 +47,7 @@ def test_an_older_node_answers_only_three_reads(tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_a_node_with_another_temporary_directory_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with huton.sync.open(tmp_path / "data", shared=False):
+    with huton.sync.open(tmp_path / "data", shared=False, request_timeout=DEADLINE_S):
         monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
         assert run("set k v", tmp_path / "data")[0] == 0
@@ -54,7 +55,7 @@ def test_a_node_with_another_temporary_directory_is_found(tmp_path: Path, monkey
 
 def test_buckets_are_listed_across_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(huton.server.http.buckets, "PAGE_BUCKETS", 2)
-    with huton.sync.open(tmp_path, shared=False) as node:
+    with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
         for name in (b"a", b"a\0", b"c", b"emptied", b"\xff"):
             node.bucket(name).set("k", b"v")
         node.bucket("emptied").delete("k")
@@ -70,7 +71,7 @@ def test_buckets_are_listed_across_pages(tmp_path: Path, monkeypatch: pytest.Mon
 def test_an_embedded_node_does_not_load_the_http_server(tmp_path: Path) -> None:
     code = (
         "import sys, huton\n"
-        "with huton.sync.open(sys.argv[1], shared=False) as node:\n"
+        f"with huton.sync.open(sys.argv[1], shared=False, request_timeout={DEADLINE_S}) as node:\n"
         "    node.bucket('b').set('k', b'v')\n"
         "print([name for name in sys.modules if name.startswith(('h11', 'huton.server.http'))])"
     )

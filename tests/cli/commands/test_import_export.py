@@ -43,7 +43,7 @@ def test_export_and_import_round_trip(options: list[str], agent: Agent) -> None:
     many = {b"%05d" % number: b"%d" % number for number in range(2_500)}
     agent.client.set_many("old", [KeyValuePair(key, value) for key, value in {**many, **BYTES}.items()])
     agent.client.set("old", b"brief", b"1", ttl=2.0)
-    agent.client.set("old", b"long", b"1", ttl=1000.0)
+    agent.client.set("old", b"long", b"1", ttl=10_000.0)
 
     table = run_huton(agent, "export", "--bucket", "old", *options)
     done = run_huton(agent, "import", "--bucket", options[-1], "-", stdin=table.stdout)
@@ -52,7 +52,7 @@ def test_export_and_import_round_trip(options: list[str], agent: Agent) -> None:
     assert done.stdout.endswith(b" rows were written\n")
     copy = {pair.key: pair for pair in agent.client.scan(options[-1])}
     copy.pop(b"brief", None)
-    assert 900 < (copy.pop(b"long").ttl or 0) <= 1000
+    assert 9_000 < (copy.pop(b"long").ttl or 0) <= 10_000
     assert {key: pair.value for key, pair in copy.items()} == {**many, **BYTES}
     assert {pair.ttl for pair in copy.values()} == {None}
     wait_until(lambda: agent.client.get(options[-1], b"brief") is None)

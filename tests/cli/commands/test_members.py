@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from huton.errors import HutonError
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -31,12 +32,13 @@ def test_member_joins_leads_and_is_removed(tmp_path: Path) -> None:
         two.start()
         two.wait_ready(DEADLINE_S)
 
+        # An election can undo a transfer, and a stall can make the leader refuse a change.
         lines = f"one  {one.peer}  voter  leader\ntwo  {two.peer}  voter  up to date\n".encode()
-        wait_until(lambda: members() == lines, lambda: members())
-        assert huton("transfer", "two", environment=environment).stdout == b"the leader is two\n"
+        wait_until(lambda: one.client.transfer_leadership("one") or members() == lines, members, ignoring=HutonError)
+        wait_until(lambda: huton("transfer", "two", environment=environment).stdout == b"the leader is two\n")
         assert members("promote", "two") == b"two becomes a voter once it has caught up\n"
         assert members("remove", "three") == (b"exit 2: Error: there is no member 'three'; the members are one, two\n")
-        assert members("remove", "two") == b"removed two from the cluster\n"
+        wait_until(lambda: members("remove", "two") == b"removed two from the cluster\n", members)
         assert two.wait() == 6
         assert "Error: two was removed from its cluster" in two.log_tail(1)
         assert members("remove", "one").startswith(b"exit 3: Error: ")
@@ -53,17 +55,15 @@ def test_hung_member_is_shown_as_silent(tmp_path: Path) -> None:
             child.start()
         for child in children:
             child.wait_ready(DEADLINE_S)
-        wait_until(lambda: children[0].client.status()["leader"] is not None)
-        leader = str(children[0].client.status()["leader"])
+        leader = wait_until(lambda: children[0].client.status()["leader"])
         hung = next(child for child in children if child.name != leader)
         asked = next(child for child in children if child.name not in (leader, hung.name))
         hung.signal(signal.SIGSTOP)
 
         def state() -> str:
             result = huton("members", environment={"HUTON_HTTP": str(asked.http)})
-            (line,) = (line for line in result.stdout.decode().splitlines() if line.startswith(hung.name))
-            return line
+            return "".join(line for line in result.stdout.decode().splitlines() if line.startswith(hung.name))
 
-        wait_until(lambda: "  silent for " in state(), lambda: state())
+        wait_until(lambda: "  silent for " in state(), state)
         hung.signal(signal.SIGCONT)
-        wait_until(lambda: state().endswith("  up to date"), lambda: state())
+        wait_until(lambda: state().endswith(("  up to date", "  leader")), state)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from functools import partial
 
 import pytest
@@ -15,11 +16,12 @@ from huton.cli import main
 from huton.cli.client.http_client import HttpClient
 from huton.errors import NoLeader
 from huton.kv.queues import reads
-from huton.kv.queues.commands import PutJobs, TakeJobs
+from huton.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from tests.access.harness import connect, http, open_secured, secret
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.jobs import add_dead_jobs, apply
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -42,14 +44,14 @@ async def test_list_shows_every_page_of_queues(tmp_path, monkeypatch):
     async with open_servers(tmp_path) as servers:
         assert (await run(servers)).stdout == "queue  ready  delayed  leased  dead  oldest  finished\n"
         await add_dead_jobs(servers.node, b"a/b", [b""], "")
-        await apply(servers.node, PutJobs(b"a/b", (b"",) * 5))
+        await apply(servers.node, PutJobs(b"a/b", (b"",) * 5, settings=JobSettings(lease=DEADLINE_S * 10**9)))
         await apply(servers.node, TakeJobs(b"a/b", 2))
         await apply(servers.node, PutJobs(b"\xff", (b"",), delay=10**12))
 
         rows = [line.split() for line in (await run(servers)).stdout.splitlines()]
         assert (rows[1][:5], rows[2]) == (["a/b", "3", "0", "2", "1"], ["\\xff", "0", "1", "0", "0", "-", "0"])
         assert (await documents(servers))[1]["name_base64"] == "/w=="
-        assert "delayed, ready in 16 min" in (await run(servers, "show", "\udcff", "7")).stdout
+        assert re.search("delayed, ready in 1[4-6] min", (await run(servers, "show", "\udcff", "7")).stdout)
 
 
 @pytest.mark.slow
@@ -121,7 +123,7 @@ async def test_names_values_and_reasons_cannot_control_the_terminal_or_the_metri
         for words in [(), ("dead", HOSTILE), ("show", HOSTILE, "1"), ("purge", HOSTILE), ("show", HOSTILE, "9")]:
             output = (await run(servers, *words, color=True)).output
             assert "<img" in output and output.replace("\n", "").isprintable(), output
-        text = await in_thread(HttpClient(servers.http["n1"]).metrics)
+        text = await in_thread(HttpClient(servers.http["n1"], timeout=DEADLINE_S).metrics)
 
     [family] = [family for family in text_string_to_metric_families(text) if family.name == "huton_queue_jobs"]
     assert {(each.labels["queue"], each.labels["state"]): each.value for each in family.samples if each.value} == {
@@ -136,7 +138,7 @@ async def test_metrics_say_when_they_omit_queues(tmp_path, monkeypatch):
     async with open_servers(tmp_path) as servers:
         for name, omitted in ((b"a", 0), (b"b", 0), (b"c", 1)):
             await apply(servers.node, PutJobs(name, (b"",)))
-            text = await in_thread(HttpClient(servers.http["n1"]).metrics)
+            text = await in_thread(HttpClient(servers.http["n1"], timeout=DEADLINE_S).metrics)
             assert f"huton_queues_omitted {omitted}\n" in text
             assert (f'huton_queue_added_jobs_total{{queue="{name.decode()}"}} 1\n' in text) != omitted
 

@@ -104,7 +104,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ends]:
     # Redis returns a compact hash whole, whatever the COUNT of the scan.
     with stop_on_exit([agent]), run_redis(directory, "--hash-max-listpack-entries", "10") as address:
         agent.start()
-        agent.wait_ready(60)
+        agent.wait_ready()
         with raw_client(address) as source, raw_client(agent.resp) as target:
             yield Ends(agent, address, source, target)
 
@@ -113,6 +113,8 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ends]:
 def inward(servers: Ends, monkeypatch: pytest.MonkeyPatch) -> Ends:
     """Empty servers for an import, with pages of 20 items."""
     monkeypatch.setattr(values, "PAGE_ITEMS", 20)
+    monkeypatch.setattr("huton.cli.redis_copy.copier.TTL_TOLERANCE_S", DEADLINE_S)
+    monkeypatch.setattr("huton.cli.redis_copy.stores.CONNECT_TIMEOUT_S", DEADLINE_S)
     servers.source.flushall()
     servers.target.flushall()
     return servers

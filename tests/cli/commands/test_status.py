@@ -9,11 +9,12 @@ import pytest
 from click.testing import CliRunner
 
 from huton.cli import main
+from huton.cli.client.closed_directory import DirectoryClient
 from huton.cli.client.http_client import HttpClient
-from huton.config import Config
+from huton.config import Address, Config
 from huton.errors import HutonError
 from huton.sync import open_node
-from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.agents import free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -42,21 +43,21 @@ def test_status_wait_times_out_with_reason(tmp_path: Path) -> None:
     lonely, _ = make_agents(["one", "two"], tmp_path)
     with stop_on_exit([lonely]):
         lonely.start()
-        wait_until(lambda: is_responding(lonely))
-        for address, reason in ((unreachable, "cannot connect to "), (lonely.http, "one is not in a cluster yet")):
-            result = huton("status", "--wait", "--timeout", "0.5", "--address", str(address))
-
-            assert result.returncode == 3
-            assert result.stderr.decode().startswith(f"Error: not ready after 0.5 s: {reason}")
-            assert result.stdout == b""
+        wait_until(lonely.client.status, ignoring=HutonError)
+        wait_for_reason(unreachable, "cannot connect to ")
+        wait_for_reason(lonely.http, "one is not in a cluster yet")
         assert b"\nstate      joining: " in huton("status", "--address", str(lonely.http)).stdout
 
 
-def is_responding(child: Agent) -> bool:
-    try:
-        return bool(child.client.status())
-    except HutonError:
-        return False
+def wait_for_reason(address: Address, reason: str) -> None:
+    """Repeat ``status --wait`` until it gives *reason*. It gives another if the agent is slow to report its status."""
+
+    def error() -> str:
+        result = huton("status", "--wait", "--timeout", "0.5", "--address", str(address))
+        assert (result.returncode, result.stdout) == (3, b"")
+        return result.stderr.decode()
+
+    wait_until(lambda: error().startswith(f"Error: not ready after 0.5 s: {reason}"), error)
 
 
 @pytest.mark.slow
@@ -72,9 +73,8 @@ def test_status_shows_killed_member(tmp_path: Path) -> None:
         def shown() -> bytes:
             return huton("status", environment={"HUTON_HTTP": str(one.http)}).stdout
 
-        wait_until(lambda: shown().endswith(f"{two.peer}  does not answer\n".encode()), lambda: shown())
-        result = huton("status", "--wait", "--timeout", "0.5", environment={"HUTON_HTTP": str(one.http)})
-        assert result.stderr == b"Error: not ready after 0.5 s: one cannot reach two\n"
+        wait_until(lambda: shown().endswith(f"{two.peer}  does not answer\n".encode()), shown)
+        wait_for_reason(one.http, "one cannot reach two\n")
 
 
 def test_status_marks_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -105,15 +105,16 @@ def test_invalid_wait_timeout_is_rejected() -> None:
 
 
 @pytest.mark.slow
-def test_data_dir_option_reaches_embedded_node(tmp_path: Path) -> None:
+def test_data_dir_option_reaches_embedded_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """This works without client ports, and fails immediately if no node has the directory open."""
+    monkeypatch.setitem(DirectoryClient.__init__.__kwdefaults__, "timeout", DEADLINE_S)
     path = str(tmp_path / "one")
 
     def said(*words: str) -> tuple[int, str]:
         result = CliRunner().invoke(main, [*words, "--data-dir", path])
         return result.exit_code, result.output
 
-    with open_node(Config(name="one", data_dir=path, bind="127.0.0.1:0", expect=1)) as node:
+    with open_node(Config(name="one", data_dir=path, bind="127.0.0.1:0", expect=1, request_timeout=DEADLINE_S)) as node:
         node.wait_ready()
         node.bucket("0").set_many({f"k{number:03}": b"v" for number in range(40)})
         code, output = said("status", "--wait")

@@ -34,14 +34,14 @@ def data_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def db(data_dir: Path) -> Iterator[huton.sync.Node]:
-    with huton.sync.open(data_dir, shared=False) as node:
+    with huton.sync.open(data_dir, shared=False, request_timeout=DEADLINE_S) as node:
         node.bucket("b").set("k", b"private")
         yield node
 
 
 @pytest.fixture
 def server(db: huton.sync.Node, data_dir: Path) -> Iterator[UiServer]:
-    with UiServer(LocalNodeClient(data_dir), 0) as ui:
+    with UiServer(LocalNodeClient(data_dir, timeout=DEADLINE_S), 0) as ui:
         threading.Thread(target=ui.serve_forever, args=(0.01,)).start()
         yield ui
         ui.shutdown()

@@ -12,18 +12,34 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.patience import patient_environment
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 
-def start_demo(directory: Path, *options: str) -> subprocess.Popen[str]:
-    """Start the demo with its temporary files under *directory*."""
+PAUSING_DEMO = """
+import time
+from huton.cli import main
+from huton.cli.demo import tour
+
+tour.write_and_read = lambda *_: [time.sleep(0.1) for _ in range(6000)]
+main(["demo"])
+"""
+"""A demo that stays in its tour once it has started the cluster."""
+
+
+def environment(directory: Path) -> dict[str, str]:
+    """Return the environment of a demo whose temporary files are under *directory*."""
+    return {**os.environ, **patient_environment(), "TMPDIR": str(directory), "PYTHONIOENCODING": "utf-8"}
+
+
+def start_demo(directory: Path, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "huton", "demo", *options],
+        [sys.executable, *arguments],
         stdout=subprocess.PIPE,
         text=True,
-        env={**os.environ, "TMPDIR": str(directory), "PYTHONIOENCODING": "utf-8"},
+        env=environment(directory),
     )
 
 
@@ -36,7 +52,7 @@ def agents(directory: Path) -> list[str]:
 @pytest.mark.slow
 def test_tour_completes_and_cleans_up(tmp_path: Path) -> None:
     """With ``--once``, the demo shows a failover without data loss, prints client commands and exits."""
-    with start_demo(tmp_path, "--once") as demo:
+    with start_demo(tmp_path, "-m", "huton", "demo", "--once") as demo:
         text, _ = demo.communicate(timeout=DEADLINE_S)
 
     assert demo.returncode == 0, text
@@ -57,7 +73,7 @@ def start_demo_in_terminal(directory: Path) -> tuple[subprocess.Popen[bytes], in
     demo = subprocess.Popen(
         [sys.executable, "-m", "huton", "demo"],
         preexec_fn=lambda: os.login_tty(theirs),
-        env={**os.environ, "TMPDIR": str(directory), "NO_COLOR": "1"},
+        env={**environment(directory), "NO_COLOR": "1"},
     )
     os.close(theirs)
     return demo, ours
@@ -78,9 +94,10 @@ def read_until(screen: int, words: bytes) -> str:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_agents_exit_when_demo_is_killed(number: signal.Signals, tmp_path: Path) -> None:
     """The agents exit after both SIGTERM and SIGKILL of the demo; SIGTERM also removes their data."""
-    with start_demo(tmp_path) as demo:
+    with start_demo(tmp_path, "-c", PAUSING_DEMO) as demo:
         try:
-            wait_until(lambda: len(agents(tmp_path)) == 3)
+            assert any("formed a cluster" in line for line in demo.stdout)
+            assert len(agents(tmp_path)) == 3
         finally:
             demo.send_signal(number)
             demo.communicate(timeout=DEADLINE_S)
@@ -116,10 +133,9 @@ def test_demo_serves_until_ctrl_c(tmp_path: Path) -> None:
 def test_demo_exits_after_tour_without_terminal(tmp_path: Path) -> None:
     """In a container or a CI job, the demo would otherwise never exit."""
     command = [sys.executable, "-m", "huton", "demo"]
-    environment = {**os.environ, "TMPDIR": str(tmp_path)}
 
     demo = subprocess.run(
-        command, env=environment, capture_output=True, timeout=DEADLINE_S, start_new_session=True, check=False
+        command, env=environment(tmp_path), capture_output=True, timeout=DEADLINE_S, start_new_session=True
     )
 
     assert demo.returncode == 0, demo.stdout

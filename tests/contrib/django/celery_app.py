@@ -9,6 +9,7 @@ from celery import Celery
 from django.core.cache import cache
 
 from huton.contrib.django import get_node
+from tests.support.waiting import DEADLINE_S
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
 django.setup()
@@ -24,6 +25,6 @@ if os.environ["OPEN_BEFORE_FORK"]:
 @app.task
 def count() -> None:
     cache.add("tasks", 0, timeout=None)
-    with get_node().lock("tasks"):
+    with get_node().lock("tasks", ttl=DEADLINE_S):
         cache.set("pids", cache.get("pids", set()) | {os.getpid()})
     cache.incr("tasks")

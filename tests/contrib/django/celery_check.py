@@ -12,6 +12,8 @@ import huton
 from tests.contrib.django.servers import running, start
 from tests.support.waiting import DEADLINE_S, wait_until
 
+pytestmark = pytest.mark.real_time
+
 APP: Final = "tests.contrib.django.celery_app"
 
 
@@ -25,7 +27,7 @@ def test_prefork_workers_share_the_cache(open_before_fork: str, tmp_path: Path) 
     worker = f"celery --app {APP} worker --pool prefork --concurrency 2 --max-tasks-per-child 5 --without-mingle"
     with (
         running(worker, tmp_path, OPEN_BEFORE_FORK=open_before_fork),
-        huton.sync.open(tmp_path / "data/django") as node,
+        huton.sync.open(tmp_path / "data/django", request_timeout=DEADLINE_S) as node,
     ):
         cache = node.bucket("django")
         wait_until(lambda: cache.get(":1:tasks") == b"20")

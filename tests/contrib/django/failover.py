@@ -48,7 +48,7 @@ class Machine:
         (directory / "member.py").write_text(f"from settings import *\nCACHES['default']['OPTIONS'] = {options!r}")
 
     def start(self) -> None:
-        command = f"gunicorn --workers 4 --timeout 120 --bind {self.web} wsgi"
+        command = f"gunicorn --workers 4 --bind {self.web} wsgi"
         self._process = start(command, self.directory, DJANGO_SETTINGS_MODULE="member")
 
     def wait_until_serving(self) -> None:
@@ -124,7 +124,7 @@ def main(rounds: int = 4) -> None:
         for machine in machines:
             machine.wait_until_serving()
         wait_until(lambda: User().request(machines[0].web, "/invoice")[0].status == 200)
-        client = stack.enter_context(huton.sync.connect(peers))
+        client = stack.enter_context(huton.sync.connect(peers, request_timeout=DEADLINE_S))
         pool = stack.enter_context(ThreadPoolExecutor(USERS))
         stack.callback(done.set)
         visitors = [Visitor(machines, done) for _ in range(USERS)]
@@ -133,7 +133,8 @@ def main(rounds: int = 4) -> None:
 
         for number in range(rounds):
             client.wait_ready(timeout=DEADLINE_S)
-            [leader] = [machine for machine in machines if machine.name == client.status().leader]
+            name = wait_until(lambda: client.status().leader)
+            [leader] = [machine for machine in machines if machine.name == name]
             if number % 2:
                 print(f"killing the node process of the leader {leader.name}", flush=True)
                 os.kill(node_pid(leader.data_dir), signal.SIGKILL)

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from huton.config import Address
 from huton.rpc.shared_directory import OWNER_FILE
+from tests.support.patience import patient_environment
 from tests.support.waiting import DEADLINE_S, wait_until
 
 ROOT: Final = Path(__file__).parents[3]
@@ -53,7 +54,7 @@ def start(command: str, directory: Path, log_name: str = "server.log", **variabl
     if not (directory / "examples").exists():
         (directory / "examples").symlink_to(ROOT / "examples")
     program, *arguments = shlex.split(command)
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(SITE), str(ROOT))), **variables}
+    environment = {**os.environ, **patient_environment(SITE, ROOT), **variables}
     with (directory / log_name).open("ab") as log:
         return subprocess.Popen(
             [sys.executable, *(() if program == "python" else ("-m", program)), *arguments],
@@ -69,11 +70,9 @@ def start(command: str, directory: Path, log_name: str = "server.log", **variabl
 def wait_until_serving(process: subprocess.Popen[bytes], server: Address) -> None:
     def answers() -> bool:
         assert process.poll() is None, f"the server exited with code {process.returncode}"
-        with suppress(OSError, http.client.HTTPException):
-            return User().request(server, "/missing")[0].status == 404
-        return False
+        return User().request(server, "/missing")[0].status == 404
 
-    wait_until(answers)
+    wait_until(answers, ignoring=(OSError, http.client.HTTPException))
 
 
 def kill_group(group: int) -> None:

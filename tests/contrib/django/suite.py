@@ -13,8 +13,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from huton.cli.agent_process import make_agents, stop_on_exit
 from tests.libraries.suites import fetch
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.patience import patient_environment
 
 
 def main(directory: str, *arguments: str) -> int:
@@ -29,7 +30,7 @@ def main(directory: str, *arguments: str) -> int:
         for agent in agents:
             agent.wait_ready()
         variables = {
-            "PYTHONPATH": str(Path(__file__).parent / "for_suite"),
+            **patient_environment(Path(__file__).parent / "for_suite", Path(__file__).parents[3]),
             "DATA": data,
             "ADDRESSES": ",".join(str(agent.peer) for agent in agents),
         }

@@ -30,11 +30,12 @@ from huton.kv.commands import COMMAND_SINCE
 from huton.raft.types import DATA_VERSION
 from tests.support.agents import free_addresses
 from tests.support.full_store import SMALL_QUOTA, fill
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")]
 
 BACKEND = "huton.contrib.django.HutonCache"
-EMBEDDED = {"shared": False, "max_value_bytes": 1 << 20}
+EMBEDDED = {"shared": False, "max_value_bytes": 1 << 20, "request_timeout": DEADLINE_S}
 LARGE = bytes(range(251)) * 4200
 SESSION_ENGINES = ("django.contrib.sessions.backends.cache", "huton.contrib.django.sessions")
 
@@ -126,7 +127,7 @@ def test_timeouts_become_ttls(cache: Any, timeout: Any, expected: float) -> None
 
     assert (cache.touch("touch", timeout), cache.touch("touch", timeout)) == (True, True)
     assert not cache.touch("missing", timeout)
-    assert [ttl_of(key) for key in ("set", "add", "many", "touch")] == [pytest.approx(expected, abs=60)] * 4
+    assert [ttl_of(key) for key in ("set", "add", "many", "touch")] == [pytest.approx(expected, abs=DEADLINE_S)] * 4
 
 
 @pytest.mark.parametrize("timeout", [0, -1])
@@ -154,7 +155,7 @@ def test_incr_adds_any_numbers_and_keeps_the_timeout(cache: Any, value: Any, del
     cache.set("n", value, 1000)
 
     assert (cache.incr("n", delta), cache.get("n")) == (value + delta, value + delta)
-    assert ttl_of("n") == pytest.approx(1000, abs=60)
+    assert ttl_of("n") == pytest.approx(1000, abs=DEADLINE_S)
 
 
 @pytest.mark.parametrize("delta", [1, 0.5])
@@ -344,7 +345,7 @@ def test_async_calls_run_the_sites_code_in_the_synchronous_thread(site: None, di
 
 def test_aget_of_builtin_values_and_the_async_node_need_no_thread(site: None, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> list[object]:
-        async with (await aget_node()).lock("job"):
+        async with (await aget_node()).lock("job", ttl=DEADLINE_S):
             return [await caches["default"].aget(key) for key in "abc"]
 
     caches["default"].set_many({"a": 1, "b": {"rows": [1.5, b""]}})
@@ -370,9 +371,15 @@ def test_a_cluster_is_reached_by_its_addresses_and_an_outage_raises(tmp_path: Pa
         with pytest.raises(huton.NoLeader):
             cache.get("key")
 
-        with huton.sync.open(tmp_path, shared=False, bind=address, client_token="secret") as node:
-            cache.set("key", 41)
-            assert (cache.incr("key"), node.bucket("django").get(":1:key")) == (42, b"42")
+        with huton.sync.open(
+            tmp_path, shared=False, bind=address, client_token="secret", request_timeout=DEADLINE_S
+        ) as node:
+
+            def counts() -> bool:
+                cache.set("key", 41)
+                return (cache.incr("key"), node.bucket("django").get(":1:key")) == (42, b"42")
+
+            wait_until(counts, ignoring=(huton.NoLeader, huton.OutcomeUnknown))
 
         djangos, ours = (api(import_module(engine).SessionStore("some session")) for engine in SESSION_ENGINES)
         assert djangos.load() == {}
@@ -391,9 +398,9 @@ def test_a_member_keeps_running_without_a_quorum(tmp_path: Path) -> None:
     with pytest.raises(huton.NoLeader):
         cache.set("key", 1)
 
-    with huton.sync.open(tmp_path / "b", name="b", bind=theirs, timeout=60, **member):
-        cache.options.nodes.get().wait_ready(timeout=60)
-        assert cache.get("key") is None
+    with huton.sync.open(tmp_path / "b", name="b", bind=theirs, timeout=DEADLINE_S, **member):
+        cache.options.nodes.get().wait_ready(timeout=DEADLINE_S)
+        wait_until(lambda: cache.get("key") is None, ignoring=huton.NoLeader)
 
 
 def test_the_cache_works_without_a_limit_until_all_members_are_upgraded(

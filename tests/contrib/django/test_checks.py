@@ -17,6 +17,7 @@ from django.test import override_settings
 from huton.contrib.django import HutonCache
 from huton.contrib.django.checks import check_caches
 from huton.contrib.django.locations import parse_location
+from tests.support.waiting import DEADLINE_S
 
 BACKEND = "huton.contrib.django.HutonCache"
 
@@ -110,7 +111,7 @@ def test_without_the_checks_the_backend_reports_the_error(monkeypatch: pytest.Mo
 
 @pytest.mark.real_time
 def test_durations_may_be_timedeltas(tmp_path: Path) -> None:
-    options = {"shared": False, "request_timeout": timedelta(minutes=1)}
+    options = {"shared": False, "request_timeout": timedelta(seconds=DEADLINE_S)}
     with parse_location(tmp_path, options).open() as node:
         assert node.bucket("b").set("k", b"v")
 

@@ -13,10 +13,11 @@ from django.views.debug import ExceptionReporter
 import huton
 from huton.contrib.django.locations import parse_location
 from tests.base.test_keys import CLIENT, OLD
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-MEMBER = {"name": "a", "bind": "127.0.0.1:0", "expect": 1, "cluster_key": str(OLD), "request_timeout": 60}
+MEMBER = {"name": "a", "bind": "127.0.0.1:0", "expect": 1, "cluster_key": str(OLD), "request_timeout": DEADLINE_S}
 
 FAILURES = {
     "mistyped key": ("data", MEMBER | {"cluster_key": [OLD[:-1]]}),
@@ -44,5 +45,7 @@ def test_the_debug_page_shows_no_key(case: str, tmp_path: Path, monkeypatch: pyt
 def test_a_client_reaches_a_member(tmp_path: Path) -> None:
     with parse_location(tmp_path, MEMBER | {"shared": False}).open() as member:
         member.bucket("b").set("k", b"v")
-        with parse_location(str(member.address), {"client_key": CLIENT, "request_timeout": 60}).open() as client:
+        with parse_location(
+            str(member.address), {"client_key": CLIENT, "request_timeout": DEADLINE_S}
+        ).open() as client:
             assert client.bucket("b").get("k") == b"v"

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 from django.core.cache import caches
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_finished
@@ -21,10 +20,11 @@ import huton
 from huton.backend import write_behind
 from huton.backend.write_behind import PENDING_MAX, WriteBehind
 from huton.contrib.django import HutonCache, get_node
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.real_time
 
-OPTIONS = {"shared": False, "write_behind": True, "size_limit": 100_000, "request_timeout": 60}
+OPTIONS = {"shared": False, "write_behind": True, "size_limit": 100_000, "request_timeout": DEADLINE_S}
 
 
 @pytest.fixture(scope="module")
@@ -38,8 +38,7 @@ def cache(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HutonCac
     is_awaited, put, wait = threading.Event(), write_behind.put, WriteBehind.wait_for_sets
 
     async def delayed_put(*args: Any) -> int:
-        while not is_awaited.is_set():
-            await trio.sleep(0.002)
+        await until(is_awaited.is_set)
         return await put(*args)
 
     async def wait_for_sets(*args: Any) -> None:
@@ -78,11 +77,11 @@ WAITING_CALLS = {
 @pytest.mark.parametrize("name", WAITING_CALLS)
 def test_calls_that_wait(cache: HutonCache, name: str) -> None:
     cache.set("k", 1, 500)
-    cache.set("k", 2, 600)
+    cache.set("k", 2, 6000)
     assert cache.get("other") is stored("k") is None
     assert WAITING_CALLS[name](cache)
     assert stored("k") == b"2"
-    assert 500 < get_node().bucket("django").ttl(":1:k") <= 600
+    assert 500 < get_node().bucket("django").ttl(":1:k") <= 6000
 
 
 def test_a_lock_is_released_after_the_writes_of_its_block(cache: HutonCache) -> None:
@@ -132,9 +131,9 @@ async def slow_put(*args, put=write_behind.put):
     await trio.sleep(0.2)
     await put(*args)
 
-write_behind.put, write_behind.CLOSE_TIMEOUT_S = slow_put, 60
+write_behind.put, write_behind.CLOSE_TIMEOUT_S = slow_put, int(sys.argv[2])
 settings.configure()
-cache = HutonCache(sys.argv[1], {"OPTIONS": {"write_behind": True, "request_timeout": 60}})
+cache = HutonCache(sys.argv[1], {"OPTIONS": {"write_behind": True, "request_timeout": int(sys.argv[2])}})
 cache.set("a", 1)
 child = multiprocessing.get_context("fork").Process(target=lambda: [cache.set("b", n) for n in range(3)])
 child.start()
@@ -145,6 +144,6 @@ cache.set("c", 3)
 
 @pytest.mark.slow
 def test_an_exiting_process_waits(tmp_path: Path) -> None:
-    with huton.sync.open(tmp_path, request_timeout=60) as node:
-        subprocess.run([sys.executable, "-c", EXITING, tmp_path], check=True, timeout=180)
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node:
+        subprocess.run([sys.executable, "-c", EXITING, tmp_path, str(DEADLINE_S)], check=True, timeout=DEADLINE_S)
         assert list(node.bucket("django").values()) == [b"1", b"2", b"3"]

@@ -83,7 +83,7 @@ def test_join_queue_and_event_wait_in_virtual_time() -> None:
 
     def program(node) -> None:
         items, never, began = queue.Queue(), threading.Event(), time.monotonic()
-        thread = threading.Thread(target=lambda: items.put(never.wait(DEADLINE_S)))
+        thread = threading.Thread(target=lambda: items.put(never.wait(20)))
         thread.start()
         thread.join(3)
         seen.extend([thread.is_alive(), items.get(), round(time.monotonic() - began)])

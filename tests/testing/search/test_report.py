@@ -27,6 +27,7 @@ from huton.testing.search.failure_report import format_timeline, write_failure_p
 from huton.testing.search.seed_search import FailedRun, SeedSearch
 from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
 from tests.server.http.chromium import CHROMIUM, Chromium
+from tests.support.waiting import sleep_at_least
 from tests.testing.test_aimed_faults import search_for, stale_local_read, timeout_taken_for_failure
 
 
@@ -206,7 +207,7 @@ def test_values_are_decoded_and_shortened(value: object, text: str) -> None:
 def test_page_shows_programs_first_and_no_raw_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def program(node: huton.sync.Node) -> None:
         for number in range(4):
-            time.sleep(0.4)
+            sleep_at_least(0.4)
             with suppress(huton.RequestError):
                 node.bucket("users").set(f"<i>{number}", pickle.dumps({"born": 1815}))
 

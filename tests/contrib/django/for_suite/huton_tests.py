@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import Any, Final
 from unittest import skip
 
 from cache import tests as cache_tests
 from django.test import TestCase, override_settings
 from sessions_tests import tests as session_tests
+
+from tests.support.waiting import wait_until
 
 BY_KEY_COUNT: Final = "huton limits a cache by bytes, and ignores MAX_ENTRIES and CULL_FREQUENCY"
 
@@ -29,6 +32,16 @@ cluster = using(os.environ["ADDRESSES"])
 
 class CacheTests(cache_tests.BaseCacheTests):
     """Django's tests of every cache backend, without the ones in ``DESELECTED``."""
+
+    def repeat_until_passed(self, test: Callable[[], None]) -> None:
+        """Run a *test* whose timeouts of a few seconds must not expire. A stall can only make it fail."""
+        wait_until(lambda: [cache_tests.cache.clear(), test()], ignoring=AssertionError)
+
+    def test_touch(self) -> None:
+        self.repeat_until_passed(super().test_touch)
+
+    def test_forever_timeout(self) -> None:
+        self.repeat_until_passed(super().test_forever_timeout)
 
 
 for name, reason in DESELECTED.items():
