@@ -11,13 +11,13 @@ from pathlib import Path
 from random import Random
 
 import pytest
-import redis
 
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.raft.types import DATA_VERSION
-from tests.cluster.test_upgrade import TIMEOUT_S, data_version, replace, start
+from tests.cluster.test_upgrade import data_version, redis_client, replace, start
+from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton
-from tests.support.releases import RELEASED, installed
+from tests.support.releases import LAST_RELEASE, installed
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -30,10 +30,10 @@ return redis.call('SET', KEYS[1], cjson.encode({names, text, math.random(), math
 """
 
 
-def write_all_kinds(child: AgentProcess, random: Random) -> None:
+def write_all_kinds(child: Agent, random: Random) -> None:
     """Write to an ordinary bucket and to one that evicts. Some commands fail, and some keys expire."""
     for database in (0, 1):
-        with redis.Redis(child.resp.host, child.resp.port, database) as client:
+        with redis_client(child, database) as client:
             pipeline = client.pipeline(transaction=False)
             for _ in range(15):
                 key, number = str(random.randrange(20)), random.random() * 100
@@ -46,7 +46,7 @@ def write_all_kinds(child: AgentProcess, random: Random) -> None:
             pipeline.execute(raise_on_error=False)
 
 
-def metric(child: AgentProcess, name: str) -> float:
+def metric(child: Agent, name: str) -> float:
     return next(float(line.split()[-1]) for line in child.client.metrics().splitlines() if line.startswith(name))
 
 
@@ -55,7 +55,7 @@ def test_mixed_members_agree_after_a_rolling_upgrade(tmp_path: Path) -> None:
     pythons = [sys.executable, *filter(None, os.environ.get("OTHER_PYTHONS", "").split(os.pathsep))]
     children, random = make_agents(["a", "b", "c"], tmp_path), Random(0)
     settings = ("/usr/bin/env", "PYTHONSAFEPATH=1")
-    released = installed(list(RELEASED)[-1], tmp_path / "released")
+    released = installed(LAST_RELEASE, tmp_path / "released")
     for child in children:
         child.command = released
     with stop_on_exit(children):
@@ -64,12 +64,12 @@ def test_mixed_members_agree_after_a_rolling_upgrade(tmp_path: Path) -> None:
         for number, child in enumerate(children):
             write_all_kinds(child, random)
             replace(child, (*settings, f"PYTHONHASHSEED={number}", pythons[number % len(pythons)], "-m", "huton.demo"))
-        assert wait_for(lambda: {data_version(child) for child in children} == {DATA_VERSION}, TIMEOUT_S)
+        wait_until(lambda: {data_version(child) for child in children} == {DATA_VERSION})
         for child in children:
             write_all_kinds(child, random)
         index = children[-1].client.status()["applied_index"]
 
-        assert wait_for(lambda: all(metric(child, "huton_agreed_index") >= index for child in children), TIMEOUT_S)
+        wait_until(lambda: all(metric(child, "huton_agreed_index") >= index for child in children))
         done = huton("verify", "--address", str(children[0].http))
 
         assert (done.returncode, done.stdout.count(b" equal ")) == (0, 3), done

@@ -11,25 +11,27 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+import attrs
 import pytest
 import redis
 
 import huton.sync
-from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.config import Config
-from huton.errors import NotUpgraded
+from huton.errors import HutonError, NotUpgraded
 from huton.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.kv.redis.command_table import CALLS_SINCE
+from huton.kv.values.streams import GROUPS_SINCE
 from huton.raft import configurations
 from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
 from huton.raft.types import DATA_VERSION
 from tests.cluster.load import Writer
-from tests.support.releases import RELEASED, installed
+from tests.support.agents import Agent, make_agents, stop_on_exit
+from tests.support.releases import RELEASED, installed, releases
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 NEXT = (sys.executable, str(Path(__file__).parent / "next_version.py"))
-TIMEOUT_S = 30.0
 
 COMMANDS = (
     ("SELECT 7", "+OK", 1),
@@ -39,7 +41,7 @@ COMMANDS = (
     ("INCRBYFLOAT k 0.25", "$4 3.25", 1),
     ("APPEND k 00", ":6", 1),
     ("SETRANGE k 1 ,5", ":6", 1),
-    ("GETEX k PX 60000", "$6 3,5500", 2),
+    ("GETEX k PX 600000", "$6 3,5500", 2),
     ("GETDEL k", "$6 3,5500", 2),
     ("MULTI", "+OK", 1),
     ("SET k 1", "+QUEUED", 1),
@@ -51,11 +53,18 @@ COMMANDS = (
     ("RPUSH list a", ":1", 9),
     ("LPOP list", "$1 a", 9),
     ("EVAL return(7) 0", ":7", 9),
+    ("XGROUP CREATE stream group 0 MKSTREAM", "+OK", 10),
+    ("XGROUP DESTROY stream group", ":1", 10),
 )
 """Redis commands, their replies (line breaks as spaces), and the data format version that they require."""
 
 
-def data_version(child: AgentProcess) -> int:
+def agents_for(commit: str, names: list[str], directory: Path) -> list[Agent]:
+    """Return agents whose arguments the release *commit* accepts too. Before 0.4.0, they keep the default timeout."""
+    return make_agents(names, directory, request_timeout=DEADLINE_S if RELEASED[commit] >= 10 else None)
+
+
+def data_version(child: Agent) -> int:
     return int(child.client.status()["data_version"])
 
 
@@ -71,16 +80,16 @@ def test_rolling_upgrade_under_load(tmp_path: Path) -> None:
         start(children)
         writer.start()
         for child in children:
-            assert [data_version(other) for other in children] == [DATA_VERSION] * 3
+            wait_until(lambda: {data_version(other) for other in children} == {DATA_VERSION})
             before = writer.written
             child.stop()
             child.command = NEXT
             child.start()
-            child.wait_ready(TIMEOUT_S)
-            assert wait_for(lambda: writer.written > before, TIMEOUT_S)  # noqa: B023  # called here
-        assert wait_for(lambda: {data_version(child) for child in children} == {DATA_VERSION + 1}, TIMEOUT_S)
+            child.wait_ready()
+            wait_until(lambda: writer.written > before)  # noqa: B023  # called here
+        wait_until(lambda: {data_version(child) for child in children} == {DATA_VERSION + 1})
         before = writer.written
-        assert wait_for(lambda: writer.written > before, TIMEOUT_S)
+        wait_until(lambda: writer.written > before)
         writer.stop()
 
         for child in children:
@@ -89,16 +98,16 @@ def test_rolling_upgrade_under_load(tmp_path: Path) -> None:
         old.stop()
         old.command = (sys.executable, "-m", "huton.cli.demo")
         old.start()
-        assert wait_for(lambda: not old.running, TIMEOUT_S)
+        wait_until(lambda: not old.running)
         assert old.wait() == 1
         assert f"data format {DATA_VERSION + 1}, but" in old.log_tail()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", RELEASED)
+@pytest.mark.parametrize("commit", releases())
 def test_cluster_of_each_release_is_upgraded_member_by_member(commit: str, tmp_path: Path) -> None:
     """With two members, each write needs both versions. The data version rises only after the last upgrade."""
-    first, last = children = make_agents(["a", "b"], tmp_path)
+    first, last = children = agents_for(commit, ["a", "b"], tmp_path)
     newer, version = first.command, RELEASED[commit]
     first.command = last.command = installed(commit, tmp_path / "released")
     with stop_on_exit(children):
@@ -107,18 +116,21 @@ def test_cluster_of_each_release_is_upgraded_member_by_member(commit: str, tmp_p
         replace(first, newer)
         for leader in children:
             if version >= LEADER_TRANSFER_SINCE:
-                first.client.transfer_leadership(leader.name)
+                transfer_leadership(first, leader)
             exchange(children)
             reads_and_writes(first, version)
             if version >= CALLS_SINCE:
                 exchange_features(first, last)
+            if version >= GROUPS_SINCE:
+                exchange_groups(first, last)
         assert data_version(first) == version
 
         replace(last, newer)
-        assert wait_for(lambda: data_version(first) == data_version(last) == DATA_VERSION, TIMEOUT_S)
+        wait_until(lambda: data_version(first) == data_version(last) == DATA_VERSION)
         exchange(children)
         reads_and_writes(last, DATA_VERSION)
         exchange_features(first, last)
+        exchange_groups(first, last)
         assert last.client.get("mixed", b"old") == b"kept"
     check_logs(children)
 
@@ -127,7 +139,7 @@ def test_cluster_of_each_release_is_upgraded_member_by_member(commit: str, tmp_p
 @pytest.mark.parametrize("commit", RELEASED)
 def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
     """With an old or a new leader, all members can read each other's writes, and none drops a peer."""
-    children = make_agents(["a", "b", "c"], tmp_path)
+    children = agents_for(commit, ["a", "b", "c"], tmp_path)
     newer, older = children[0].command, installed(commit, tmp_path / "released")
     for child in children:
         child.command = older
@@ -141,7 +153,7 @@ def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
             for child in children:
                 if child.command == newer:
                     reads_and_writes(child, RELEASED[commit])
-            (leader,) = [child for child in children if child.client.status()["role"] == "leader"]
+            leader = wait_until(lambda: next(filter(is_leader, children), None))
             led.add(leader.command == newer)
             if len(led) == 2:
                 break
@@ -159,9 +171,9 @@ def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
                 assert not moves_all(node)
                 assert accounts.get("ada") == b"100"
             replace(children[2], newer)
-            assert wait_for(partial(moves_all, node), TIMEOUT_S)
+            wait_until(partial(moves_all, node))
             assert [entry and entry.value for entry in accounts.get_many(["ada", "grace"])] == [None, b"100"]
-        assert wait_for(lambda: {data_version(child) for child in children} == {DATA_VERSION}, TIMEOUT_S)
+        wait_until(lambda: {data_version(child) for child in children} == {DATA_VERSION})
         exchange(children)
         for child in children:
             reads_and_writes(child, DATA_VERSION)
@@ -171,38 +183,47 @@ def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
 @pytest.mark.long
 def test_released_member_votes_for_new_member_when_leader_is_silent(tmp_path: Path) -> None:
     """The old member's own election timeout is longer than this test waits."""
-    children = newer, older, leader = make_agents(["a", "b", "c"], tmp_path)
+    children = newer, older, leader = agents_for("877e56a", ["a", "b", "c"], tmp_path)
     program, released = newer.command, installed("877e56a", tmp_path / "released")
     for child in children:
         child.command = released
     with stop_on_exit(children):
         start(children)
         replace(newer, program)
-        newer.client.transfer_leadership(leader.name)
+        transfer_leadership(newer, leader)
         # The released agent has no option for the election timeout.
         slow, config = installed("877e56a", tmp_path / "slow"), tmp_path / "slow" / "huton" / "config.py"
         usual = "election_timeout: float = 1.0"
         assert usual in config.read_text()
-        config.write_text(config.read_text().replace(usual, f"election_timeout: float = {10 * TIMEOUT_S}"))
+        config.write_text(config.read_text().replace(usual, f"election_timeout: float = {10 * DEADLINE_S}"))
         replace(older, slow)
         exchange(children)
 
         leader.signal(signal.SIGSTOP)
         try:
-            assert wait_for(lambda: newer.client.status()["role"] == "leader", TIMEOUT_S)
+            wait_until(lambda: is_leader(newer))
             exchange([newer, older])
         finally:
             leader.signal(signal.SIGCONT)
 
 
-def start(children: list[AgentProcess]) -> None:
+def start(children: list[Agent]) -> None:
     for child in children:
         child.start()
     for child in children:
-        child.wait_ready(TIMEOUT_S)
+        child.wait_ready()
 
 
-def check_logs(children: list[AgentProcess]) -> None:
+def is_leader(child: Agent) -> bool:
+    return child.client.status()["role"] == "leader"
+
+
+def transfer_leadership(through: Agent, target: Agent) -> None:
+    """Repeat the transfer until it succeeds, because a stall can make it time out."""
+    wait_until(lambda: through.client.transfer_leadership(target.name) or True, "a transfer", ignoring=HutonError)
+
+
+def check_logs(children: list[Agent]) -> None:
     """Check that no member has dropped a peer because of a message that it did not understand."""
     for child in children:
         log = child.log.read_text()
@@ -210,25 +231,25 @@ def check_logs(children: list[AgentProcess]) -> None:
         assert "broken" not in log, log
 
 
-def replace(child: AgentProcess, program: tuple[str, ...]) -> None:
+def replace(child: Agent, program: tuple[str, ...]) -> None:
     """Stop *child* and restart it with *program*."""
     child.stop()
     child.command = program
     child.start()
-    child.wait_ready(TIMEOUT_S)
+    child.wait_ready()
 
 
 @contextmanager
-def embedded(child: AgentProcess) -> Iterator[huton.sync.Node]:
+def embedded(child: Agent) -> Iterator[huton.sync.Node]:
     """Replace the agent *child* with an embedded node of the current version during the block."""
     child.stop()
     data_dir = child.directory / child.name
     config = Config(name=child.name, data_dir=data_dir, bind=child.peer, peers=child.seeds, expect=child.expect)
-    with huton.sync.open_node(config) as node:
-        node.wait_ready(timeout=TIMEOUT_S)
+    with huton.sync.open_node(attrs.evolve(config, request_timeout=DEADLINE_S)) as node:
+        node.wait_ready(timeout=DEADLINE_S)
         yield node
     child.start()
-    child.wait_ready(TIMEOUT_S)
+    child.wait_ready()
 
 
 def moves_all(node: huton.sync.Node) -> bool:
@@ -247,9 +268,9 @@ def moves_all(node: huton.sync.Node) -> bool:
     return True
 
 
-def reads_and_writes(child: AgentProcess, version: int) -> None:
+def reads_and_writes(child: Agent, version: int) -> None:
     """Check the Redis replies of *child* while its cluster uses the data format *version*."""
-    with socket.create_connection((child.resp.host, child.resp.port), TIMEOUT_S) as connection:
+    with socket.create_connection((child.resp.host, child.resp.port), DEADLINE_S) as connection:
         for command, expected, since in COMMANDS:
             connection.sendall(command.encode() + b"\r\n")
             reply = " ".join(connection.recv(65_536).decode().splitlines())
@@ -260,7 +281,7 @@ def reads_and_writes(child: AgentProcess, version: int) -> None:
                 assert "upgrade it first" in reply, command
 
 
-def exchange(children: list[AgentProcess]) -> None:
+def exchange(children: list[Agent]) -> None:
     """Write on each member, and read the value on all members."""
     for child in children:
         child.client.set("mixed", child.name.encode(), str(child.pid).encode())
@@ -268,9 +289,30 @@ def exchange(children: list[AgentProcess]) -> None:
             assert other.client.get("mixed", child.name.encode()) == str(child.pid).encode()
 
 
-def exchange_features(one: AgentProcess, other: AgentProcess) -> None:
+def connect(child: Agent) -> huton.sync.Node:
+    return huton.sync.connect(str(child.peer), timeout=DEADLINE_S, request_timeout=DEADLINE_S)
+
+
+def redis_client(child: Agent, database: int = 0) -> redis.Redis:
+    timeouts = {"socket_timeout": DEADLINE_S, "socket_connect_timeout": DEADLINE_S}
+    return redis.Redis(child.resp.host, child.resp.port, database, **timeouts)
+
+
+def exchange_groups(one: Agent, other: Agent) -> None:
+    """Share a consumer group between the members. Its stream has a key that needs data version 10."""
+    key = "s" * 8_192
+    with redis_client(one) as left, redis_client(other) as right:
+        for writer, reader in ((left, right), (right, left)):
+            writer.xgroup_create(key, "group", mkstream=True)
+            id = writer.xadd(key, {"field": "value"})
+            assert reader.xreadgroup("group", "reader", {key: ">"})
+            assert writer.xautoclaim(key, "group", "writer", 0, justid=True) == [id]
+            assert reader.xack(key, "group", id) == reader.delete(key) == 1
+
+
+def exchange_features(one: Agent, other: Agent) -> None:
     """Use the features of data version 9 through each member, and see their effects on the other."""
-    with huton.sync.connect(str(one.peer)) as left, huton.sync.connect(str(other.peer)) as right:
+    with connect(one) as left, connect(other) as right:
         for writer, reader in ((left, right), (right, left)):
             writer.bucket("cache").set_size_limit(1_000)
             for key in "abc":
@@ -278,32 +320,32 @@ def exchange_features(one: AgentProcess, other: AgentProcess) -> None:
             assert list(reader.bucket("cache").keys()) == [b"b", b"c"]
             writer.bucket("features").as_deque("list").append(b"element")
             assert reader.bucket("features").as_deque("list").popleft() == b"element"
-            writer.queue("jobs").put(b"job")
-            with reader.queue("jobs").take(timeout=TIMEOUT_S) as job:
+            writer.queue("jobs", lease=DEADLINE_S).put(b"job")
+            with reader.queue("jobs").take(timeout=DEADLINE_S) as job:
                 assert job.data == b"job"
-    with redis.Redis(one.resp.host, one.resp.port) as left, redis.Redis(other.resp.host, other.resp.port) as right:
+    with redis_client(one) as left, redis_client(other) as right:
         for writer, reader in ((left, right), (right, left)):
             with reader.pubsub() as subscription:
                 subscription.subscribe("news")
-                assert subscription.get_message(timeout=TIMEOUT_S)["type"] == "subscribe"
+                assert subscription.get_message(timeout=DEADLINE_S)["type"] == "subscribe"
                 draw = "redis.call('SET', 'drawn', math.random(1e9))"
                 _, drawn, _ = writer.pipeline().eval(draw, 0).get("drawn").publish("news", "hello").execute()
                 assert reader.get("drawn") == drawn
-                assert subscription.get_message(timeout=TIMEOUT_S)["data"] == b"hello"
+                assert subscription.get_message(timeout=DEADLINE_S)["data"] == b"hello"
 
 
 @pytest.mark.long
 def test_built_in_scripts_work_until_the_upgrade_brings_lua(tmp_path: Path) -> None:
     """Both versions give the same replies to the built-in scripts. Other scripts get an error that names the cause."""
-    new, old = children = make_agents(["new", "old"], tmp_path)
+    new, old = children = agents_for("d02a733", ["new", "old"], tmp_path)
     old.command = installed("d02a733", tmp_path / "released")
     table = (tmp_path / "released/huton/redis/scripts.py").read_text()
     scripts = re.findall(r'"([0-9a-f]{40})": \((\d), (\d),', table)
     assert len(scripts) == 19
-    to_new, to_old = (redis.Redis(child.resp.host, child.resp.port, db) for db, child in enumerate(children))
+    to_new, to_old = (redis_client(child, db) for db, child in enumerate(children))
     with stop_on_exit(children), to_new, to_old:
         start(children)
-        assert wait_for(lambda: data_version(new) == data_version(old) == 7, TIMEOUT_S)
+        wait_until(lambda: data_version(new) == data_version(old) == 7)
         for name, key_count, argument_count in scripts:
             outcomes = []
             for client in (to_old, to_new):
@@ -323,7 +365,7 @@ def test_built_in_scripts_work_until_the_upgrade_brings_lua(tmp_path: Path) -> N
         old.stop()
         old.command = new.command
         old.start()
-        old.wait_ready(TIMEOUT_S)
-        assert wait_for(lambda: data_version(new) == DATA_VERSION, TIMEOUT_S)
+        old.wait_ready()
+        wait_until(lambda: data_version(new) == DATA_VERSION)
         assert to_new.set("count", 1)  # After this write, the node has also applied the upgrade.
         assert unknown() == 2

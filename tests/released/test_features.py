@@ -22,18 +22,17 @@ import pytest
 import redis
 
 import huton.sync
-from huton.cli.agent_process import wait_for
 from huton.errors import LockTaken
 from huton.raft.types import DATA_VERSION
 from tests.node.cluster import free_address
 from tests.support.archives import extract
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 SAMPLES = Path(__file__).parent / "format-9"
 EXPECTED = json.loads((SAMPLES / "features.json").read_bytes())
 
-TIMEOUT_S = 60
 YEAR_S = 365 * 86_400
 
 LAST_SLOT = 10**9
@@ -66,12 +65,12 @@ def test_released_features_are_complete_and_usable(tmp_path: Path, sample: str) 
     resp = free_address()
     with (
         huton.sync.open(
-            tmp_path / directory, resp=str(resp), timeout=TIMEOUT_S, request_timeout=TIMEOUT_S, **options
+            tmp_path / directory, resp=str(resp), timeout=DEADLINE_S, request_timeout=DEADLINE_S, **options
         ) as node,
-        closing(Client(host=resp.host, port=resp.port, protocol=2, socket_timeout=TIMEOUT_S)) as call,
+        closing(Client(host=resp.host, port=resp.port, protocol=2, socket_timeout=DEADLINE_S)) as call,
     ):
-        assert wait_for(lambda: node.status().data_version == DATA_VERSION, TIMEOUT_S)
-        assert wait_for(lambda: all(node.bucket(name).usage().size is not None for name in "23"), TIMEOUT_S)
+        wait_until(lambda: node.status().data_version == DATA_VERSION)
+        wait_until(lambda: all(node.bucket(name).usage().size is not None for name in "23"))
 
         assert describe(node, call) == EXPECTED[sample]
 
@@ -171,7 +170,7 @@ def use_queues(node: huton.sync.Node, count: int) -> None:
 
     missed = int(time.time()) // YEAR_S - LAST_SLOT // YEAR_S
     with reports.periodic("sales", b"report", every=YEAR_S, catch_up=1_000):
-        assert wait_for(lambda: reports.counts().ready > missed, TIMEOUT_S)
+        wait_until(lambda: reports.counts().ready > missed)
     assert reports.counts().ready == 1 + missed
 
 

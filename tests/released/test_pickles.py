@@ -1,4 +1,4 @@
-"""Pickles of version 0.3.0, which caches and task queues may still hold, load in this version."""
+"""Pickles of the releases since 0.3.0, which caches and task queues may still hold, load in this one."""
 
 from __future__ import annotations
 
@@ -8,16 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.releases import released_python
+from tests.support.releases import released_python, releases
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
-RELEASE = "8d4e31dd"
+every_release = pytest.mark.parametrize("commit", releases(since=9))
 
 SEND_CLASSES = """
-import pickle, sys, huton, huton.config
+import importlib.util, pickle, sys, huton, huton.config
 
 modules = huton, huton.aio, huton.sync, huton.testing, huton.config
+if importlib.util.find_spec("huton.tasks"):
+    modules += (importlib.import_module("huton.tasks"),)
 found = {f"{module.__name__}:{name}": getattr(module, name) for module in modules for name in module.__all__}
 pickle.dump({name: value for name, value in found.items() if isinstance(value, type)}, sys.stdout.buffer)
 """
@@ -30,11 +33,12 @@ assert len(classes) > 100
 assert classes == {name: pkgutil.resolve_name(name) for name in classes}
 """
 
-SEND_OBJECTS = """
+SEND_OBJECTS = f"""
 import pickle, subprocess, sys, huton
 
-with huton.sync.open(sys.argv[1], shared=False, bind="127.0.0.1:0", timeout=60, request_timeout=60) as node:
-    bucket, queue = node.bucket("b", codec="json"), node.queue("jobs")
+options = dict(shared=False, bind="127.0.0.1:0", timeout={DEADLINE_S}, request_timeout={DEADLINE_S})
+with huton.sync.open(sys.argv[1], **options) as node:
+    bucket, queue = node.bucket("b", codec="json"), node.queue("jobs", lease={DEADLINE_S})
     bucket.set("k", [1])
     queue.put(b"job")
     with bucket.watch() as watch, queue.take() as job:
@@ -59,16 +63,18 @@ for record, text in zip(records, texts):
 """
 
 
-def test_every_released_class_is_found(tmp_path: Path) -> None:
+@every_release
+def test_every_released_class_is_found(commit: str, tmp_path: Path) -> None:
     """The release pickles a class under the module that defines it, so that module must stay."""
-    sent = subprocess.check_output([*released_python(RELEASE, tmp_path), "-c", SEND_CLASSES])
+    sent = subprocess.check_output([*released_python(commit, tmp_path), "-c", SEND_CLASSES])
 
     subprocess.run([sys.executable, "-c", RECEIVE_CLASSES], input=sent, check=True)
 
 
-def test_released_objects_are_usable(tmp_path: Path) -> None:
+@every_release
+def test_released_objects_are_usable(commit: str, tmp_path: Path) -> None:
     """Records keep their values, and handles reach the sender's node."""
     receiver = "/usr/bin/env", "-u", "PYTHONPATH", sys.executable, "-c", RECEIVE_OBJECTS
-    sender = *released_python(RELEASE, tmp_path / "released"), "-c", SEND_OBJECTS
+    sender = *released_python(commit, tmp_path / "released"), "-c", SEND_OBJECTS
 
     subprocess.run([*sender, tmp_path / "data", *receiver], check=True)

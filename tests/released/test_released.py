@@ -8,7 +8,8 @@
 ``applied`` is the last revision assigned. Format 7 adds ``ttls`` (seconds left, by bucket and key), ``locks`` (the held
 locks) and ``session`` (an open client session with its last command and the stored result). It also has ``backup.gz``,
 a backup of ``log-only``, and ``schedule.jsonl``, a simulator run. Format 9 adds the samples of ``test_features.py`` and
-``test_log.py``.
+``test_log.py``. Format 10 adds ``written_at``, the Unix time from which downtime counts, and the samples of
+``test_tasks.py``.
 
 Formats 3, 5, 6 and ``format-7-prerelease`` come from development builds. From format 5 on they have ``ttl`` instead of
 ``ttls``, only the fence of each lock, and a file ``backup`` in the archive.
@@ -34,7 +35,7 @@ import trio
 from huton.api.node import Node, make_server_context
 from huton.api.open import open_node
 from huton.backend.submit import submit
-from huton.errors import FormatTooNew
+from huton.errors import FormatTooNew, SessionExpired
 from huton.kv.commands import Release, Renew
 from huton.kv.coordination.locks import get_lock, scan_locks
 from huton.kv.results import ChangeResult, LockResult
@@ -42,10 +43,13 @@ from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvag
 from huton.raft.types import DATA_VERSION
 from huton.replica import ClientWrite
 from huton.replica.sessions.client import ClientSession
-from tests.node.cluster import LocalCluster, free_address, single_node_config, until, wait_caught_up
+from huton.replica.write_types import SessionOver
+from tests.node.cluster import LocalCluster, free_address, single_node_config, wait_caught_up
+from tests.released.wall_clock import DAY_S, set_wall_clock
 from tests.support.archives import extract
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
 
 FORMATS = sorted(Path(__file__).parent.glob("format-*"))
 
@@ -59,6 +63,16 @@ SINGLE_NODE_FORMATS = [
 ]
 """The directories of single-node clusters."""
 
+NEWEST_FORMAT = max(FORMATS, key=lambda path: int(path.name.split("-")[1]))
+
+newest_format_in_the_gate = pytest.mark.parametrize(
+    ("released", "directory"),
+    [
+        pytest.param(*case.values, id=case.id, marks=() if NEWEST_FORMAT in case.values else pytest.mark.long)
+        for case in SINGLE_NODE_FORMATS
+    ],
+)
+
 BACKUPS = [path for path, contents in EXPECTED.items() if "backup" in contents]
 
 since_format_7 = pytest.mark.parametrize(
@@ -67,6 +81,19 @@ since_format_7 = pytest.mark.parametrize(
 
 NEW_BUCKET = b"written since"
 """The name of a bucket that no released directory contains."""
+
+DOWNTIME_S = 30 * DAY_S
+
+
+@pytest.fixture(autouse=True)
+def downtime(released: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Open the samples that count downtime ``DOWNTIME_S`` after they were written, to within two minutes."""
+    if written_at := EXPECTED[released]["three"].get("written_at"):
+        set_wall_clock(monkeypatch, written_at + DOWNTIME_S)
+
+
+def without_downtime(expected: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in expected.items() if name != "written_at"}
 
 
 def unpack(released: Path, path: Path) -> None:
@@ -95,7 +122,8 @@ def check_contents(node: Node, expected: dict[str, Any]) -> None:
         for name, keys in expected.get("ttls", expected.get("ttl", {})).items():
             left = {entry.key.hex(): entry.ttl for entry in view.bucket(bytes.fromhex(name)).scan()}
             assert {key for key in left if left[key] != inf} == set(keys)
-            assert all(seconds - 600 < left[key] < seconds + 1 for key, seconds in keys.items())
+            passed, early = (DOWNTIME_S, 120) if "written_at" in expected else (0, 1)
+            assert all(passed - early < seconds - left[key] < passed + 600 for key, seconds in keys.items()), left
         fences = expected.get("locks", {})
         if isinstance(fences, list):
             fences = {lock["name"]: lock["fence"] for lock in fences}
@@ -143,10 +171,10 @@ async def test_released_directory_keeps_its_data_and_accepts_writes(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("released", "directory"), SINGLE_NODE_FORMATS)
+@newest_format_in_the_gate
 async def test_released_directory_can_force_a_new_cluster(tmp_path: Path, released: Path, directory: str) -> None:
-    """A cluster may lose its quorum before it is upgraded."""
-    expected = EXPECTED[released][directory]
+    """A cluster may lose its quorum before it is upgraded. The new cluster does not count the downtime."""
+    expected = without_downtime(EXPECTED[released][directory])
     unpack(released, tmp_path)
     (salvaged,) = open_salvaged_directories([tmp_path / directory], 1 << 30)
     assert salvaged.losses == []
@@ -175,8 +203,8 @@ async def test_a_released_backup_is_restored(tmp_path: Path, released: Path) -> 
 
 @since_format_7
 async def test_a_backup_restores_the_keys_without_the_lock(tmp_path: Path, released: Path) -> None:
-    """Values, revisions and TTLs are those of the directory that was backed up."""
-    expected = EXPECTED[released]["log-only"]
+    """Values, revisions and TTLs are those of the directory that was backed up. Downtime does not count."""
+    expected = without_downtime(EXPECTED[released]["log-only"])
     (tmp_path / "backup").write_bytes(gzip.decompress((released / "backup.gz").read_bytes()))
 
     async with open_node(single_node_config(tmp_path / "new", restore=tmp_path / "backup")) as node:
@@ -196,11 +224,15 @@ async def check_lock(node: Node, expected: dict[str, Any]) -> None:
 
 
 async def check_session(node: Node, expected: dict[str, Any]) -> None:
-    """Check that a resent command gets the stored result and is not applied again."""
+    """Check that a resent command is not applied again. It gets the stored result, unless downtime has counted."""
     stored = expected["session"]
-    session = ClientSession(stored["id"], 0, remote=True)
-    answer = await make_server_context(node).backend.submit(ClientWrite(session, 1, bytes.fromhex(stored["command"])))
-    assert answer.hex() == stored["answer"]
+    write = ClientWrite(ClientSession(stored["id"], 0, remote=True), 1, bytes.fromhex(stored["command"]))
+    backend = make_server_context(node).backend
+    if "written_at" in expected:
+        with pytest.raises((SessionOver, SessionExpired)):
+            await backend.submit(write)
+    else:
+        assert (await backend.submit(write)).hex() == stored["answer"]
     check_contents(node, expected)
 
 
@@ -208,10 +240,11 @@ async def check_session(node: Node, expected: dict[str, Any]) -> None:
 @since_format_7
 async def test_the_lock_and_the_session_still_work(tmp_path: Path, released: Path, directory: str) -> None:
     """A client that was connected before the upgrade continues where it stopped."""
-    expected = EXPECTED[released][directory]
+    expected = without_downtime(EXPECTED[released][directory])
     unpack(released, tmp_path)
+    config = single_node_config(tmp_path / directory, name=expected["name"], pause_time_while_down=True)
 
-    async with open_node(single_node_config(tmp_path / directory, name=expected["name"])) as node:
+    async with open_node(config) as node:
         await node.wait_ready()
         await check_session(node, expected)
         await check_lock(node, expected)
@@ -258,7 +291,7 @@ async def test_released_cluster_keeps_its_data_and_accepts_writes(tmp_path: Path
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("released", "directory"), SINGLE_NODE_FORMATS)
+@newest_format_in_the_gate
 async def test_new_member_can_join_a_released_cluster(tmp_path: Path, released: Path, directory: str) -> None:
     """The new member receives the whole log or a snapshot, and has the same data."""
     expected = EXPECTED[released][directory]

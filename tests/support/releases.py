@@ -8,12 +8,25 @@ import sys
 import tarfile
 from pathlib import Path
 
+import pytest
+
 from tests.support.archives import extract
 
 ROOT = Path(__file__).parents[2]
 
-RELEASED = {"82a8ff4": 1, "877e56a": 4, "d02a733": 7, "8d4e31dd": 9}
+RELEASED = {"82a8ff4": 1, "877e56a": 4, "d02a733": 7, "8d4e31dd": 9, "6e0c706b": 10}
 """Maps the commit of each release to the highest data version that it supports."""
+
+LAST_RELEASE = list(RELEASED)[-1]
+
+
+def releases(since: int = 1) -> list[object]:
+    """Return the releases from the data version *since* on, as parameters. Only the last one runs in the gate."""
+    return [
+        pytest.param(commit, marks=() if commit == LAST_RELEASE else pytest.mark.long)
+        for commit, version in RELEASED.items()
+        if version >= since
+    ]
 
 
 def released_python(commit: str, directory: Path) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""gunicorn's workers are upgraded from the last release one at a time, under load."""
+"""gunicorn's workers are upgraded from a release one at a time, under load."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -22,22 +21,26 @@ import huton
 from huton.cli.agent_process import free_addresses
 from huton.raft.types import DATA_VERSION
 from huton.rpc.deployments import RESTART_GRACE_S
-from tests.support.releases import RELEASED, released_python
-from tests.workers.server import TIMEOUT_S, Client, Server, node_processes, wait_for
+from tests.support.releases import RELEASED, released_python, releases
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.workers.server import Client, Server, node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
-RELEASE = "8d4e31dd"
+HANDOVER_SINCE = 10
+"""The data version of the first release whose node process can hand its directory over."""
 
-APPLICATION = """
+OLD_SETTING, NEW_SETTING = 1_000, 2_000
+
+APPLICATION = f"""
 import json, os, sys
-sys.path.insert(0, os.path.realpath("current"))
+sys.path.insert(0, code := os.path.realpath("current"))
 import huton
-from huton.raft.types import DATA_VERSION
 
-node = huton.sync.open("data", timeout=120, request_timeout=120, max_value_bytes=1000 * DATA_VERSION)
+setting = {OLD_SETTING} if code == os.path.realpath("old") else {NEW_SETTING}
+node = huton.sync.open("data", timeout={DEADLINE_S}, request_timeout={DEADLINE_S}, max_value_bytes=setting)
 bucket = node.bucket("counters")
-open(f"ready-{os.getpid()}", "w").close()
+open(f"ready-{{os.getpid()}}", "w").close()
 
 def app(environ, start_response):
     if (key := environ["PATH_INFO"]) == "/":
@@ -50,6 +53,10 @@ def app(environ, start_response):
 """
 
 
+def started_workers(directory: Path) -> int:
+    return len(list(directory.glob("ready-*")))
+
+
 @contextmanager
 def gunicorn(directory: Path) -> Iterator[Server]:
     (directory / "shop.py").write_text(APPLICATION)
@@ -57,7 +64,7 @@ def gunicorn(directory: Path) -> Iterator[Server]:
     command = [sys.executable, "-m", "gunicorn", "--workers=2", "--timeout=0", f"--bind={bind}", "shop:app"]
     with subprocess.Popen(command, cwd=directory) as process:
         try:
-            assert wait_for(lambda: len(list(directory.glob("ready-*"))) == 2)
+            wait_until(lambda: started_workers(directory) == 2)
             yield Server(process, bind, directory / "data")
         finally:
             process.terminate()
@@ -83,31 +90,42 @@ def load(server: Server) -> Iterator[None]:
         list(results)
 
 
-def test_workers_are_upgraded_in_turn_without_a_failed_request(tmp_path: Path) -> None:
-    """The node gets the new code at once, and the new setting and data version after the last old worker has left."""
-    old, current = tmp_path / "old", tmp_path / "current"
-    released_python(RELEASE, old)
+@pytest.mark.parametrize("commit", releases(since=9))
+def test_workers_are_upgraded_in_turn_without_a_failed_request(commit: str, tmp_path: Path) -> None:
+    """The node gets the new setting and data version after the last old worker has left.
+
+    It gets the new code at the same time. Only a node process that cannot hand over is replaced at once.
+    """
+    old, current, version = tmp_path / "old", tmp_path / "current", RELEASED[commit]
+    released_python(commit, old)
     current.symlink_to(old)
 
-    def has_version_and_setting(version: int) -> bool:
-        with urlopen(f"http://{server.bind}/", timeout=TIMEOUT_S) as response:
-            return json.load(response) == [version, 1000 * version]
+    def version_and_setting() -> list[int]:
+        with urlopen(f"http://{server.bind}/", timeout=DEADLINE_S) as response:
+            return json.load(response)
+
+    def has_new_code() -> bool:
+        return old_processes.isdisjoint(node_processes(tmp_path))
 
     with gunicorn(tmp_path) as server, load(server):
-        assert wait_for(lambda: len(node_processes(tmp_path)) == 2)
+        wait_until(lambda: len(node_processes(tmp_path)) == 2)
         old_processes, (first, second) = set(node_processes(tmp_path)), server.workers()
         current.unlink()
         current.symlink_to(Path(huton.__file__).parents[1])
 
         os.kill(first, signal.SIGTERM)
-        assert wait_for(lambda: time.sleep(0.1) or old_processes.isdisjoint(node_processes(tmp_path)))
-        time.sleep(RESTART_GRACE_S + 2)  # Nothing may change in this time.
-        assert has_version_and_setting(RELEASED[RELEASE])
-        assert (server.path / "format").read_text() == f"huton-data {RELEASED[RELEASE]}\n"
+        wait_until(lambda: started_workers(tmp_path) == 3)
+        if version < HANDOVER_SINCE:
+            wait_until(has_new_code)
+        sleep_at_least(RESTART_GRACE_S + 2)  # Nothing may change in this time.
+        assert has_new_code() == (version < HANDOVER_SINCE)
+        assert version_and_setting() == [version, OLD_SETTING]
+        assert (server.path / "format").read_text() == f"huton-data {version}\n"
 
         os.kill(second, signal.SIGTERM)
-        assert wait_for(lambda: second not in server.workers())
+        wait_until(lambda: second not in server.workers())
+        wait_until(has_new_code)
         shutil.rmtree(old)
-        assert wait_for(lambda: time.sleep(0.2) or has_version_and_setting(DATA_VERSION))
+        wait_until(lambda: version_and_setting() == [DATA_VERSION, NEW_SETTING])
 
-    assert wait_for(lambda: time.sleep(0.1) or not node_processes(tmp_path))
+    wait_until(lambda: not node_processes(tmp_path))

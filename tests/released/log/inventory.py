@@ -6,9 +6,14 @@ import re
 from importlib import import_module
 from pathlib import Path
 
+import attrs
+
 import huton
-from huton.kv.scripts.redis_api import REDIS
+from huton.kv.limits import Limits
+from huton.kv.scripts.redis_api import EXTENDED_API_SINCE, REDIS
 from huton.lua.library.builtin import Builtin
+from huton.lua.library.cjson_settings import CONFIGURABLE_CJSON
+from huton.lua.library.cmsgpack import CMSGPACK
 from huton.lua.library.globals import standard_globals
 from huton.lua.values import Table
 
@@ -16,8 +21,11 @@ PACKAGE = Path(huton.__file__).parent
 REPLICATED = ("kv", "lua", "statemachine", "replica/sessions")
 
 
-def lua_functions() -> dict[str, Builtin]:
+def lua_functions(version: int) -> dict[str, Builtin]:
+    """Return the functions that scripts have at the data *version*."""
     found = {name.decode(): value for name, value in standard_globals().items()} | {"redis": REDIS.table}
+    if version >= EXTENDED_API_SINCE:
+        found |= {"cjson": CONFIGURABLE_CJSON, "cmsgpack": CMSGPACK.table}
     for library, table in list(found.items()):
         if isinstance(table, Table):
             found |= {f"{library}.{name.decode()}": value for name, value in table.items()}
@@ -25,8 +33,13 @@ def lua_functions() -> dict[str, Builtin]:
 
 
 def constants() -> dict[str, Path]:
-    """Map each constant, as ``module.NAME``, to its file. The name has no package, so that the file can move."""
-    found = {}
+    """Map each constant, as ``module.NAME``, to its file. The name has no package, so that the file can move.
+
+    A field of ``Limits`` whose default has no constant counts as one, such as ``limits.work``.
+    """
+    limits = PACKAGE / "kv" / "limits.py"
+    named = re.findall(r"(?m)^    (\w+): int = [A-Z]", limits.read_text())
+    found = {f"limits.{name}": limits for name in attrs.fields_dict(Limits) if name not in named}
     for path in sorted(path for package in REPLICATED for path in (PACKAGE / package).rglob("*.py")):
         for name in re.findall(r"(?m)^([A-Z_0-9]+)(?:: \S+)? = ", path.read_text()):
             module = import_module(".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts))

@@ -1,6 +1,11 @@
-"""The sections that meet each limit from both sides. ``workloads.field_limits`` adds the limits of the decoder."""
+"""The sections that meet each limit from both sides.
+
+``large_limits`` has the limits that are expensive to reach, and ``workloads`` those of the decoder.
+"""
 
 from __future__ import annotations
+
+from itertools import product
 
 from huton.kv.buckets import SetSizeLimit
 from huton.kv.commands import Sweep, TransactionCommand
@@ -10,16 +15,19 @@ from huton.kv.coordination.rate_limits import Hit
 from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.queues.commands import (
     DeleteDeadJobs,
+    DeleteJobs,
     JobSettings,
+    PurgeQueue,
     PutJobs,
     ReviveDeadJobs,
     SettleJobs,
     Settlement,
     TakeJobs,
+    TakeJobsApart,
 )
-from huton.kv.receipts import PopWithReceipt
+from huton.kv.redis.replies import decode_reply
 from huton.kv.scripts.operation import ScriptCall
-from huton.kv.values.keys import Clear, Delete, Get
+from huton.kv.values.keys import Clear, Get
 from huton.kv.values.pops import Popped, PutBack
 from huton.kv.values.strings import Set, SetMany, SetWithOptions
 from huton.replica.sessions.encoding import (
@@ -42,22 +50,23 @@ def names(count: int, prefix: str = "v") -> str:
 
 
 @section(
-    limits="KEY_BYTES_MAX VALUE_BYTES_MAX INTEGER_MIN INTEGER_MAX",
+    limits="KEY_BYTES_MAX V9_VALUE_BYTES_MAX INTEGER_MIN INTEGER_MAX RAISED_LIMITS_SINCE",
     messages="CHANNEL_BYTES_MAX",
-    decimals="FLOAT_BYTES_MAX EXPONENT_MAX",
+    decimals="FLOAT_BYTES_MAX EXPONENT_MAX _REDIS_BUFFER_BYTES",
     scores="SCORE_TEXT_BYTES_MAX",
     streams="PART_MAX ID_MAX",
     keyspace="REMAINING_NS_MIN",
     ttl="LONG_TTL_NS_MAX",
-    expiry="TIME_MAX",
+    expiry="TIME_MAX _PAST_UNIX_TIME_NS",
+    string_commands="REDIS_STRING_BYTES_MAX",
     locks="SWEEP_INTERVAL_NS_MAX",
 )
 def arguments(log: Recorder) -> None:
     top = (1 << 64) - 1
-    log.row_limit(lambda n: ("SET", FILLER * n, 1), 400)
+    log.row_limit(lambda n: ("SET", FILLER * n, 1), 8_192)
     log.row_limit(lambda n: ("PUBLISH", FILLER * n, 1), 400)
     log.add(call("HSET", "h", 1, 1))
-    log.row_limit(lambda n: ("HSCAN", "h", 0, "MATCH", FILLER * n), 400)
+    log.row_limit(lambda n: ("HSCAN", "h", 0, "MATCH", FILLER * n), 8_192)
     log.row_limit(lambda n: ("MOVE", "k", FILLER * n), 64)
     log.row_limit(lambda n: ("INCRBY", "k", n), (1 << 63) - 1)
     log.row_limit(lambda n: ("HINCRBY", "k", "f", -n), 1 << 63)
@@ -75,8 +84,16 @@ def arguments(log: Recorder) -> None:
     log.row_limit(lambda n: ("HRANDFIELD", "k", n, "WITHVALUES"), (1 << 62) - 1)
     log.row_limit(lambda n: ("ZRANDMEMBER", "k", n, "WITHSCORES"), (1 << 62) - 1)
     log.lua_limit(lambda n: f"return redis.call('SELECT', ('b'):rep({n}))", 64)
-    for length in (400, 401):
-        log.each_way("KEYS", "?" * length)
+    log.row_limit(lambda n: ("XREAD", "BLOCK", n, "STREAMS", "k", 0), (1 << 63) - 1 - (1 << 40))
+    for beyond in (0, 1):
+        log.each_way("KEYS", "?" * (8_192 + beyond))
+        # huton rejects all of these. Those that Redis accepts are refusals, which abort a transaction or script.
+        log.each_way("INCRBYFLOAT", "k", "1".zfill(5_119 + beyond))
+        log.each_way("SETRANGE", "k", 512 * MIB - 1 + beyond, "x")
+        log.each_way("SET", "k", 1, "PX", (1 << 63) - 1 - 1_700_000_000_000 + beyond)
+    # A key or the name of a field may be longer than the limit for a value.
+    log.add(call("SET", FILLER * 500, 1, bytes_max=10), call("HSET", "h", FILLER * 500, 1, bytes_max=10))
+    log.limit(lambda n: call("RPUSH", FILLER * 501, FILLER * n, bytes_max=10), 400)
     log.add(SetWithOptions(BUCKET, ((b"k", b""),), 1), call("PTTL", "k"), call("COPY", "k", "c"), Get(BUCKET, (b"k",)))
     log.add(Acquire(b"lock", b"token", 1000 * SECOND, "", "", False))
     log.limit(lambda n: Hit(b"cost", 5, SECOND, 5, n), 5)
@@ -123,62 +140,50 @@ def collections(log: Recorder) -> None:
         log.each_way("SSCAN", "s", 0, "COUNT", 4_096 + beyond)
         key = b"%d" % (10_000 + beyond)
         log.add(call("RPUSH", key, *[""] * (9_999 + beyond), "moved"))
-    log.row_limit(lambda n: ("COPY", n, "k"), 10_000)
     for key in (b"10000", b"10001"):
         log.add(PutBack(BUCKET, Popped(b"source", (b"moved",), (), False, key, False)))
 
 
-@section(call_context="REPLY_ELEMENTS_MAX")
-def reply_elements(log: Recorder) -> None:
-    log.add(*[call("RPUSH", "l", *[""] * 16_667)] * 6)
-    log.row_limit(lambda n: ("LRANGE", "l", 1, n), 100_000)
+@section(
+    streams="GROUPS_SINCE",
+    stream_groups="AUTOCLAIM_SCAN_FACTOR",
+    stream_info="FULL_COUNT_DEFAULT",
+)
+def consumer_groups(log: Recorder) -> None:
+    log.add(*[call("XADD", "x", number, "n", number) for number in range(1, 301)])
+    log.add(call("XGROUP", "CREATE", "x", "g", 0), call("XREADGROUP", "GROUP", "g", "c", "STREAMS", "x", ">"))
+    for text in (
+        *("XAUTOCLAIM x g d 5000 - COUNT 2", "XINFO STREAM x FULL", "XDEL x 2 150", "XAUTOCLAIM x g d 0 -"),
+        *("XTRIM x MAXLEN 200", "XREADGROUP GROUP g d COUNT 3 STREAMS x 0", "XPENDING x g IDLE 2000 - + 5"),
+        *("COPY x y REPLACE", "XGROUP DELCONSUMER x g c", "XINFO GROUPS y", "XGROUP DESTROY y g", "DEL x"),
+    ):
+        log.add(call("TIME"), after=SECOND)
+        log.each_way(*text.split())
+    log.sweep()
+    log.add(call("XGROUP", "CREATE", "y", "g", 0))
+    for words in (("CREATE", "y", None, 0), ("CREATECONSUMER", "y", "g", None)):
+        log.limit(lambda n, words=words: call("XGROUP", *[FILLER * n if w is None else w for w in words]), 1, 2 * MIB)
 
 
-@section(limits="COMMAND_BYTES_MAX RESULT_BYTES_MAX")
-def command_and_result_sizes(log: Recorder) -> None:
-    near = 16 * MIB - 128, 16 * MIB
-    log.limit(lambda n: Set(BUCKET, b"long", FILLER * n), *near)
-    log.limit(lambda n: call("SETRANGE", "long", n, FILLER, bytes_max=32 * MIB), 16 * MIB - 1)
-    log.row_limit(lambda n: ("GETRANGE", "long", 0, n), *near)
-    log.add(Get(BUCKET, (b"long", b"long")), call("DEL", "long"))
-    log.add(*[call("RPUSH", "l", FILLER * MIB)] * 17)
-    log.each_way("LRANGE", "l", 0, -1)
-    log.each_way("COPY", "l", "k")
-
-
-@section(receipts="RECEIPT_BYTES_MAX")
-def receipts(log: Recorder) -> None:
-    for size in (4 * MIB - 5, 4 * MIB - 4):  # The reply has a header of 5 bytes.
-        log.add(call("RPUSH", size, FILLER * size, bytes_max=8 * MIB))
-    log.limit(lambda n: call("LPOP", n, kind=PopWithReceipt), 4 * MIB - 5)
-    log.add(call("RPUSH", "l", *[""] * 10_100))
-    log.limit(lambda n: call("LPOP", "l", n, kind=PopWithReceipt, receipt=FILLER * 16), 10_000)
-    log.add(*[call("LPOP", "l", kind=PopWithReceipt, receipt=b"%16d" % number) for number in range(100)])
-    log.sweep(after=10 * SECOND)
-
-
-BURN = "local s = ('~'):rep(6400) for i = 1, ARGV[1] / 1000 do s:rep(10) end s = ('~'):rep(ARGV[1] % 1000 * 64) "
-"""Spends a little more than ``ARGV[1]`` units of work, in steps of one unit and in little time."""
-
-
-@section(work="WORK_MAX", operation="ENTRY_WORK_MAX")
-def work(log: Recorder) -> None:
-    # A stored script costs less, so store each one before the search.
-    sources = [BURN, *[f"{BURN} {run}'SADD', 's', 1)" for run in ("redis.call(", "redis.pcall(", "pcall(redis.call, ")]]
-    log.add(*[script(source, 0) for source in sources], multi())
-    log.add(script(BURN, 950_000))
-    earlier = log.entries[-1].effect.entry_work
-    log.add(script(BURN, 951_000))
-    spent = log.entries[-1].effect.entry_work
-    steps, rest = divmod(1_000_000 - spent, spent - earlier)
+@section(
+    cursors="_DIGITS NUMERIC_CURSORS_SINCE",
+    key_commands="RANDOM_KEY_SINCE",
+    random_keys="RANDOM_KEY_SAMPLES SAMPLE_BYTES_MAX",
+    transactions="FEW_OPERATIONS",
+)
+def scans(log: Recorder) -> None:
+    scan = "return redis.call('SCAN', ARGV[1], 'COUNT', 2)"
+    log.add(SetMany(BUCKET, (*items(9), *[(FILLER * 8_191 + end, b"") for end in (b"a", b"b", b"c")])))
+    cursor = b"1"
+    while cursor != b"0":
+        cursor = decode_reply(log.add(script(scan, b"0" if cursor == b"1" else cursor)).reply)[0]
+    log.add(script(scan, 1), script(scan, "1" * 15))
+    for count in (7, 8):  # A scan pays for the deletions that it passes only in a long transaction.
+        log.add(SetMany(BUCKET, items(9)))
+        log.add(TransactionCommand((), (*[call("DEL", key) for key, _ in items(count)], call("KEYS", "0*"))))
     for beyond in (0, 1):
-        log.add(script(BURN, 951_000 + 1000 * steps + rest + beyond), multi(script("return 1")), script("return 1"))
-    for source in sources:
-        log.limit(lambda n, source=source: script(source, n), 1_800_000, 2_000_000)
-    log.limit(lambda n: multi(script(BURN, n), call("SADD", "s", 1)), 1_800_000, 2_000_000)
-    log.limit(lambda n: multi(*[call("KEYS", "none")] * n), 900, 1_200)
-    log.add(call("SET", "long", FILLER * MIB))
-    log.row_limit(lambda n: ("EXISTS", *["long"] * n), 400, 600)
+        log.add(Clear(BUCKET), SetMany(BUCKET, ((b"a", FILLER * (4 * MIB + beyond)), (b"b", b""))))
+        log.add(*[call("RANDOMKEY")] * 10)
 
 
 @section(
@@ -191,7 +196,8 @@ def work(log: Recorder) -> None:
     tables="_MOVES_PER_FUEL",
     numbers="_EXACT_EXPONENT_MAX",
     conversions="REPLY_NESTING_MAX MESSAGE_BYTES_MAX",
-    runtime="DEPTH_MAX STRING_BYTES_MAX",
+    runtime="DEPTH_MAX",
+    cmsgpack="NESTING_MAX",
     compiler="_CALL_FRAMES",
 )
 def lua_limits(log: Recorder) -> None:
@@ -199,6 +205,7 @@ def lua_limits(log: Recorder) -> None:
     for beyond in (0, 1):
         log.add(script(f"return ('%.17g'):format(1.1 ^ {64 + beyond})"))
         log.add(*[script(f"return {{{field} = ('x'):rep({4096 + beyond})}}") for field in ("ok", "err")])
+        log.add(script(nested % (16 + beyond, "{t}") + "return cmsgpack.pack(t)"))
         log.add(script(f"error(('x'):rep({1996 + beyond}), 0)"))
     log.add(script("local s = ('x'):rep(1e6) return s < s .. 'y'"))
     log.add(script("local t = {} for i = 1, 300 do table.insert(t, 1, i) end return table.remove(t, 1)"))
@@ -218,9 +225,6 @@ def lua_limits(log: Recorder) -> None:
     calls = log.limit(lambda n: script(recursion % ("#cjson.encode({})", n)), 100, 600)
     # Each nested table adds exactly 1 to the depth.
     log.lua_limit(lambda n: nested % (n, "{t}") + recursion % ("#cjson.encode(t)", calls - 20), 1, 1_000)
-    log.lua_limit(lambda n: f"return #('~'):rep({n})", 16 * MIB)
-    more_words = f"local function f(...) return {'1,' * 1000} ... end local t = {{('x'):rep(8000):byte(1, -1)}} "
-    log.lua_limit(lambda n: f"{more_words} return redis.call('HMGET', {'f(' * 20}unpack(t, 1, {n}){')' * 20})", 15)
 
 
 @section(parser="TOKENS_MAX", store="SCRIPT_BYTES_MAX QUEUE_SCRIPTS_MAX QUEUE_BYTES_MAX")
@@ -268,6 +272,33 @@ def queues(log: Recorder) -> None:
         log.add(PutJobs(b"long", (FILLER * (4 * MIB - 1 + beyond), b"x")), TakeJobs(b"long", 2))
 
 
+@section(commands="TAKE_SKIPPED_MAX", state="ALONE_FROM_ATTEMPT EXPIRED_LEASES_MAX")
+def suspects(log: Recorder) -> None:
+    for tries, action in product((1, 2, 20), ("ack", "retry", "fail", "release")):
+        log.add(PurgeQueue(b"q"), PutJobs(b"q", (b"a", b"b"), JobSettings(SECOND, tries), priority=1))
+        deliveries = []
+        for _ in range(min(tries, 17) + 1):
+            for offer in (0, 1, 2):
+                deliveries += log.add(TakeJobsApart(b"q", 2, offer=offer)).jobs
+            log.sweep(after=SECOND)
+        for job in deliveries[:4] + deliveries[-2:]:
+            log.add(SettleJobs(b"q", (Settlement(job.id, job.fence, action),)))
+    log.add(PutJobs(b"many", (b"",) * 1_001, JobSettings(SECOND)), TakeJobs(b"many", 1_000), TakeJobs(b"many"))
+    log.add(PutJobs(b"many", (b"behind the suspects",)), after=1)
+    log.sweep(after=SECOND)
+    assert not log.add(TakeJobsApart(b"many")).jobs
+    log.add(TakeJobs(b"many"))
+    assert log.add(TakeJobsApart(b"many")).jobs
+
+
+@section(state="IDLE_NS IDLE_QUEUES_SINCE", retention="QUEUES_KEPT")
+def idle_queues(log: Recorder) -> None:
+    for name, _ in items(103):
+        log.add(DeleteJobs(name, (log.add(PutJobs(name, (b"",))).id,)))
+    log.sweep(after=600 * SECOND - 1)
+    log.sweep(after=1)
+
+
 @section(expiry="SWEEP_KEYS_MAX", transactions="EXPIRED_KEYS_MAX")
 def key_counts(log: Recorder) -> None:
     log.add(SetWithOptions(b"expired", items(300), 1), SetWithOptions(b"cleared", items(300), 1), Clear(b"cleared"))
@@ -275,7 +306,6 @@ def key_counts(log: Recorder) -> None:
     log.add(SetWithOptions(BUCKET, items(10_000), 1), SetWithOptions(BUCKET, items(1, first=10_000), 1))
     log.add(call("DBSIZE"), after=1)
     log.limit(lambda n: TransactionCommand((RangeUnchanged(BUCKET, b"", b"%05d" % n, 0, 0),), ()), 10_000)
-    log.limit(lambda n: multi(Delete(BUCKET, (b"k",) * n)), 9_998)
 
 
 @section(size_limit="KEY_OVERHEAD_BYTES BATCH_KEYS BATCH_SHARE STEP_KEYS_MAX STEP_BYTES_MAX")
@@ -307,7 +337,7 @@ def evictions(log: Recorder) -> None:
     log.add(Sweep())
 
 
-@section(table="SHORT_RESULT_BYTES_MAX CACHED_RESULTS_BYTES_MAX")
+@section(table="SHORT_RESULT_BYTES_MAX V9_CACHED_RESULTS_BYTES_MAX")
 def sessions(log: Recorder) -> None:
     def send(session: int, sequence: int, command: bytes, acked_below: int = 1, after: int = 0) -> bytes:
         return log.entry(encode_command(session, sequence, acked_below, command), after)[0].data
@@ -324,12 +354,14 @@ def sessions(log: Recorder) -> None:
     send(clients[0], 5, increment)
     for beyond in (0, 1):
         assert bool(send(clients[1], 1 + beyond, increment, after=600 * SECOND + beyond)) != beyond
-    # Fill the result cache to the last byte. Then only short results fit.
-    size = 8 * MIB - (len(send(member, 4, read(MIB))) - MIB)
+    # Fill the result cache of a remote client to the last byte. Then only short results fit.
+    client = int.from_bytes(send(member, 4, encode_open_client_session(0)))
+    size = 8 * MIB - (len(send(client, 4, read(MIB))) - MIB)
     reads = [*map(read, (size, size, size, size + 1, size, *range(240, 256)))]
-    outcomes = log.entry(encode_batch([(member, 5, list(enumerate(reads[:3], 5)))]))
-    outcomes += log.entry(encode_batch([(member, 5, list(enumerate(reads[3:], 8)))]))
+    outcomes = log.entry(encode_batch([(client, 5, list(enumerate(reads[:3], 5)))]))
+    outcomes += log.entry(encode_batch([(client, 5, list(enumerate(reads[3:], 8)))]))
     assert [bool(outcomes[position].code) for position in (3, 4, 5, -1)] == [True, False, False, True]
+    send(member, 5, encode_close_client_session(client))
     # Consecutive ``Set`` commands of a session take a path of their own.
     sets = [SetSizeLimit(BUCKET, 1_000), *[Set(BUCKET, *item) for item in items(40)]]
     send(member, 50, encode(sets[0]), 50)

@@ -15,7 +15,8 @@ from types import CodeType
 
 def main(log: str, section: str, file: str, constant: str, change: str) -> None:
     # Patch the source, because importing copies constants into other modules, annotations and default values.
-    source, count = re.subn(rf"(?m)^({constant}\b.*? = )([^#\n]*)", rf"\1(\2) + {change}", Path(file).read_text())
+    definition = rf"(?m)^({' ' * 4 * constant.islower()}{constant}(?:: \S+)? = )([^#\n]*)"
+    source, count = re.subn(definition, rf"\1(\2) + {change}", Path(file).read_text())
     assert count == 1
     original = SourceFileLoader.get_code
 

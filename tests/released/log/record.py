@@ -4,7 +4,10 @@ Always record with the release's own package, never with later code. The recorde
 from a commit in which they have the same paths as in the release:
 
     git worktree add --detach ../release RELEASE
+    git -C ../release sparse-checkout set huton
     PYTHONPATH=../release:. python -P -m tests.released.log.record
+
+The sections describe the newest release. The history has those that recorded the earlier logs.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from pathlib import Path
 from zipfile import ZIP_LZMA, ZipFile, ZipInfo
 
 from huton.raft.types import DATA_VERSION
-from tests.released.log import limits, workloads  # noqa: F401  # they fill SECTIONS
+from tests.released.log import large_limits, limits, workloads  # noqa: F401  # they fill SECTIONS
 from tests.released.log.inventory import PACKAGE, constants
 from tests.released.log.recorder import SECTIONS, Recorder, encode
 from tests.released.log.replay import Index
@@ -25,8 +28,8 @@ def main() -> None:
     commit = subprocess.check_output(describe, cwd=PACKAGE, text=True).strip()
     sections = {name: section for name, (section, _) in SECTIONS.items()}
     members = {"index": encode(Index(commit, DATA_VERSION, list(constants()), sections))}
-    for name, (section, write) in SECTIONS.items():
-        log = Recorder(section.version)
+    for name, (_, write) in SECTIONS.items():
+        log = Recorder(DATA_VERSION)
         write(log)
         members[name] = encode(log.entries)
     with ZipFile(Path(__file__).parents[1] / f"format-{DATA_VERSION}" / "log.zip", "w") as archive:

@@ -32,12 +32,12 @@ Writer = Callable[["Recorder"], None]
 SECTIONS: dict[str, tuple[Section, Writer]] = {}
 
 
-def section(version: int = DATA_VERSION, **constants: str) -> Callable[[Writer], Writer]:
+def section(**constants: str) -> Callable[[Writer], Writer]:
     """Declare a section. Each keyword is a module, with the names of its constants that the section meets."""
 
     def declare(write: Writer) -> Writer:
         names = [f"{module}.{name}" for module, names in constants.items() for name in names.split()]
-        SECTIONS[write.__name__ + f"_at_{version}" * (version != DATA_VERSION)] = Section(version, names), write
+        SECTIONS[write.__name__] = Section(DATA_VERSION, names), write
         return write
 
     return declare
@@ -116,6 +116,15 @@ class Recorder:
         result = self.add(make(last))
         assert not has_failed(result), f"{last} is beyond the limit: {result!r:.300}"
         return last
+
+    def edge(self, make: Callable[[int], object], last: int) -> None:
+        """Record both sides of a limit that is expensive to stay within.
+
+        ``make(last)`` passes the limit, but should then fail for another reason, so that it has no large effect.
+        """
+        beyond, within = self.add(make(last + 1)), self.add(make(last))
+        assert has_failed(beyond), f"{last + 1} is within the limit"
+        assert within != beyond, f"{last} is beyond the limit: {within!r:.300}"
 
     def row_limit(self, words: Callable[[int], tuple[object, ...]], low: int, high: int = 0) -> None:
         """Record both sides of a limit of a table row in all ``WAYS``. Each starts without the key ``k``."""

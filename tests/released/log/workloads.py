@@ -7,24 +7,34 @@ from itertools import product
 from random import Random
 from typing import Any
 
-from msgspec import inspect
-from msgspec.structs import replace
+from msgspec import Struct, inspect
+from msgspec.structs import astuple, replace
 
-from huton.kv.commands import COMMAND_SINCE, Sweep, TransactionCommand
+from huton.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.kv.conditions import ValueIs
+from huton.kv.coordination.locks import Acquire
+from huton.kv.coordination.rate_limits import Hit
+from huton.kv.coordination.semaphores import AcquirePermit
 from huton.kv.declarations import Operation
 from huton.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, QueueOperation, SettleJobs, Settlement, TakeJobs
 from huton.kv.receipts import PopWithReceipt, SettleReceipts
 from huton.kv.redis.command_table import TABLE
+from huton.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.scripts.store import digest
 from huton.kv.values.strings import SetWithOptions
-from huton.sim.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names
+from huton.raft.cluster_clock import GAP_NS_MAX
+from huton.raft.types import DATA_VERSION
+from huton.replica.sessions.encoding import REGISTER_SESSION, encode_command, encode_open_client_session
+from huton.sim.datatypes.generator import BUCKETS, KEYS, SYNTAX, CommandGenerator, command_names
 from tests.lua.programs import Generator, mutate
 from tests.released.log.inventory import lua_functions
-from tests.released.log.recorder import BUCKET, SECOND, WAYS, Recorder, call, encode, multi, script, section
+from tests.released.log.recorder import BUCKET, SECOND, WAYS, Recorder, call, encode, has_failed, multi, script, section
 from tests.released.log.replay import FILLER
 
 TYPES = dict(zip(COMMAND_SINCE, inspect.multi_type_info(COMMAND_SINCE), strict=True))
+
+LONG_TUPLE = 20_000
 
 FIELD_VALUES = {
     "bucket": [BUCKET, BUCKET, BUCKETS[1]],
@@ -106,50 +116,71 @@ def both_sides(low: int | None, high: int | None) -> list[int]:
     return ([] if low is None else [low - 1, low]) + ([] if high is None else [high + 1, high])
 
 
-@section(1)
-@section(4)
-@section(5, locks="LEGACY_SWEEP_INTERVAL_NS")
-@section(7)
-@section(rate_limits="SWEEP_INTERVAL_NS", locks="CLAIM_WINDOW_NS SWEEP_INTERVAL_TTLS")
+@section(rate_limits="SWEEP_INTERVAL_NS", locks="CLAIM_WINDOW_NS SWEEP_INTERVAL_TTLS", commands="START_MARKS_SINCE")
 def commands(log: Recorder) -> None:
     """Mix the commands of each module, so that they meet each other's state, and then all commands."""
-    source, version = Commands(), log.member.revisions.version
-    known = [kind for kind in TYPES.values() if kind.cls.since <= version]
+    source, known = Commands(), list(TYPES.values())
     modules = dict.fromkeys(kind.cls.__module__ for kind in known)
     for group in [*[[kind for kind in known if kind.cls.__module__ == module] for module in modules], known]:
         # The first commands of a module create what the others need.
-        for kind in source.random.choices(group + 3 * group[:3], k=len(group) * (20 if version >= 9 else 4)):
+        for kind in source.random.choices(group + 3 * group[:3], k=len(group) * 20):
             source.learn(log.add(source.draw(kind), after=source.random.choice((0, 1, SECOND // 8))))
-        if version >= Sweep.since:
-            log.sweep()
-    if version >= TransactionCommand.since:
-        log.add(*[SetWithOptions(BUCKET, ((b"%d" % ttl, b""),), ttl) for ttl in (1 << 62, (1 << 62) + 1, 3 << 62)])
-        for _ in range(150 if version >= 9 else 20):
-            transaction = source.draw(TYPES[TransactionCommand])
-            source.learn(log.add(replace(transaction, conditions=transaction.conditions[1:2]), after=SECOND // 8))
-        log.sweep(after=100 * SECOND)
+        log.sweep()
+    log.add(*[SetWithOptions(BUCKET, ((b"%d" % ttl, b""),), ttl) for ttl in (1 << 62, (1 << 62) + 1, 3 << 62)])
+    for _ in range(150):
+        transaction = source.draw(TYPES[TransactionCommand])
+        source.learn(log.add(replace(transaction, conditions=transaction.conditions[1:2]), after=SECOND // 8))
+    log.sweep(after=100 * SECOND)
 
 
 @section(
-    limits="BUCKET_NAME_BYTES_MAX LOCK_NAME_BYTES_MAX LABEL_CHARACTERS_MAX KEYS_MAX TTL_NS_MAX",
+    limits="BUCKET_NAME_BYTES_MAX LOCK_NAME_BYTES_MAX LABEL_CHARACTERS_MAX TTL_NS_MAX V9_KEY_BYTES_MAX",
     fields="QUEUE_NAME_BYTES_MAX JOB_BYTES_MAX BATCH_JOBS_MAX PRIORITY_MAX TRIES_MAX REASON_CHARACTERS_MAX",
     backup_schedule="REASON_CHARACTERS_MAX",
     semaphores="PERMITS_MAX",
     receipts="RECEIPT_ID_BYTES",
-    calls="WORDS_MAX",
 )
 def field_limits(log: Recorder) -> None:
-    source = Commands()
-    edges = [command for kind in TYPES.values() for command in source.edges(kind)]
     # Small commands come first, so that a difference shows early.
-    for command in sorted(edges, key=lambda command: len(encode(command)) > 10_000):
-        log.add(command, *[multi(command)] * isinstance(command, Operation | QueueOperation))
+    for command in sorted(edge_commands(), key=lambda command: len(encode(command)) > 10_000):
+        if longest_tuple(command) <= LONG_TUPLE:
+            log.add(command, *[multi(command)] * isinstance(command, Operation | QueueOperation))
+
+
+@section(limits="KEYS_MAX WORDS_MAX")
+def long_field_limits(log: Recorder) -> None:
+    """Decode the longest commands. Where possible, put them in a branch that does not run, which would take seconds."""
+    unmet = (ValueIs(BUCKET, b"absent", b""),)
+    for command in edge_commands():
+        if longest_tuple(command) <= LONG_TUPLE:
+            continue
+        if isinstance(command, Operation | QueueOperation):
+            log.add(TransactionCommand(unmet, (command,)))
+        elif isinstance(command, TransactionCommand) and longest_tuple(command.conditions) <= LONG_TUPLE:
+            log.add(replace(command, conditions=unmet if len(command.then) > LONG_TUPLE else ()))
+        else:
+            log.add(command)
+
+
+def edge_commands() -> Iterator[Any]:
+    source = Commands()
+    for kind in TYPES.values():
+        yield from source.edges(kind)
+
+
+def longest_tuple(value: object) -> int:
+    """Return the length of the longest tuple in *value*. The items of a long one are all the same."""
+    parts = astuple(value) if isinstance(value, Struct) else value if isinstance(value, tuple) else ()
+    return max([len(parts), *map(longest_tuple, parts[:20])])
 
 
 RARE_COMMANDS = """
     SET a 1; RENAME a b; RENAMENX b c; SADD s 1 2; SMOVE s t 1; MOVE t other; RPUSH l 1; LSET l 5 x; LMPOP 1 none LEFT;
     XADD x 7-7 a 1; XADD x 7-* a 1; XTRIM x LIMIT 0; ZADD z inf a; ZINCRBY z -inf a; ZADD z 0x1p9999 a; KEYS [z-a];
-    HSET h a 9223372036854775807; HINCRBY h a 1; HINCRBYFLOAT h a 1e400
+    HSET h a 9223372036854775807; HINCRBY h a 1; HINCRBYFLOAT h a 1e400; EXPIRE h x y;
+    XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >; XCLAIM x g d 0 7-7; XAUTOCLAIM x g c 0 -; XPENDING x g;
+    XINFO CONSUMERS x g; XACK x g 7-7; XSETID x 9-9; XREAD STREAMS x >; XREAD GROUP g c STREAMS x 0;
+    XREAD STREAMS x 0; RANDOMKEY
 """
 """Cases that the random commands do not reach."""
 
@@ -163,11 +194,16 @@ RARE_COMMANDS = """
     store="NEW_TOKEN_WORK STORED_TOKEN_WORK",
     streams="FIELDS_PER_UNIT",
     sorted_set_algebra="MEMBER_WORK",
+    expiry="OPTIONS_FIRST_SINCE",
 )
 def table_rows(log: Recorder) -> None:
     for elements in (6, 20, 200):
         for group in SYNTAX:
             generator = CommandGenerator(Random(elements).randrange, (group,), elements)
+            generator.long_keys = elements == 6
+            if group == "consumer":
+                streams = [generator.key_of([key]) for key in dict.fromkeys(KEYS["stream"])]
+                log.add(*[call(*words) for key in streams for words in generator.new_stream(key)])
             log.add(*[call(*generator.command()) for _ in range(40)])
             for name in command_names(group):
                 log.add(*[call(*generator.command(other)) for other in ("", "", name, name)], after=SECOND // 8)
@@ -199,6 +235,29 @@ def pops(log: Recorder) -> None:
 
 
 @section()
+def downtime(log: Recorder) -> None:
+    """A cluster that was down resumes with one jump of its time. Things expire just before, at and after its end."""
+    member = int.from_bytes(log.entry(REGISTER_SESSION)[0].data)
+    client = int.from_bytes(log.entry(encode_command(member, 1, 1, encode_open_client_session(0)))[0].data)
+    log.add(call("XADD", "x", "*", 1, 1), call("XGROUP", "CREATE", "x", "g", 0), call("RPUSH", "l", 1))
+    log.add(call("XREADGROUP", "GROUP", "g", "c", "STREAMS", "x", ">"), call("LPOP", "l", kind=PopWithReceipt))
+    times = {b"%d" % time: time for time in range(GAP_NS_MAX - 1, GAP_NS_MAX + 2)}
+    for name, time in times.items():
+        log.add(SetWithOptions(BUCKET, ((name, b""),), time), Hit(name, 1, time, 1, 1))
+        log.add(*[kind(name, b"first", time, "", "", False) for kind in (Acquire, AcquirePermit)])
+        log.add(PutJobs(name, (b"delayed",), delay=time), PutJobs(name, (b"leased",), JobSettings(time)))
+        log.add(TakeJobs(name))
+    log.add(call("XAUTOCLAIM", "x", "g", "d", GAP_NS_MAX // 10**6, "-"), call("DBSIZE"), after=GAP_NS_MAX)
+    for name, time in times.items():
+        log.add(call("PTTL", name), Hit(name, 1, time, 1, 1), TakeJobs(name, 2))
+        log.add(*[kind(name, b"second", time, "", "", False) for kind in (Acquire, AcquirePermit)])
+    for session in (client, member):
+        assert not log.entry(encode_command(session, 2, 1, encode(call("INCR", "n"))))[0].data
+    log.sweep()
+    log.add(call("XINFO", "CONSUMERS", "x", "g"), call("LLEN", "l"))
+
+
+@section(fields="FAIR_TRIES_SINCE")
 def queues_settlements(log: Recorder) -> None:
     """End a job's first and last try in every pair of ways. A renewed lease expires."""
     ways = ("ack", "renew", "retry", "fail", "release")
@@ -229,10 +288,18 @@ LUA_ARGUMENTS = (
 )
 
 
-@section(runtime="BYTES_PER_FUEL TABLE_FUEL", numbers="DECIMAL_FUEL", expressions="CALL_FUEL", maths="_RANDOM_MAX")
+@section(
+    runtime="BYTES_PER_FUEL TABLE_FUEL",
+    numbers="DECIMAL_FUEL",
+    expressions="CALL_FUEL",
+    maths="_RANDOM_MAX",
+    cmsgpack="VALUE_FUEL",
+    redis_api="EXTENDED_API_SINCE",
+)
 def lua_libraries(log: Recorder) -> None:
+    functions = lua_functions(DATA_VERSION)
     attempts = " ".join(f"try({arguments})" for arguments in LUA_ARGUMENTS)
-    source = f"""local functions = {{{", ".join(f"['{name}'] = {name}" for name in lua_functions())}}}
+    source = f"""local functions = {{{", ".join(f"['{name}'] = {name}" for name in functions)}}}
         local out = {{}}
         local function show(...)
           for _, v in pairs({{...}}) do
@@ -241,9 +308,11 @@ def lua_libraries(log: Recorder) -> None:
         end
         local function try(...) show(pcall(functions[ARGV[1]], ...)) show(...) end
         {attempts} return out"""
-    for name in lua_functions():
-        log.add(script(source, name))
-    for library in ("string", "table", "math", "bit", "cjson", "redis"):
+    for name in functions:
+        # A refusal ends the whole script, so each case also runs alone.
+        if has_failed(log.add(script(source, name))):
+            log.add(*[script(source.replace(attempts, f"try({arguments})"), name) for arguments in LUA_ARGUMENTS])
+    for library in ("string", "table", "math", "bit", "cjson", "cmsgpack", "redis", "_G"):
         log.add(script(f"local r = {{}} for k, v in pairs({library}) do r[#r + 1] = k .. tostring(v) end return r"))
 
 
@@ -261,6 +330,11 @@ local t = {} for i = 1, 99 do t['k' .. i] = i t['k' .. i - 3] = nil end return n
 local t = {} for i = 1, 40 do t[i] = i end table.sort(t, function(a, b) return a % 3 < b % 3 end) return unpack(t)
 local t = setmetatable({}, {__newindex = rawset, __metatable = 1}) t.x = 1 return t.x, pcall(setmetatable, t, {})
 local t = {} function t:f() repeat while true do return self end until true end return t:f() == t
+return cmsgpack.unpack(cmsgpack.pack(-33, 2 ^ 40, 0.1, 0.5, true, nil, {a = {1}}, ('x'):rep(300)))
+return cmsgpack.unpack_one('\1\2', 1), cmsgpack.unpack_limit('\1\2\3', 2), pcall(cmsgpack.unpack, '\193')
+cjson.encode_sparse_array(true) cjson.encode_number_precision(3) return cjson.encode({[100] = 1 / 3})
+cjson.encode_invalid_numbers('null') cjson.decode_max_depth(1) return cjson.encode(1/0), pcall(cjson.decode, '[[]]')
+return _G.KEYS == KEYS, pcall(function() return _G.absent end)
 string.x = 1
 x = 1
 """
@@ -280,6 +354,7 @@ def lua_programs(log: Recorder) -> None:
     for text in (
         *("HGETALL H", "SMEMBERS S", "ZRANGE Z 0 1 WITHSCORES", "XREAD STREAMS X 0", "MGET a b", "ECHO a", "PING a b"),
         *("SELECT other", "PUBLISH other/a b", "COPY H H DB other", "SET a b", "DEL a", "MULTI"),
+        *("WAIT 1 0", "WAIT 1 -1", "XINFO STREAM X FULL"),
     ):
         source = "redis.setresp(3) return redis.pcall(unpack(ARGV))"
         log.add(*[script(source, *text.split(), **extra) for extra in ({}, {"scope": (BUCKET,)}, {"only_frees": True})])
@@ -294,7 +369,7 @@ def lua_programs(log: Recorder) -> None:
         log.add(*[call(*words, kind=ScriptCall) for words in runs + manage + wrong])
 
 
-@section()
+@section(refusals="REFUSALS_ABORT_SINCE")
 def unknown_commands(log: Recorder) -> None:
     """What a later version adds must still fail at this version."""
     log.add(*[[tag, *[BUCKET] * count] for tag in range(128) for count in range(4)])
@@ -304,4 +379,7 @@ def unknown_commands(log: Recorder) -> None:
         *("HSCAN k 0 NOVALUES", "SET k v IFEQ v", "OBJECT ENCODING k", "FLUSHALL", "FCALL f 0"),
     ):
         log.each_way(*text.split())
-    log.add(*[script(f"return type({name})") for name in ("cmsgpack", "struct", "os", "_G", "loadstring", "coroutine")])
+    for name in sorted(MISSING_COMMANDS):
+        log.each_way(name)
+    for name in map(bytes.decode, [*sorted(MISSING_NAMES), b"os"]):
+        log.add(*[script(f"return type({owner}{name})") for owner in ("", "math.")])
