@@ -21,9 +21,9 @@ from pathlib import Path
 import click
 
 from huton.bench.clusters import huton_cluster
-from huton.cli.agent_process import wait_for
 from huton.tasks import TaskFailed, Tasks
-from tests.queues.exactly_once import BATCH, CONCURRENCY, KILLS_PER_LEADER_KILL, TIMEOUT_S, until_available
+from tests.queues.exactly_once import BATCH, CONCURRENCY, KILLS_PER_LEADER_KILL, until_available
+from tests.support.waiting import DEADLINE_S, wait_until
 
 STEPS = 5
 WORKERS = 2
@@ -96,23 +96,20 @@ def main(workflows, kills, plain_steps):
                 # Enqueue in stages, so that work remains at every kill.
                 while numbers := range(len(runs), workflows * (kill + 1) // (kills + 1))[:BATCH]:
                     runs += until_available(partial(tasks.node.transact, enqueue, numbers))
-                if not wait_for(
-                    partial(has_reached, STEPS * workflows * kill // (kills + 1)), TIMEOUT_S, interval=0.05
-                ):
-                    raise click.ClickException(f"the workflows are stuck: {tasks.node.queues()}")
+                wait_until(partial(has_reached, STEPS * workflows * kill // (kills + 1)), tasks.node.queues)
                 workers[kill % WORKERS].kill()
                 workers[kill % WORKERS] = start_worker(kill % WORKERS)
                 if kill % KILLS_PER_LEADER_KILL == 0:
                     leader = cluster.agents[cluster.leader()]
                     leader.kill()
                     leader.start()
-                    leader.wait_ready(TIMEOUT_S)
-            results = [run.result(TIMEOUT_S) for run in runs]
+                    leader.wait_ready(DEADLINE_S)
+            results = [run.result(DEADLINE_S) for run in runs]
             failed = until_available(tasks.node.queue("tasks/default").counts).failed
             workers[0].kill()
             workers[0].join()
             try:
-                error = until_available(crash.using(key="once").enqueue).result(TIMEOUT_S)
+                error = until_available(crash.using(key="once").enqueue).result(DEADLINE_S)
             except TaskFailed as failure:
                 error = failure.error_type
         finally:

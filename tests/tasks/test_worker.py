@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from functools import partial
 
 import pytest
@@ -12,7 +11,7 @@ import trio
 
 import huton
 from huton.tasks import Tasks
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, asleep_at_least, sleep_at_least, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -21,7 +20,7 @@ RUNTIMES = ("threads", "asyncio", "trio")
 
 @pytest.fixture
 def tasks(tmp_path):
-    with huton.sync.open(tmp_path / "data", shared=False) as node:
+    with huton.sync.open(tmp_path / "data", shared=False, request_timeout=DEADLINE_S) as node:
         yield Tasks(node)
 
 
@@ -40,7 +39,7 @@ def test_a_burst_includes_what_it_enqueues_in_another_queue(tasks, runtime):
 
     @tasks.task
     def first():
-        time.sleep(0.2)  # The other queue's burst ends meanwhile.
+        sleep_at_least(0.2)  # The other queue's burst ends meanwhile.
         second.enqueue()
 
     first.enqueue()
@@ -61,11 +60,11 @@ def test_a_run_that_outlasts_the_grace_period_is_ready_with_all_its_tries(tasks,
     stop = {"threads": threading, "asyncio": asyncio, "trio": trio}[runtime].Event()
     may_return = threading.Event()
 
-    @tasks.task(tries=1)
+    @tasks.task(tries=1, lease=DEADLINE_S)
     async def hang():
         stop.set()
         while not may_return.is_set():
-            await (trio if runtime == "trio" else asyncio).sleep(0.02)
+            await asleep_at_least(0.02)
 
     run = hang.enqueue()
     work(runtime, tasks, stop=stop, grace=0)
@@ -80,7 +79,7 @@ def test_a_run_that_outlasts_the_grace_period_is_ready_with_all_its_tries(tasks,
 def test_cancelling_the_worker_releases_its_runs(tasks, library):
     cancel = []
 
-    @tasks.task(tries=1)
+    @tasks.task(tries=1, lease=DEADLINE_S)
     async def hang():
         cancel[0]()
         await library.Event().wait()
@@ -89,9 +88,9 @@ def test_cancelling_the_worker_releases_its_runs(tasks, library):
         if library is trio:
             with trio.CancelScope() as scope:
                 cancel.append(scope.cancel)
-                await tasks.awork(grace=3600)
+                await tasks.awork(grace=DEADLINE_S)
         else:
-            cancel.append((worker := asyncio.create_task(tasks.awork(grace=3600))).cancel)
+            cancel.append((worker := asyncio.create_task(tasks.awork(grace=DEADLINE_S))).cancel)
             await asyncio.wait([worker])
 
     run = hang.enqueue()

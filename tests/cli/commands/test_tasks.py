@@ -65,13 +65,13 @@ async def add_markup_run(servers):
 def test_workflow_that_is_retried_in_a_closed_directory_resumes(tmp_path):
     tasks, calls, place = Tasks(tmp_path), [], ("--data-dir", tmp_path)
 
-    @tasks.workflow(name="order", tries=1, lease=600)
+    @tasks.workflow(name="order", tries=1, lease=DEADLINE_S)
     def order(context):
         context.step("charge", lambda: calls.append("charge") or "receipt")
         tasks.progress(1, 2, "charged")
         return calls[1]
 
-    with huton.sync.open(tmp_path) as node, tasks.use(node):
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node, tasks.use(node):
         failed = order.enqueue().id
         tasks.work(burst=True)
         unwanted = order.enqueue()
@@ -86,7 +86,7 @@ def test_workflow_that_is_retried_in_a_closed_directory_resumes(tmp_path):
     assert invoke("retry", "--all", *place).output == "retried 1 run\n"
 
     calls.append("fixed")
-    with huton.sync.open(tmp_path) as node, tasks.use(node):
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node, tasks.use(node):
         assert {entry.ttl for entry in node.bucket("tasks").scan(failed)} == {float("inf")}
         tasks.work(burst=True)
         assert (tasks.run(failed).result(DEADLINE_S), calls) == ("fixed", ["charge", "fixed"])

@@ -15,19 +15,18 @@ import pytest
 from click.testing import CliRunner
 
 from huton.cli import main
-from huton.cli.agent_process import wait_for
 from huton.tasks import TaskFailed
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
-SHOP = """
+SHOP = f"""
 import asyncio, ctypes, multiprocessing, os, subprocess, time, trio
 from pathlib import Path
 from huton.tasks import Tasks
 
-tasks = Tasks(Path(__file__).parent / "data")
+tasks = Tasks(Path(__file__).parent / "data", request_timeout={DEADLINE_S})
 
 @tasks.task(tries=1)
 def pid():
@@ -39,7 +38,7 @@ def crash():
 
 @tasks.task
 def hang():
-    Path("pids").write_text(f"{os.getpid()} {subprocess.Popen(['sleep', '600']).pid}")
+    Path("pids").write_text(f"{{os.getpid()}} {{subprocess.Popen(['sleep', '600']).pid}}")
     ctypes.PyDLL(None).sleep(600)  # This holds the GIL.
 
 limited = tasks.task(hang.function, name="limited", tries=1, timeout=0.2)
@@ -51,7 +50,7 @@ def wait_for_file():
 
 @tasks.task
 def terminate_child():
-    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(30,))
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=({DEADLINE_S},))
     child.start()
     child.terminate()
     child.join()
@@ -96,13 +95,8 @@ def start(shop, tmp_path, monkeypatch):
     shop.tasks.node.queue("tasks/default").purge()
 
 
-def until(condition):
-    if not wait_for(condition, DEADLINE_S, interval=0.1):
-        raise TimeoutError
-
-
 def hung_processes():
-    until(Path("pids").read_text)
+    wait_until(Path("pids").read_text)
     return Path("pids").read_text().split()
 
 
@@ -123,7 +117,7 @@ def test_children_that_crash_hang_or_have_run_enough_jobs_are_replaced(shop, sta
     assert ["was killed by signal 9" in error for error in crash.info().errors] == [True, True]
     with pytest.raises(TaskFailed, match=r"TaskTimeout.* 0\.2 s"):
         limited.result()
-    until(lambda: not any(map(is_alive, [first, third, *Path("pids").read_text().split()])))
+    wait_until(lambda: not any(map(is_alive, [first, third, *Path("pids").read_text().split()])))
 
 
 def test_a_killed_worker_leaves_no_process(shop, start):
@@ -133,18 +127,18 @@ def test_a_killed_worker_leaves_no_process(shop, start):
 
     worker.kill()
 
-    until(lambda: not any(map(is_alive, pids)))
+    wait_until(lambda: not any(map(is_alive, pids)))
 
 
 def test_a_signal_to_all_processes_lets_the_running_task_finish(shop, start):
     child, terminated = shop.pid.enqueue(), shop.terminate_child.enqueue()
     running, waiting = shop.wait_for_file.enqueue(), shop.pid.enqueue()
-    worker = start("--pool processes")
-    until(lambda: running.info().status == "running")
+    worker = start(f"--pool processes --grace {DEADLINE_S}")
+    wait_until(lambda: running.info().status == "running")
 
     for pid in (child.result(), worker.pid):
         os.kill(pid, signal.SIGTERM)
-    until(lambda: "received SIGTERM" in worker.log())
+    wait_until(lambda: "received SIGTERM" in worker.log())
     Path("go").touch()
 
     assert worker.wait(DEADLINE_S) == 0
@@ -155,7 +149,7 @@ def test_a_signal_to_all_processes_lets_the_running_task_finish(shop, start):
 @pytest.mark.parametrize(("pool", "loop"), [("async", "asyncio"), ("async", "trio"), ("processes", "trio")])
 def test_the_worker_exits_after_the_grace_period(shop, start, pool, loop):
     run, worker = shop.hang_in_thread.enqueue(loop), start(f"--pool {pool} --loop {loop} --grace 0.3")
-    until(lambda: run.info().status != "ready")
+    wait_until(lambda: run.info().status != "ready")
 
     worker.send_signal(signal.SIGINT)
 
@@ -182,10 +176,10 @@ def test_a_child_that_cannot_start_uses_no_try(shop, start):
     child = shop.pid.enqueue().result(timeout=DEADLINE_S)
     shop.path.write_text("broken")
     os.kill(child, signal.SIGKILL)
-    until(lambda: not is_alive(child))
+    wait_until(lambda: not is_alive(child))
 
     run = shop.pid.enqueue()
-    until(lambda: "cannot start a child process: cannot import shop" in worker.log())
+    wait_until(lambda: "cannot start a child process: cannot import shop" in worker.log())
     shop.path.write_text(SHOP)
 
     assert run.result(timeout=DEADLINE_S) != child
@@ -193,11 +187,11 @@ def test_a_child_that_cannot_start_uses_no_try(shop, start):
 
 def test_a_signal_to_the_worker_and_its_reloader_counts_once(shop, start):
     child, running = shop.pid.enqueue(), shop.wait_for_file.enqueue()
-    reloader = start("--reload")
-    until(lambda: running.info().status == "running")
+    reloader = start(f"--reload --grace {DEADLINE_S}")
+    wait_until(lambda: running.info().status == "running")
 
     reloader.terminate()
-    until(lambda: "received SIGTERM" in reloader.log())
+    wait_until(lambda: "received SIGTERM" in reloader.log())
     os.kill(child.result(), signal.SIGTERM)
     Path("go").touch()
 
@@ -207,22 +201,22 @@ def test_a_signal_to_the_worker_and_its_reloader_counts_once(shop, start):
 def test_a_second_signal_to_the_reloader_ends_the_worker_at_once(shop, start):
     child, running = shop.pid.enqueue(), shop.wait_for_file.enqueue()
     reloader = start("--reload --grace 3600")
-    until(lambda: running.info().status == "running")
+    wait_until(lambda: running.info().status == "running")
 
     reloader.terminate()
-    until(lambda: "received SIGTERM" in reloader.log())
+    wait_until(lambda: "received SIGTERM" in reloader.log())
     reloader.terminate()
 
     assert reloader.wait(DEADLINE_S) == -signal.SIGTERM
-    until(lambda: not is_alive(child.result()))
+    wait_until(lambda: not is_alive(child.result()))
 
 
 def test_reloading_survives_an_error_and_runs_a_task_that_was_unknown(shop, start):
     run, worker = shop.tasks.task(lambda: 0, name="new", tries=1).enqueue(), start("--reload")
-    until(lambda: "does not know the task 'new'" in worker.log())
+    wait_until(lambda: "does not know the task 'new'" in worker.log())
 
     shop.path.write_text("def broken(")
-    until(lambda: "restarts when a file changes" in worker.log())
+    wait_until(lambda: "restarts when a file changes" in worker.log())
     shop.path.write_text(f"{SHOP}\ntasks.task(pid.function, name='new')")
     child = run.result(timeout=DEADLINE_S)
     worker.terminate()

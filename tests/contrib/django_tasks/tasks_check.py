@@ -40,7 +40,7 @@ from huton.tasks import TaskCancelled, Tasks, TaskTimeout
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block
 from tests.support.agents import free_addresses
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -161,7 +161,7 @@ def test_an_async_task_gets_its_context_through_the_async_methods(shop):
 
 def test_the_ttl_begins_when_the_task_finishes(shop):
     result = shop.echo.using(backend="forgetful", queue_name="any").enqueue()
-    time.sleep(1.2)
+    sleep_at_least(1.2)
 
     burst("--backend", "forgetful", "--queue", "any")
 
@@ -512,13 +512,13 @@ def test_the_command_rejects_wrong_arguments(shop, arguments):
 def test_a_signal_lets_running_tasks_finish(shop, start, number):
     """Two tasks run at once, and the third is left for another worker."""
     results = [shop.wait_for_file.enqueue(number.name) for _ in range(3)]
-    worker = start("--concurrency", "2")
+    worker = start("--concurrency", "2", "--grace", str(DEADLINE_S))
     for result in results[:2]:
         until(result, "RUNNING")
 
     worker.send_signal(number)
     wait_until(lambda: f"received {number.name}" in worker.log())
-    time.sleep(0.3)
+    sleep_at_least(0.3)
     (settings.BASE_DIR / number.name).touch()
 
     assert worker.wait(DEADLINE_S) == 0
@@ -586,7 +586,7 @@ def test_another_worker_runs_the_task_of_a_killed_worker(shop, start):
     until(result, "RUNNING")
     second = start("--backend", "brief")
     wait_until(lambda: " started on " in second.log())
-    time.sleep(3)  # The first worker renews its lease.
+    sleep_at_least(3)  # The first worker renews its lease.
     until(result, "RUNNING")
 
     first.kill()
@@ -641,7 +641,7 @@ def test_a_backlog_that_filled_the_store_drains(shop, tmp_path):
                 while True:
                     shop.echo.enqueue(count)
                     count += 1
-            time.sleep(0.1)
+            sleep_at_least(0.1)
         burst("--concurrency", "8")
 
         assert (shop.follow_up.get_result(first.id).status, len(shop.seen)) == ("SUCCESSFUL", count + 2)

@@ -118,7 +118,7 @@ def follow_up():
 
 @task
 def terminate_child():
-    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(5,))
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,))
     child.start()
     child.terminate()
     child.join()
