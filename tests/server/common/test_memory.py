@@ -196,7 +196,7 @@ async def test_large_replies_stay_within_the_budget(
 
         async def ask() -> None:
             async with await request_large_reply(servers, protocol) as stream:
-                await until(lambda: len(in_flight) > 1, "a second reply")
+                await until(lambda: sum(in_flight) > 50 * LONG, "more replies than fit")
                 await stream.send_eof()
                 received.append(len(await read_until(stream)))
 
