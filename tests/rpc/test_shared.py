@@ -67,8 +67,9 @@ def test_shared_node_has_the_full_node_api(node: huton.sync.Node) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timing
 def test_shared_node_passes_the_public_store_checks(path: Path) -> None:
-    """This includes the checks of local reads."""
+    """This includes the checks of local reads. One check must renew a lock within its TTL of 1 s."""
 
     async def check() -> None:
         async with huton.aio.open_node(patient_config(path)) as node:
