@@ -95,7 +95,10 @@ class _Prober:
     async def _probe(self, member: Member) -> ProbeResult:
         try:
             address = parse_address(member.address)
-            stream = await self.env.network.connect(address.host, address.port)
+            try:
+                stream = await self.env.network.connect(address.host, address.port)
+            except TimeoutError:  # This process may have stalled, and a live member must not count as dead.
+                stream = await self.env.network.connect(address.host, address.port)
         except (OSError, ConfigError) as error:
             return ProbeResult(member, False, connect_failure_reason(error))
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 from random import SystemRandom
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -21,6 +22,7 @@ from huton.node.recovery.force_new_cluster import (
     open_salvaged_directories,
 )
 from huton.node.recovery.probe import probe_members
+from huton.node.system import system_env
 from huton.storage.lmdb_verify import open_file_tree
 from huton.storage.salvage import SalvagedDirectory
 from tests.node.cluster import local_cluster, local_contents, single_node_config, write
@@ -29,6 +31,19 @@ from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # a
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
+
+
+def env_with_one_timeout(config):
+    """Return an ``Env`` whose first attempt to connect times out."""
+    env, attempts = system_env(config), []
+
+    async def connect(host, port):
+        attempts.append(port)
+        if len(attempts) == 1:
+            raise TimeoutError
+        return await env.network.connect(host, port)
+
+    return attrs.evolve(env, network=SimpleNamespace(connect=connect))
 
 MAP_SIZE_BYTES = 1 << 30
 
@@ -139,6 +154,10 @@ async def test_probe_reports_which_members_are_alive(
             return {reply.member.id.partition("#")[0]: reply.is_alive for reply in replies}
 
         assert await ask() == {"n2": True, "n3": True}
+        # A stall of the probing process must not make a member look dead.
+        with monkeypatch.context() as patch:
+            patch.setattr("huton.node.recovery.probe.system_env", env_with_one_timeout)
+            assert await ask() == {"n2": True, "n3": True}
         # A member that refuses the handshake still counts as alive.
         assert await ask(peer_secret="another one", tls=None) == {"n2": True, "n3": True}
         await cluster.stop("n3")
