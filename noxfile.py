@@ -400,10 +400,12 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "pytest": Check(
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
-        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 16),
+        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 12),
         release=Form("-m long", 20),
     ),
-    "timing": Check(timing_tests, gate=Form("-m timing", 2), lane="alone"),
+    "timing": Check(
+        timing_tests, gate=Form("-m 'timing and not long'", 1), release=Form("-m 'timing and long'", 3), lane="alone",
+    ),
     "stalls": Check(
         parallel_pytest,
         nightly=Form(lambda number: f"-m 'real_time and not long' --stalls {number} -n {8 * JOBS}", 30),
@@ -429,7 +431,7 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "campaigns": Check(
         campaigns, commit="--seeds 4 --time 5s --keep failures/commit", gate=Form("", 2), lane="background",
     ),
-    "determinism": Check(determinism, gate=Form("1", 1), nightly=Form(str, 5), lane="background"),
+    "determinism": Check(determinism, gate=Form("1", 0.5), nightly=Form(str, 5), lane="background"),
     "exhaust": Check(f"{SIM} exhaust --jobs {JOBS}", gate=Form("", 1), release=Form("--full", 3), lane="background"),
     "exhaust-mutants": Check(
         f"{SIM} exhaust-mutants --jobs {JOBS}", gate=Form("--one-per-scope", 1), release=Form("", 3), lane="background",
@@ -459,7 +461,7 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     ),
     "defects": Check(
         "pytest tests/specs/defects_check.py",
-        gate=Form("-k M01", 1),
+        gate=Form("-k M01", 0.5),
         release=Form(f"-n {JOBS}", 2),
         needs=TLC,
         lane="background",
@@ -530,13 +532,13 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
     "sizes": Check("python -m tests.cluster.sizes", nightly=Form("", 40)),
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
-    "tasks": Check(PYTEST, gate=Form(TASKS, 2)),
+    "tasks": Check(parallel_pytest, gate=Form(TASKS, 2)),
     "suite": Check("python -m tests.contrib.django.suite {tmp}", gate=Form("", 1)),
     "servers": Check(
         PYTEST, release=Form("tests/contrib/django/test_servers.py tests/contrib/django/celery_check.py", 2),
     ),
     "failover": Check("python -m tests.contrib.django.failover", release=Form("", 2)),
-    "lowest": Check(PYTEST, release=Form(TASKS, 2), needs="django==6.0"),
+    "lowest": Check(parallel_pytest, release=Form(TASKS, 2), needs="django==6.0"),
 }, python=NEWEST_PYTHON)
 define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups('quick')}", {
     "example": Check("pytest", gate=Form("tests/examples/dask_check.py", 0.5)),
@@ -569,7 +571,7 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     ),
     "traces": Check(
         compiled(equal_traces),
-        gate=Form("0 1", 1),
+        gate=Form("0 1", 0.5),
         release=Form("2", 1, OLDEST_AND_NEWEST),
         nightly=Form(lambda number: " ".join(str(5 * number + each) for each in range(5)), 20),
         lane="background",
@@ -618,7 +620,7 @@ define("lowest", "The lowest supported versions of the dependencies.", "uv", {
     ),
 })
 define("docs", "Build the documentation site into build/docs.", f"-e . {groups('docs')}", {
-    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 1), lane="background"),
+    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 0.5), lane="background"),
 })
 define("build", "Build the sdist and the pure Python wheel into dist/.", f"build[uv] {groups('examples', 'dask')}", {
     "distributions": Check(

@@ -32,7 +32,7 @@ from huton.bench.report import PANEL_HEIGHT, format_regressions, plot_cases, plo
 from huton.kv.backup import backup_blocks, restored_records
 from huton.raft.types import DATA_VERSION
 from huton.storage.memory import MemoryState
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.releases import installed
 from tests.support.waiting import DEADLINE_S
 
@@ -88,10 +88,10 @@ def test_chart_bars_are_proportional() -> None:
 
 
 @pytest.fixture(autouse=True)
-def patient_agents(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_agent_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request that times out would fail a benchmark."""
     monkeypatch.setattr("huton.bench.clusters.START_TIMEOUT_S", DEADLINE_S)
-    for name, value in patient_environment().items():
+    for name, value in long_timeout_variables().items():
         monkeypatch.setenv(name, value)
 
 

@@ -14,7 +14,7 @@ import pytest
 
 import huton
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "dask_tasks.py"
@@ -41,7 +41,7 @@ def test_orders_count_once_while_a_worker_and_the_leader_are_killed(tmp_path: Pa
             name = wait_until(lambda: node.status().leader)
             (leader,) = [agent for agent in agents if agent.name == name]
             command = [sys.executable, program, str(leader.peer)]
-            environment = os.environ | patient_environment()
+            environment = os.environ | long_timeout_variables()
             example = subprocess.Popen(
                 command, env=environment, stdout=subprocess.PIPE, text=True, start_new_session=True
             )

@@ -18,7 +18,7 @@ import pytest
 
 from huton.config import Address
 from tests.support.agents import free_addresses, make_agents, stop_on_exit
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -62,7 +62,7 @@ def test_a_users_own_program_embeds_a_node_and_serves_http(tmp_path: Path) -> No
     with stop_on_exit([one, two]), three.log.open("wb") as log:
         one.start()
         two.start()
-        with subprocess.Popen(program, stderr=log, env={**os.environ, **patient_environment(ROOT)}) as process:
+        with subprocess.Popen(program, stderr=log, env={**os.environ, **long_timeout_variables(ROOT)}) as process:
             try:
                 wait_until(lambda: curl(url) == "nothing is stored yet\n")
 
@@ -142,7 +142,7 @@ def shell(command: str, directory: Path) -> dict[str, Any]:
     return {
         "args": ["bash", "-c", command],
         "cwd": directory,
-        "env": {**os.environ, **patient_environment(ROOT), "PATH": path},
+        "env": {**os.environ, **long_timeout_variables(ROOT), "PATH": path},
     }
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.agents import free_addresses
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -42,7 +42,7 @@ def run_three_processes(
                 running[name] = subprocess.Popen(
                     [sys.executable, program, name, places[address]],
                     cwd=directory,
-                    env={**os.environ, **patient_environment(ROOT, *sys.path[1:])},
+                    env={**os.environ, **long_timeout_variables(ROOT, *sys.path[1:])},
                     stdout=file,
                     stderr=errors,
                 )

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 
 
 @pytest.fixture(autouse=True)
-def _patient_handover(monkeypatch: pytest.MonkeyPatch) -> None:
+def _long_handover_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("huton.node.admin.VOTE_HANDOVER_TIMEOUT_S", DEADLINE_S)
 
 

@@ -22,7 +22,6 @@ import huton.aio
 import huton.sync
 from huton.bench import clusters
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.support.waiting import DEADLINE_S as TIMEOUT_S  # noqa: F401  # for workflows.py
 
 RUNTIMES = ("trio", "asyncio", "threads", "asyncio")
 CONCURRENCY = 8

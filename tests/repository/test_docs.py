@@ -40,7 +40,7 @@ from huton.raft.core import HANDLERS
 from huton.server.redis.command_table import listed_commands
 from huton.sim.exhaust.scopes import SCOPES
 from tests.support.agents import free_addresses
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 from tools import command_tables
 
@@ -251,7 +251,7 @@ class Shell:
             **inherited,
             **{name: f"127.0.0.1:{self._ports[port]}" for name, port in defaults.items()},
             "PATH": f"{self._files}{os.pathsep}{inherited['PATH']}",
-            **patient_environment(ROOT),
+            **long_timeout_variables(ROOT),
             "CURL_HOME": str(self._files),
             # In its default temporary directory, pytest first removes old runs, which can take a minute.
             "PYTEST_DEBUG_TEMPROOT": str(self._files),

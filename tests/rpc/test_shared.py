@@ -32,7 +32,7 @@ def owner_pid(path: Path) -> int:
     return int((path / OWNER_FILE).read_text())
 
 
-def patient_config(path: Path, **options: Any) -> huton.Config:
+def shared_config(path: Path, **options: Any) -> huton.Config:
     """Return the configuration of the fixture ``path``. Programs must match it, or they log a warning."""
     return attrs.evolve(make_config(path, **options), view_age_max=DEADLINE_S)
 
@@ -41,14 +41,14 @@ def patient_config(path: Path, **options: Any) -> huton.Config:
 def path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A shared directory that stays open in another process. Its path exceeds the length limit of a socket path."""
     path = tmp_path_factory.mktemp("shared") / ("long" * 30) / "one"
-    with huton.sync.open_node(patient_config(path)) as node:
+    with huton.sync.open_node(shared_config(path)) as node:
         node.wait_ready()
         yield path
 
 
 @pytest.fixture
 def node(path: Path) -> Iterator[huton.sync.Node]:
-    with huton.sync.open_node(patient_config(path)) as node:
+    with huton.sync.open_node(shared_config(path)) as node:
         yield node
 
 
@@ -72,7 +72,7 @@ def test_shared_node_passes_the_public_store_checks(path: Path) -> None:
     """This includes the checks of local reads. One check must renew a lock within its TTL of 1 s."""
 
     async def check() -> None:
-        async with huton.aio.open_node(patient_config(path)) as node:
+        async with huton.aio.open_node(shared_config(path)) as node:
             await huton.testing.check_store(node)
             await huton.testing.check_local_reads(node, node.bucket("contract"))
 
@@ -197,14 +197,14 @@ def test_exclusive_open_of_a_shared_directory_is_refused(path: Path) -> None:
     """The error suggests shared=True."""
     with (
         pytest.raises(huton.DirectoryLocked, match="shared=True"),
-        huton.sync.open_node(patient_config(path, shared=False)),
+        huton.sync.open_node(shared_config(path, shared=False)),
     ):
         pass
 
 
 def test_different_node_name_is_refused(path: Path) -> None:
     """Otherwise a program could use the wrong node unnoticed."""
-    config = attrs.evolve(patient_config(path), name="two")
+    config = attrs.evolve(shared_config(path), name="two")
     with (
         pytest.raises(huton.ConfigError, match="belongs to the node 'one', not to 'two'"),
         huton.sync.open_node(config),
@@ -216,7 +216,7 @@ def test_different_settings_are_logged_as_warnings(
     path: Path, node: huton.sync.Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     """They are not refused, because old and new settings coexist during a rolling deployment."""
-    config = attrs.evolve(patient_config(path), checkpoint_bytes=1 << 20, client_token="secret")
+    config = attrs.evolve(shared_config(path), checkpoint_bytes=1 << 20, client_token="secret")
     config = attrs.evolve(config, election_timeout=1)  # This equals the default, 1.0.
     with caplog.at_level("WARNING"), huton.sync.open_node(config) as another:
         assert another.name == node.name
@@ -240,7 +240,7 @@ def test_shared_open_of_an_exclusively_opened_directory_is_refused(tmp_path: Pat
 def test_timeout_names_a_hung_owner(path: Path, node: huton.sync.Node) -> None:
     """The owner is not replaced, because it may resume."""
     process = owner_pid(path)
-    with huton.sync.open_node(patient_config(path, timeout=0.5)) as client:
+    with huton.sync.open_node(shared_config(path, timeout=0.5)) as client:
         os.kill(process, signal.SIGSTOP)
         try:
             with pytest.raises(huton.NoLeader, match=f"no reply from process {process}"):

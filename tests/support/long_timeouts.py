@@ -1,13 +1,16 @@
-"""pytest hooks that raise huton's default timeouts and leases in ``real_time`` tests, so that no stall reaches them.
+"""Raise huton's default timeouts and leases in ``real_time`` tests, so that no stall reaches them.
 
-A directory opts in by importing both hooks in its ``conftest.py``. Unlike an autouse fixture, the hooks also cover the
-fixtures that a module shares. A value that a test passes still applies. Programs in new interpreters keep the defaults.
+A directory opts in by importing both pytest hooks in its ``conftest.py``. Unlike an autouse fixture, the hooks also
+cover the fixtures that a module shares. A value that a test passes still applies. Programs in new interpreters need
+``long_timeout_variables``.
 """
 
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -17,7 +20,7 @@ import huton.sync
 from huton.config import Config, DirectoryConfig
 from tests.support.waiting import DEADLINE_S
 
-__all__ = ["LEASE_S", "pytest_runtest_setup", "pytest_runtest_teardown"]
+__all__ = ["LEASE_S", "long_timeout_variables", "pytest_runtest_setup", "pytest_runtest_teardown"]
 
 LEASE_S: Final = 5 * DEADLINE_S
 """Longer than any wait, so that an expiry cannot pass for a release."""
@@ -55,6 +58,19 @@ def pytest_runtest_teardown() -> Iterator[None]:
         return (yield)
     finally:
         _patch.undo()
+
+
+def long_timeout_variables(*python_path: str | Path) -> dict[str, str]:
+    """Return variables that make ``DEADLINE_S`` the default ``request_timeout`` in a process and its descendants.
+
+    Gunicorn and uvicorn also wait that long before they replace a silent worker.
+    """
+    return {
+        "PYTHONPATH": os.pathsep.join(map(str, (*python_path, Path(__file__).with_name("long_timeouts_site")))),
+        "DEFAULT_REQUEST_TIMEOUT_S": str(DEADLINE_S),
+        "GUNICORN_CMD_ARGS": f"--timeout {DEADLINE_S}",
+        "UVICORN_TIMEOUT_WORKER_HEALTHCHECK": str(DEADLINE_S),
+    }
 
 
 def _defaults() -> Iterator[tuple[Callable[..., Any], str, float]]:

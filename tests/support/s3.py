@@ -15,7 +15,8 @@ from typing import Final
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from huton.cli.agent_process import free_addresses, wait_for
+from huton.cli.agent_process import free_addresses
+from tests.support.waiting import wait_until
 
 KEY_ID: Final = "dummy-key-id"
 SECRET: Final = "dummy-secret-key"
@@ -53,7 +54,7 @@ def run_s3_server(directory: Path) -> Iterator[str]:
 
     with log.open("w") as output, subprocess.Popen(command, cwd=directory, stdout=output, stderr=output) as server:
         try:
-            assert wait_for(is_ready, 120), log.read_text()
+            wait_until(is_ready, log.read_text)
             yield endpoint
         finally:
             server.kill()

@@ -16,7 +16,7 @@ from hypothesis.stateful import invariant, rule, run_state_machine_as_test
 from huton.testing import Cluster, Inconsistent, Operation, SeenTransaction, check_linearizable, check_serializable
 from huton.testing.machine import ClusterMachine
 from huton.testing.strategies import Run, runs
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 
 ROOT = Path(__file__).parents[2]
 
@@ -60,7 +60,7 @@ def run_project(directory: Path, test: str) -> str:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "HUTON_"))}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "huton.fixtures"]
     done = subprocess.run(
-        command, cwd=directory, env={**environment, **patient_environment(ROOT)}, capture_output=True, text=True
+        command, cwd=directory, env={**environment, **long_timeout_variables(ROOT)}, capture_output=True, text=True
     )
     return done.stdout
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -31,7 +31,7 @@ main(["demo"])
 
 def environment(directory: Path) -> dict[str, str]:
     """Return the environment of a demo whose temporary files are under *directory*."""
-    return {**os.environ, **patient_environment(), "TMPDIR": str(directory), "PYTHONIOENCODING": "utf-8"}
+    return {**os.environ, **long_timeout_variables(), "TMPDIR": str(directory), "PYTHONIOENCODING": "utf-8"}
 
 
 def start_demo(directory: Path, *arguments: str) -> subprocess.Popen[str]:

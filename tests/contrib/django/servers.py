@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from huton.config import Address
 from huton.rpc.shared_directory import OWNER_FILE
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 
 ROOT: Final = Path(__file__).parents[3]
@@ -54,7 +54,7 @@ def start(command: str, directory: Path, log_name: str = "server.log", **variabl
     if not (directory / "examples").exists():
         (directory / "examples").symlink_to(ROOT / "examples")
     program, *arguments = shlex.split(command)
-    environment = {**os.environ, **patient_environment(SITE, ROOT), **variables}
+    environment = {**os.environ, **long_timeout_variables(SITE, ROOT), **variables}
     with (directory / log_name).open("ab") as log:
         return subprocess.Popen(
             [sys.executable, *(() if program == "python" else ("-m", program)), *arguments],

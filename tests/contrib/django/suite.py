@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.libraries.suites import fetch
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 
 
 def main(directory: str, *arguments: str) -> int:
@@ -30,7 +30,7 @@ def main(directory: str, *arguments: str) -> int:
         for agent in agents:
             agent.wait_ready()
         variables = {
-            **patient_environment(Path(__file__).parent / "for_suite", Path(__file__).parents[3]),
+            **long_timeout_variables(Path(__file__).parent / "for_suite", Path(__file__).parents[3]),
             "DATA": data,
             "ADDRESSES": ",".join(str(agent.peer) for agent in agents),
         }

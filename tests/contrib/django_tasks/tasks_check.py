@@ -40,6 +40,7 @@ from huton.tasks import TaskCancelled, Tasks, TaskTimeout
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block
 from tests.support.agents import free_addresses
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -50,6 +51,7 @@ SHOP = "tests.contrib.django_tasks.shop"
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
     os.environ.update(SHOP=str(tmp_path_factory.mktemp("shop")), DJANGO_SETTINGS_MODULE=f"{SHOP}.settings")
+    os.environ.update(long_timeout_variables())
     django.setup()
     yield import_module(f"{SHOP}.tasks")
     connections.close_all()
@@ -586,7 +588,7 @@ def test_another_worker_runs_the_task_of_a_killed_worker(shop, start):
     until(result, "RUNNING")
     second = start("--backend", "brief")
     wait_until(lambda: " started on " in second.log())
-    sleep_at_least(3)  # The first worker renews its lease.
+    sleep_at_least(settings.BRIEF_LEASE_S + 1)  # The first worker renews its lease.
     until(result, "RUNNING")
 
     first.kill()
@@ -617,9 +619,10 @@ def test_the_neighbors_of_a_task_that_kills_its_workers_succeed(shop, start):
     def supervise():
         if not workers or workers[-1].poll() is not None:
             workers.append(start("--backend", "brief", "--concurrency", "4"))
-        return jobs() == 0
+        return jobs()
 
-    wait_until(supervise)
+    for left in reversed(range(len(results))):  # Each step can take several leases.
+        wait_until(lambda left=left: supervise() <= left)
     for result in results:
         result.refresh()
     assert [(it.task.name, it.attempts) for it in results if it.status != "SUCCESSFUL"] == [("kill_worker", 2)] * 2
@@ -685,8 +688,9 @@ def test_every_task_finishes_while_a_worker_and_the_node_are_killed(shop, start)
     assert 400 <= cache.get("count") <= sum(result.attempts for result in results) <= 408
 
 
-def test_an_outage_while_a_task_finishes_does_not_repeat_it(shop, start):
+def test_an_outage_while_a_task_finishes_does_not_repeat_it(shop, start, monkeypatch):
     """The node is paused for longer than ``request_timeout``, but not for as long as the lease."""
+    monkeypatch.setenv("DEFAULT_REQUEST_TIMEOUT_S", "5")
     result, worker = shop.wait_for_file.enqueue("outage"), start()
     until(result, "RUNNING")
 

@@ -45,6 +45,7 @@ def env_with_one_timeout(config):
 
     return attrs.evolve(env, network=SimpleNamespace(connect=connect))
 
+
 MAP_SIZE_BYTES = 1 << 30
 
 

@@ -6,6 +6,9 @@ from pathlib import Path
 BASE_DIR = Path(os.environ["SHOP"])
 HUTON = {"BACKEND": "huton.contrib.django.HutonTaskBackend", "LOCATION": BASE_DIR / "huton"}
 
+BRIEF_LEASE_S = 6
+"""It must expire after a kill, but outlast a stall."""
+
 SECRET_KEY = "for tests"
 ALLOWED_HOSTS = ["*"]
 ROOT_URLCONF = "tests.contrib.django_tasks.shop.urls"
@@ -22,6 +25,6 @@ TASKS = {
             "time_limits": {f"{__package__}.tasks.overrun": 0.2},
         },
     },
-    "brief": {**HUTON, "OPTIONS": {"bucket": "brief", "lease": 2, "tries": 2, "backoff": (0, 0)}},
+    "brief": {**HUTON, "OPTIONS": {"bucket": "brief", "lease": BRIEF_LEASE_S, "tries": 2, "backoff": (0, 0)}},
     "forgetful": {**HUTON, "QUEUES": [], "OPTIONS": {"bucket": "forgetful", "result_ttl": 1}},
 }

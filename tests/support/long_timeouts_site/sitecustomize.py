@@ -1,4 +1,4 @@
-"""Raises huton's default ``request_timeout`` in a Python process. See ``tests/support/patience.py``."""
+"""Raises huton's default ``request_timeout`` in a Python process. See ``tests/support/long_timeouts.py``."""
 
 import os
 import sys
@@ -27,11 +27,11 @@ class Finder:
 
             execute(module)
             for function in FUNCTIONS[name](module):
-                unwrap(function).__kwdefaults__["request_timeout"] = float(os.environ["PATIENCE_S"])
+                unwrap(function).__kwdefaults__["request_timeout"] = float(os.environ["DEFAULT_REQUEST_TIMEOUT_S"])
 
         spec.loader.exec_module = execute_and_change
         return spec
 
 
-if "PATIENCE_S" in os.environ:
+if "DEFAULT_REQUEST_TIMEOUT_S" in os.environ:
     sys.meta_path.insert(0, Finder)

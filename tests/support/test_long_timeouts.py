@@ -1,4 +1,4 @@
-"""``patient_environment`` reaches the defaults of a child process."""
+"""``long_timeout_variables`` reaches the defaults of a child process."""
 
 import os
 import subprocess
@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.patience import patient_environment
+from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S
 
 PROGRAM = """
@@ -19,6 +19,6 @@ for function in (huton.Config, huton.config.DirectoryConfig, huton.connect, huto
 @pytest.mark.slow
 @pytest.mark.real_time
 def test_request_timeout_defaults_to_the_deadline():
-    output = subprocess.check_output([sys.executable, "-c", PROGRAM], env=os.environ | patient_environment())
+    output = subprocess.check_output([sys.executable, "-c", PROGRAM], env=os.environ | long_timeout_variables())
 
     assert list(map(float, output.split())) == [DEADLINE_S] * 5
