@@ -250,7 +250,6 @@ async def test_three_nodes_form_a_cluster_and_any_of_them_serves(
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         assert [record.message for record in caplog.records if record.levelname == "WARNING"] == []
-        leader = await cluster.leader()
 
         for name, node in cluster.nodes.items():
             await node.bucket("b").set(name.encode(), b"from " + name.encode())
@@ -259,6 +258,7 @@ async def test_three_nodes_form_a_cluster_and_any_of_them_serves(
             assert [entry.value for entry in entries] == [b"from n1", b"from n2", b"from n3"]
         with pytest.raises(CompareFailed):
             await cluster.node("n2").bucket("b").set(b"n1", b"again", only_if="absent")
+        leader = await cluster.leader()
         statuses = [node.status() for node in cluster.nodes.values()]
         assert len({status.cluster_id for status in statuses}) == 1
         assert sorted(status.role for status in statuses) == ["follower", "follower", "leader"]

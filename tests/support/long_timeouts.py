@@ -27,6 +27,7 @@ LEASE_S: Final = 5 * DEADLINE_S
 
 _WAITS: Final = (
     "huton.api.locks.RELEASE_TIMEOUT_S",
+    "huton.api.queues.consumer.GRACE_S",
     "huton.api.queues.job.RELEASE_TIMEOUT_S",
     "huton.api.queues.worker.RELEASE_TIMEOUT_S",
     "huton.backend.blocking.GRACE_S",
