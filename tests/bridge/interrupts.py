@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+import gc
 import linecache
 import sys
 from collections.abc import Callable, Iterator
@@ -51,11 +52,13 @@ class Injection:
     @contextmanager
     def active(self) -> Iterator[None]:
         previous = sys.gettrace()
+        gc.disable()  # A collection would run the finalizers of other tests' nodes, and count their lines.
         sys.settrace(self._on_call)
         try:
             yield
         finally:
             sys.settrace(previous)
+            gc.enable()
 
     def _on_call(self, frame: FrameType, event: str, argument: object) -> Any:
         if self.where is not None or not frame.f_code.co_filename.startswith(self._prefix) or not self._is_caller():

@@ -16,7 +16,7 @@ import psutil
 
 __all__ = ["POLL_S", "Job", "RunningJob", "charge_idle_time"]
 
-POLL_S: Final = 0.5
+POLL_S: Final = 1.0
 
 OVERRUN: Final = 2
 DOWNLOAD_MINUTES: Final = 2

@@ -62,8 +62,9 @@ async def test_stalled_requests_are_bounded_and_complete_request_is_served(
         for stream in stuck:
             nursery.start_soon(stream.send_all, request[: len(request) // 2])
         # Three requests fit, and a fourth holds the lock. The client is the last in the queue, so nobody evicts it.
+        await until(lambda: budget.size >= 3 * len(VALUE))
         await until(lambda: budget._queue_lock.statistics().tasks_waiting == len(stuck) - 4)
-        assert 3 * len(VALUE) <= budget.size <= 1_000_000
+        assert budget.size <= 1_000_000
         nursery.start_soon(client.send_all, request)
         async with await servers.connect_resp() as other:
             await other.send_all(b"PING\r\n")
