@@ -400,11 +400,14 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "pytest": Check(
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
-        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 12),
-        release=Form("-m long", 20),
+        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 20),
+        release=Form("-m long", 15),
     ),
     "timing": Check(
-        timing_tests, gate=Form("-m 'timing and not long'", 1), release=Form("-m 'timing and long'", 3), lane="alone",
+        timing_tests,
+        gate=Form("-m 'timing and not long'", 0.4),
+        release=Form("-m 'timing and long'", 2.1),
+        lane="alone",
     ),
     "stalls": Check(
         parallel_pytest,
@@ -413,7 +416,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     ),
     "direct-reads": Check("python -m tests.direct_reads", nightly=Form("--rounds 2", 15)),
     "broken-reads": Check("python -m tests.direct_reads --broken", nightly=Form("", 40)),
-    "workers": Check("python -m tests.workers", release=Form("--seconds 20", 1), nightly=Form("", 3), default=""),
+    "workers": Check("python -m tests.workers", release=Form("--seconds 20", 0.2), nightly=Form("", 3), default=""),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
     "web-mistakes": Check("python -m tests.testing.web_mistakes", nightly=Form("", 20)),
     "benchmarks": Check("python -m huton.bench", nightly=Form(lambda number: BENCHMARKS[number % len(BENCHMARKS)], 20)),
@@ -429,31 +432,36 @@ define("types", "mypy --strict on the package.", f"-e . {groups('types')}", {
 })
 define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "campaigns": Check(
-        campaigns, commit="--seeds 4 --time 5s --keep failures/commit", gate=Form("", 2), lane="background",
+        campaigns, commit="--seeds 4 --time 5s --keep failures/commit", gate=Form("", 3.6), lane="background",
     ),
-    "determinism": Check(determinism, gate=Form("1", 0.5), nightly=Form(str, 5), lane="background"),
-    "exhaust": Check(f"{SIM} exhaust --jobs {JOBS}", gate=Form("", 1), release=Form("--full", 3), lane="background"),
+    "determinism": Check(determinism, gate=Form("1", 0.2), nightly=Form(str, 5), lane="background"),
+    "exhaust": Check(
+        f"{SIM} exhaust --jobs {JOBS}", gate=Form("", 0.6), release=Form("--full", 2.5), lane="background",
+    ),
     "exhaust-mutants": Check(
-        f"{SIM} exhaust-mutants --jobs {JOBS}", gate=Form("--one-per-scope", 1), release=Form("", 3), lane="background",
+        f"{SIM} exhaust-mutants --jobs {JOBS}",
+        gate=Form("--one-per-scope", 0.8),
+        release=Form("", 1),
+        lane="background",
     ),
-    "changed-mutants": Check(mutants_for_release, release=Form("60", 6), lane="background"),
+    "changed-mutants": Check(mutants_for_release, release=Form("60", 3.2), lane="background"),
     "mutants": Check(f"{SIM} mutants --budget 300", nightly=Form(share("tests/mutants/*.toml", 8), 10)),
     "shrink": Check(f"{SIM} mutants --shrink --budget 300", nightly=Form("--sample 30", 20)),
     "coverage": Check("python -m tools.sim_coverage", needs=groups("tests")),
 })
 define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {groups('tests')}", {
-    "proof": Check("python -m specs.proof", gate=Form("", 0.5), needs=Z3, lane="background"),
-    "prover": Check("pytest tests/specs/proof_check.py", gate=Form("", 0.5), needs=Z3, lane="background"),
+    "proof": Check("python -m specs.proof", gate=Form("", 0.4), needs=Z3, lane="background"),
+    "prover": Check("pytest tests/specs/proof_check.py", gate=Form("", 0.1), needs=Z3, lane="background"),
     "traces": Check(
         "python -m specs traces",
-        gate=Form(f"{RARE_SCHEDULES} --seeds 0..29 --seconds 5 --records 1500 --cover", 2),
+        gate=Form(f"{RARE_SCHEDULES} --seeds 0..29 --seconds 5 --records 1500 --cover", 1),
         nightly=Form(lambda number: f"{seeds(20)(number)} --records 5000", 10),
         needs=TLC,
         lane="background",
     ),
     "saved-traces": Check(
         "python -m specs traces sim/schedules specs/schedules",
-        release=Form("--records 1000", 5),
+        release=Form("--records 1000", 2.3),
         nightly=Form("", 40),
         default="",
         needs=TLC,
@@ -461,14 +469,14 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     ),
     "defects": Check(
         "pytest tests/specs/defects_check.py",
-        gate=Form("-k M01", 0.5),
-        release=Form(f"-n {JOBS}", 2),
+        gate=Form("-k M01", 0.2),
+        release=Form(f"-n {JOBS}", 1.5),
         needs=TLC,
         lane="background",
     ),
     "models": Check(
         "python -m specs models",
-        release=Form("", 8),
+        release=Form("", 9.5),
         nightly=Form(share("specs/full/*.cfg", 7), 45),
         default="--full",
         needs=TLC,
@@ -478,52 +486,52 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
 define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip uv {groups('quick')}", {
     "differential": Check(
         "python -m tests.conformance.differential",
-        gate=Form("--seeds 10", 0.5),
+        gate=Form("--seeds 10", 0.1),
         nightly=Form(first_and_seeds(100), 5),
         default="",
     ),
     "tiny-limits": Check(
         "python -m tests.conformance.tiny_limits",
-        gate=Form("--seeds 8", 0.5),
+        gate=Form("--seeds 8", 0.2),
         nightly=Form(first_and_seeds(100), 5),
         default="",
     ),
     "lua": Check(
-        "python -m tests.lua.oracle", gate=Form("--seeds 20", 0.5), nightly=Form(first_and_seeds(300), 5), default="",
+        "python -m tests.lua.oracle", gate=Form("--seeds 20", 0.1), nightly=Form(first_and_seeds(300), 5), default="",
     ),
     "library-scripts": Check(
         "python -m tests.conformance.library_scripts",
-        gate=Form("--seeds 4", 0.5),
+        gate=Form("--seeds 4", 0.4),
         nightly=Form(first_and_seeds(20), 5),
         default="--seeds 20",
         needs=f"{groups('queues')} channels-redis>=4.3 limits>=5.8 python-redis-lock>=4",
     ),
     "libraries": Check(
         "python -m tests.libraries {tmp}",
-        gate=Form("--quick bullmq.py taskiq-redis.py pydocket.py faststream.py", 1),
-        release=Form("", 5),
+        gate=Form("--quick bullmq.py taskiq-redis.py pydocket.py faststream.py", 0.2),
+        release=Form("", 1.6),
     ),
-    "sentinel": Check("python -m tests.libraries.sentinel {tmp}", release=Form("", 4)),
+    "sentinel": Check("python -m tests.libraries.sentinel {tmp}", release=Form("", 0.4)),
     "libraries-killed": Check("python -m tests.libraries --kill {tmp}", nightly=Form("", 30)),
-    "django": Check("python -m tests.libraries.suites django {tmp}", release=Form("", 1)),
-    "redis-py": Check("python -m tests.libraries.suites redis {tmp}", release=Form("", 3), needs="pytest-asyncio"),
+    "django": Check("python -m tests.libraries.suites django {tmp}", release=Form("", 0.3)),
+    "redis-py": Check("python -m tests.libraries.suites redis {tmp}", release=Form("", 0.3), needs="pytest-asyncio"),
     "rq": Check("python -m tests.libraries.suites rq {tmp}", release=Form("", 5), needs="rq psutil"),
-    "suite": Check("python -m tests.conformance.redis_suite", release=Form("", 10)),
+    "suite": Check("python -m tests.conformance.redis_suite", release=Form("", 8.2)),
 })
 define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e . {groups('queues')}", {
     "faults": Check(
         "python -m tests.queues faults",
-        gate=Form("--jobs 200 --quick", 1),
+        gate=Form("--jobs 200 --quick", 0.6),
         nightly=Form("", 30),
         default="",
         needs="pydocket>=0.36",
     ),
     "exactly-once": Check(
-        "python -m tests.queues.exactly_once", gate=Form("--jobs 200 --kills 4", 0.5), nightly=Form("", 10), default="",
+        "python -m tests.queues.exactly_once", gate=Form("--jobs 200 --kills 4", 0.2), nightly=Form("", 10), default="",
     ),
     "workflows": Check(
         "python -m tests.queues.workflows",
-        gate=Form("--workflows 50 --kills 4", 0.5),
+        gate=Form("--workflows 50 --kills 4", 0.3),
         nightly=Form("", 10),
         default="",
     ),
@@ -532,27 +540,27 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
     "sizes": Check("python -m tests.cluster.sizes", nightly=Form("", 40)),
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
-    "tasks": Check(parallel_pytest, gate=Form(TASKS, 2)),
-    "suite": Check("python -m tests.contrib.django.suite {tmp}", gate=Form("", 1)),
+    "tasks": Check(parallel_pytest, gate=Form(TASKS, 1.1)),
+    "suite": Check("python -m tests.contrib.django.suite {tmp}", gate=Form("", 0.4)),
     "servers": Check(
-        PYTEST, release=Form("tests/contrib/django/test_servers.py tests/contrib/django/celery_check.py", 2),
+        PYTEST, release=Form("tests/contrib/django/test_servers.py tests/contrib/django/celery_check.py", 0.9),
     ),
-    "failover": Check("python -m tests.contrib.django.failover", release=Form("", 2)),
-    "lowest": Check(parallel_pytest, release=Form(TASKS, 2), needs="django==6.0"),
+    "failover": Check("python -m tests.contrib.django.failover", release=Form("", 0.5)),
+    "lowest": Check(parallel_pytest, release=Form(TASKS, 0.9), needs="django==6.0"),
 }, python=NEWEST_PYTHON)
 define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups('quick')}", {
-    "example": Check("pytest", gate=Form("tests/examples/dask_check.py", 0.5)),
-    "campaign": Check("pytest", release=Form("tests/sim/dask_check.py", 2)),
-    "lowest": Check("pytest", release=Form("tests/sim/dask_check.py", 2), needs=LOWEST_DASK),
+    "example": Check("pytest", gate=Form("tests/examples/dask_check.py", 0.3)),
+    "campaign": Check("pytest", release=Form("tests/sim/dask_check.py", 0.7)),
+    "lowest": Check("pytest", release=Form("tests/sim/dask_check.py", 0.6), needs=LOWEST_DASK),
 })
 define("s3", "Backups on a real S3 server.", f"-e .[s3] {groups('quick')}", {
     "backups": Check(
-        "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 1), release=Form("-m long", 2), default="",
+        "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 0.3), release=Form("-m long", 0.2), default="",
     ),
 })
 define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {groups('quick')}", {
     "pytest": Check(
-        f"pytest {WINDOWS}", gate=Form("-m 'not long'", 3), release=Form("-m long", 5), default="",
+        f"pytest {WINDOWS}", gate=Form("-m 'not long'", 0.2), release=Form("-m long", 2), default="",
     ),
 })
 define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('tests')}", {
@@ -564,32 +572,32 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     "mix": Check(compiled(f"{SIM} campaign --mix"), nightly=Form(seeds(500), 20), default="--seeds 4000"),
     "wheel": Check(
         build_compiled,
-        gate=Form("", 3),
-        release=Form("dist", 7, PYTHONS),
+        gate=Form("", 3.6),
+        release=Form("dist", 5.3, PYTHONS),
         lane="background",
         outputs="dist/*-{abi}-*.whl",
     ),
     "traces": Check(
         compiled(equal_traces),
-        gate=Form("0 1", 0.5),
-        release=Form("2", 1, OLDEST_AND_NEWEST),
+        gate=Form("0 1", 0.2),
+        release=Form("2", 0.2, OLDEST_AND_NEWEST),
         nightly=Form(lambda number: " ".join(str(5 * number + each) for each in range(5)), 20),
         lane="background",
     ),
     "pytest": Check(
         compiled(parallel_pytest),
-        gate=Form(f"{QUICK} {BLACK_BOX}", 1),
-        release=Form(f"{QUICK} {BLACK_BOX}", 1, OLDEST_AND_NEWEST),
+        gate=Form(f"{QUICK} {BLACK_BOX}", 0.8),
+        release=Form(f"{QUICK} {BLACK_BOX}", 0.8, OLDEST_AND_NEWEST),
         nightly=Form(BLACK_BOX, 30, PYTHONS),
         default=BLACK_BOX,
     ),
-    "cluster": Check(compiled(PYTEST), gate=Form(CLUSTER, 1), release=Form(CLUSTER, 1, OLDEST_AND_NEWEST)),
-    "arguments": Check(compiled(PYTEST), gate=Form(ARGUMENTS, 1), release=Form(ARGUMENTS, 1, OLDEST_AND_NEWEST)),
+    "cluster": Check(compiled(PYTEST), gate=Form(CLUSTER, 0.3), release=Form(CLUSTER, 0.3, OLDEST_AND_NEWEST)),
+    "arguments": Check(compiled(PYTEST), gate=Form(ARGUMENTS, 0.3), release=Form(ARGUMENTS, 0.3, OLDEST_AND_NEWEST)),
     "read-cost": Check(compiled(read_cost), nightly=Form("300000", 25), default="300000"),
     "search": Check(compiled(f"{SIM} exhaust"), release=Form("slow-disks snapshots transfer reads", 1, PYTHONS[:1])),
     "soak": Check(
         compiled("python -m tests.soak"),
-        release=Form("--minutes 3", 4, PYTHONS[:1]),
+        release=Form("--minutes 3", 3.5, PYTHONS[:1]),
         nightly=Form(lambda number: f"--seed {number}", 75),
         default="",
     ),
@@ -597,15 +605,15 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
 define("python", "The newest Python, or another one with --force-python.", f"-e . {groups('tests', 'queues')}", {
     "pytest": Check(
         parallel_pytest,
-        gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 1),
-        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 1, PYTHONS[1:-1]),
+        gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 0.8),
+        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 1.1, PYTHONS[1:-1]),
         nightly=Form("-m 'not long'", 30, PYTHONS),
         default="-m 'not long'",
     ),
-    "forks": Check(PYTEST, gate=Form("-m 'slow and not long' tests/bridge/test_processes.py", 1)),
+    "forks": Check(PYTEST, gate=Form("-m 'slow and not long' tests/bridge/test_processes.py", 0.4)),
     "project": Check(
         sample_project,
-        release=Form("", 1),
+        release=Form("", 1.7),
         nightly=Form("", 5, PYTHONS),
         needs=".[testing] pytest-asyncio pytest-trio mypy pyright[nodejs]",
     ),
@@ -613,28 +621,28 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
 define("lowest", "The lowest supported versions of the dependencies.", "uv", {
     "pytest": Check(
         lowest_versions,
-        gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 1),
-        release=Form(f"-m 'slow and not long' {VERSION_SENSITIVE}", 2),
+        gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 0.5),
+        release=Form(f"-m 'slow and not long' {VERSION_SENSITIVE}", 1.8),
         nightly=Form(f"-m long {VERSION_SENSITIVE}", 10),
         default=VERSION_SENSITIVE,
     ),
 })
 define("docs", "Build the documentation site into build/docs.", f"-e . {groups('docs')}", {
-    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 0.5), lane="background"),
+    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 0.9), lane="background"),
 })
 define("build", "Build the sdist and the pure Python wheel into dist/.", f"build[uv] {groups('examples', 'dask')}", {
     "distributions": Check(
         distributions,
-        gate=Form("", 1),
+        gate=Form("", 0.6),
         needs="mypy pyright[nodejs] hypothesis pytest",
         lane="background",
         outputs="dist/*-any.whl dist/*.tar.gz",
     ),
-    "installs": Check(installs, release=Form("", 2)),
+    "installs": Check(installs, release=Form("", 1.5)),
     "cibuildwheel": Check(
-        "cibuildwheel --print-build-identifiers", gate=Form("", 0.2), needs="cibuildwheel", lane="background",
+        "cibuildwheel --print-build-identifiers", gate=Form("", 0.1), needs="cibuildwheel", lane="background",
     ),
-    "workflow": Check(lambda session: session.run("actionlint", external=True), gate=Form("", 0.2), lane="background"),
+    "workflow": Check(lambda session: session.run("actionlint", external=True), gate=Form("", 0.1), lane="background"),
 })
 # fmt: on
 
