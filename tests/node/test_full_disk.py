@@ -162,8 +162,12 @@ async def test_expiry_frees_space_on_full_disks(tmp_path: Path) -> None:
         node = cluster.node("n2")
         assert await fill_quickly(node, ttl=HOUR) > 100
 
-        machine.hours = 2
+        async def expire() -> bool:
+            # The members may be electing a leader, and a jump between a vote and its count is left out of cluster time.
+            machine.hours += 2
+            return await node.bucket("b").get(b"%06d" % 0) is None
 
+        await until(expire, "expired keys")
         await write_when_space_is_free(node)
 
 
