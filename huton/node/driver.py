@@ -26,6 +26,7 @@ from huton.eventloop.coroutines import CallbackFuture
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
 from huton.eventloop.slices import ThreadPacer, on_long_work, report_long_work
+from huton.eventloop.thread_guard import Closed
 from huton.eventloop.wakeup import Wakeup
 from huton.kv.renewals import RenewalForecast
 from huton.node.checkpoint_pacing import is_background_thread, yield_gil
@@ -187,7 +188,7 @@ class ReplicaDriver:
 
         Raises:
             RequestError: the replica answered the request with an error.
-            trio.ClosedResourceError: the node is closed.
+            Closed: the node is closed.
         """
         if self._is_offline:
             # Not NoLeader, which the command line would retry.
@@ -210,7 +211,7 @@ class ReplicaDriver:
 
         Raises:
             NoLeader, Overloaded: the read cannot be served.
-            trio.ClosedResourceError: the node is closed.
+            Closed: the node is closed.
         """
         if self._is_offline:
             await trio.lowlevel.checkpoint()
@@ -493,10 +494,10 @@ class ReplicaDriver:
 
         Raises:
             NoLeader: requests are refused.
-            trio.ClosedResourceError: the node is closed.
+            Closed: the node is closed.
         """
         if self._stopped and not self._is_retired:
-            raise trio.ClosedResourceError("this node is closed")
+            raise Closed("this node is closed")
         if self.refusal is not None:
             raise NoLeader(self.refusal)
 

@@ -18,6 +18,7 @@ from huton.eventloop.coroutines import InTask
 from huton.eventloop.polled_stream import PolledStream
 from huton.eventloop.reactor import ReactorWakeup
 from huton.eventloop.slices import read_in_slices
+from huton.eventloop.thread_guard import Closed
 from huton.kv.parts import PARTS_RPC_VERSION
 from huton.kv.queries import COLLECTIONS_RPC_VERSION
 from huton.node.transport.connections import certificate_names
@@ -450,7 +451,7 @@ class _ServerConnection:
             self._long_polls -= 1
         else:
             self._node_calls -= 1
-        if isinstance(result, HutonError):
+        if isinstance(result, HutonError) and type(result) is not Closed:  # The client has not closed its own node.
             reply = error_reply(request.id, result, 0)
         elif isinstance(result, Exception):
             # An unexpected error, such as from malformed arguments, fails only this request.

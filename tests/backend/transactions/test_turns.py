@@ -445,8 +445,7 @@ def test_closing_the_node_ends_the_wait_for_a_turn(tmp_path: Path) -> None:
 
     async def caller(node: huton.Node) -> None:
         # A read that is pending when the node stops raises NoLeader, and a write raises OutcomeUnknown.
-        # A call that has passed its first check of the node raises the base class of Closed.
-        with pytest.raises((trio.ClosedResourceError, huton.NoLeader, huton.OutcomeUnknown)):
+        with pytest.raises((huton.Closed, huton.NoLeader, huton.OutcomeUnknown)):
             await keep_committing(node, commits)
 
     async def main() -> None:
