@@ -100,6 +100,7 @@ def test_demo(windows: list[str]) -> None:
 @pytest.mark.long
 def test_project_that_uses_pytest(windows: list[str]) -> None:
     shutil.copy(Path(__file__).with_name("user_tests.py"), "test_project.py")
+    Path("pytest.ini").touch()  # The temporary directory may be inside the checkout, which has its own settings.
 
     # Under Wine, it is slow to rewrite assertions and to import Hypothesis.
     output = run(windows, "-m", "pytest", "-q", "--assert=plain", "-p", "no:hypothesispytest", exit_code=1)
