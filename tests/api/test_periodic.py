@@ -137,6 +137,21 @@ def test_clock_far_ahead_pauses_the_schedule_until_it_is_reset(skew, caplog):
     assert "is paused until" in caplog.text
 
 
+@pytest.mark.parametrize("seconds", [[12], [1.5] * 8], ids=["one process", "short processes"])
+def test_schedule_resumes_by_itself_after_a_wrong_clock(skew, seconds):
+    with open_cluster(nodes=1) as cluster:
+        skew[0] = 10**6
+        run(cluster, schedule, 1.5, {"every": 1})
+        assert run(cluster, drain)[0] > 10**6
+        skew[0] = 0
+        for each in seconds:
+            run(cluster, schedule, each, {"every": 1})
+        slots = run(cluster, drain)
+
+    assert 3 <= len(slots) == len(set(slots))
+    assert max(slots) < 10**6
+
+
 def test_schedule_stops_with_its_block_and_can_start_again():
     async def program(node):
         periodic = node.queue("ticks").periodic("tick", b"", every=1, catch_up=0)

@@ -4,10 +4,15 @@ Any number of processes may run the same schedule, and they need no leader. The 
 schedule: the last slot that was enqueued, or at first the time at which the schedule started. The command that adds a
 job also moves the mark, and has no effect unless its slot is later than the mark. So a slot is enqueued once, however
 often it is submitted.
+
+A mark in the future means that a clock is or was wrong. If it still moves, another process is running the schedule by
+its own clock. If it has missed its next slot, that clock has been corrected, so the mark is reset. Two further marks
+record which future mark was seen and since when, because a process may run only for a moment.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from contextlib import suppress
 from types import TracebackType
@@ -63,6 +68,7 @@ class PeriodicJob:
         self._started_at = 0
         # This process has dealt with all slots up to this wall-clock time. None until it has read the mark.
         self._done_until: int | None = None
+        self._is_paused = False
 
     def __repr__(self) -> str:
         return f"<huton {self._label}>"
@@ -75,7 +81,8 @@ class PeriodicJob:
     async def reset(self) -> bool:
         """Make the cluster forget the last slot that was enqueued, and return whether there was one.
 
-        Call this after a host whose clock was far ahead has enqueued a future slot, which blocks all earlier slots.
+        After a host whose clock was far ahead has enqueued a future slot, this resumes the schedule at once. Otherwise
+        the schedule resumes by itself, after one interval and up to a minute.
         """
         return (await submit(self._backend, DeleteMark(self._put.name, self._put.schedule), ChangeResult)).changed
 
@@ -118,6 +125,8 @@ class PeriodicJob:
                     self._done_until = await self._enqueue_slots(await self._resume())
                     slot, last_error = self._slots.next_after(self._done_until), None
                     delay_ns = SLEEP_NS_MAX if slot is None else min(slot - clock.utc(), SLEEP_NS_MAX)
+                    if self._is_paused:
+                        delay_ns = RETRY_NS
                 except (Closed, trio.ClosedResourceError):
                     return
                 except Exception as error:
@@ -144,22 +153,54 @@ class PeriodicJob:
         now = self._backend.clock.utc()
         if not self._catch_up:
             after = max(after, now - LATE_NS)
+        if after <= now + LATE_NS and not self._slots.latest(after, now, 1):
+            self._is_paused = False
+            return now
+        # The read only saves writes. The state machine compares each slot with the mark again.
+        mark, after = await self._read_mark(), min(after, now)
+        if mark is not None and mark > now + LATE_NS:
+            if (since := await self._recover(mark, now)) is None:
+                return mark
+            mark, after = None, min(after, since)
+        self._is_paused = False
         if due := self._slots.latest(after, now, max(1, self._catch_up)):
-            # The read only saves writes. The state machine compares each slot with the mark again.
-            mark = await self._read_mark()
             for slot in due:
                 if mark is None or slot > mark:
                     key = self._put.key or b"%s@%s" % (self._put.schedule, format_slot(slot).encode())
                     await submit(self._backend, msgspec.structs.replace(self._put, key=key, slot=slot), PutResult)
         return now
 
-    async def _read_mark(self) -> int | None:
-        mark = await self._backend.query(MarkQuery(self._put.name, self._put.schedule))
-        if mark is not None and mark > self._backend.clock.utc() + LATE_NS:
+    async def _read_mark(self, schedule: bytes | None = None) -> int | None:
+        return await self._backend.query(MarkQuery(self._put.name, schedule or self._put.schedule))
+
+    async def _recover(self, mark: int, now: int) -> int | None:
+        """Reset *mark*, which lies in the future, if it has stopped. Then return since when it has paused the slots."""
+        if not self._is_paused:
             log.warning(
-                "the %s is paused until %s, because that slot has been enqueued already: "
-                "correct the wrong clock, on this host or another, and call reset() if the slot lies in the future",
+                "the %s is paused until %s, because that slot has been enqueued already: it resumes by itself, "
+                "unless a clock is still wrong on this host or another",
                 self._label,
                 format_slot(mark),
             )
-        return mark
+        self._is_paused = True
+        if self._backend.data_version < CreateMark.since:
+            return None
+        queue, digest = self._put.name, hashlib.sha256(self._put.schedule).hexdigest()[:32].encode()
+        seen_name, since_name = b"\0seen " + digest, b"\0since " + digest
+        seen, since = await self._read_mark(seen_name), await self._read_mark(since_name)
+        if seen != mark or since is None or since > now + LATE_NS:
+            for name, value in ((since_name, now), (seen_name, mark)):
+                await submit(self._backend, DeleteMark(queue, name), ChangeResult)
+                await submit(self._backend, CreateMark(queue, name, value), ChangeResult)
+            return None
+        interval = (self._slots.next_after(mark) or mark) - mark
+        if now - since < interval + min(max(interval, SLEEP_NS_MAX // 2), LATE_NS):
+            return None
+        # Only the process that deletes this record resets the schedule. Another could repeat the first slot.
+        if not (await submit(self._backend, DeleteMark(queue, seen_name), ChangeResult)).changed:
+            return None
+        await self.reset()
+        await submit(self._backend, CreateMark(queue, self._put.schedule, since), ChangeResult)
+        await submit(self._backend, DeleteMark(queue, since_name), ChangeResult)
+        log.warning("the %s has resumed", self._label)
+        return since
