@@ -2551,6 +2551,8 @@ class Queue(Generic[V]):
     async def purge(self, *, dead_only: bool = False) -> int:
         """Delete all jobs atomically, including leased and dead ones, and return their number.
 
+        If the queue belongs to tasks, their runs fail with ``WorkerLost``, and can be retried.
+
         Args:
             dead_only: delete only the dead jobs. Each batch of 1,000 jobs is then one write.
         """
@@ -2706,7 +2708,8 @@ class PeriodicJob:
     async def reset(self) -> bool:
         """Make the cluster forget the last slot that was enqueued, and return whether there was one.
 
-        Call this after a host whose clock was far ahead has enqueued a future slot, which blocks all earlier slots.
+        After a host whose clock was far ahead has enqueued a future slot, this resumes the schedule at once. Otherwise
+        the schedule resumes by itself, after one interval and up to a minute.
         """
         return await call(self._loop, self._inner.reset)
 

@@ -2683,6 +2683,8 @@ class Queue(Generic[V]):
     def purge(self, *, dead_only: bool = False, timeout: Seconds | None = None) -> int:
         """Delete all jobs atomically, including leased and dead ones, and return their number.
 
+        If the queue belongs to tasks, their runs fail with ``WorkerLost``, and can be retried.
+
         Args:
             dead_only: delete only the dead jobs. Each batch of 1,000 jobs is then one write.
         """
@@ -2838,7 +2840,8 @@ class PeriodicJob:
     def reset(self, *, timeout: Seconds | None = None) -> bool:
         """Make the cluster forget the last slot that was enqueued, and return whether there was one.
 
-        Call this after a host whose clock was far ahead has enqueued a future slot, which blocks all earlier slots.
+        After a host whose clock was far ahead has enqueued a future slot, this resumes the schedule at once. Otherwise
+        the schedule resumes by itself, after one interval and up to a minute.
         """
         return call(self._loop, timeout, self._inner.reset)
 
@@ -4266,7 +4269,11 @@ class StoredDeque(Handle[V, Any]):
 
     def contains(self, value: V, *, timeout: Seconds | None = None) -> bool:
         """Return whether *value* is in the deque."""
-        return self._access.read((b"LPOS", self._encode(value)), timeout=timeout) is not None
+        position = None
+        for data in self._element_encodings(value):
+            if (position := (self._access.read((b"LPOS", data), timeout=timeout))) is not None:
+                break
+        return position is not None
 
     def index(self, value: V, *, timeout: Seconds | None = None) -> int:
         """Return the index of the first occurrence of *value*.
@@ -4274,10 +4281,10 @@ class StoredDeque(Handle[V, Any]):
         Raises:
             ValueError: *value* is not in the deque.
         """
-        position = self._access.read((b"LPOS", self._encode(value)), timeout=timeout)
-        if position is None:
-            raise ValueError("the value is not in the deque")
-        return int(position)
+        for data in self._element_encodings(value):
+            if (position := (self._access.read((b"LPOS", data), timeout=timeout))) is not None:
+                return int(position)
+        raise ValueError("the value is not in the deque")
 
     def values(self, *, timeout: Seconds | None = None) -> Iterator[V]:
         """Return a lazy iterator over the elements, from left to right.
@@ -4292,18 +4299,24 @@ class StoredDeque(Handle[V, Any]):
 
     def append(self, value: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Add *value* on the right. Elements beyond ``maxlen`` are removed from the left."""
-        self._access.send(*self._target.push([self._encode(value)], left=False), holding=holding, timeout=timeout)
+        self._access.send(
+            *self._target.push([self._encode_element(value)], left=False), holding=holding, timeout=timeout
+        )
 
     def appendleft(self, value: V, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Add *value* on the left. Elements beyond ``maxlen`` are removed from the right."""
-        self._access.send(*self._target.push([self._encode(value)], left=True), holding=holding, timeout=timeout)
+        self._access.send(
+            *self._target.push([self._encode_element(value)], left=True), holding=holding, timeout=timeout
+        )
 
     def extend(
         self, values: Iterable[V], *, holding: FencingToken | None = None, timeout: Seconds | None = None
     ) -> None:
         """Add up to 250,000 *values* on the right, like ``append``."""
         self._access.send(
-            *self._target.push(element_words(values, self._encode), left=False), holding=holding, timeout=timeout
+            *self._target.push(element_words(values, self._encode_element), left=False),
+            holding=holding,
+            timeout=timeout,
         )
 
     def extendleft(
@@ -4311,7 +4324,7 @@ class StoredDeque(Handle[V, Any]):
     ) -> None:
         """Add up to 250,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
         self._access.send(
-            *self._target.push(element_words(values, self._encode), left=True), holding=holding, timeout=timeout
+            *self._target.push(element_words(values, self._encode_element), left=True), holding=holding, timeout=timeout
         )
 
     def pop(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
@@ -4341,7 +4354,9 @@ class StoredDeque(Handle[V, Any]):
             IndexError: *index* is out of range.
         """
         try:
-            self._access.write((b"LSET", index_word(index), self._encode(value)), holding=holding, timeout=timeout)
+            self._access.write(
+                (b"LSET", index_word(index), self._encode_element(value)), holding=holding, timeout=timeout
+            )
         except CommandFailed as error:
             if error.code != INVALID_ARGUMENT:
                 raise
@@ -4353,8 +4368,10 @@ class StoredDeque(Handle[V, Any]):
         Raises:
             ValueError: *value* is not in the deque.
         """
-        if not (self._access.write((b"LREM", b"1", self._encode(value)), holding=holding, timeout=timeout))[0]:
-            raise ValueError("the value is not in the deque")
+        for data in self._element_encodings(value):
+            if (self._access.write((b"LREM", b"1", data), holding=holding, timeout=timeout))[0]:
+                return
+        raise ValueError("the value is not in the deque")
 
     def rotate(self, n: int = 1, *, holding: FencingToken | None = None, timeout: Seconds | None = None) -> None:
         """Move up to 1,000 elements from the right end to the left end, or the other way if *n* is negative."""

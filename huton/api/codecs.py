@@ -6,8 +6,6 @@ import io
 import json
 import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import is_dataclass
-from functools import lru_cache
 from math import inf
 from typing import Any, Final, Generic, Literal, TypeVar, cast
 
@@ -15,7 +13,7 @@ import attrs
 import msgspec
 
 from huton.api.arguments import Items, Key, item_bytes, key_bytes
-from huton.api.pydantic_models import dump_model, is_model, load_model
+from huton.api.pydantic_models import dump_model
 from huton.backend.changes import Batch, Change, K
 from huton.base.public import public
 from huton.errors import InvalidRequest
@@ -31,9 +29,6 @@ Codec = tuple[Callable[[V], bytes], Callable[[bytes], V]]
 """A pair of functions ``(encode, decode)`` that convert a value to bytes and back."""
 
 CodecName = Literal["text", "json", "msgpack", "pickle"]
-
-TYPED_CODECS_MAX: Final = 256
-"""How many codecs for the *type* argument of ``Node.bucket`` are cached. The least recently used one is dropped."""
 
 
 @public("huton")
@@ -110,6 +105,15 @@ class Coder(Generic[V, K]):
             raise InvalidRequest(f"expected the codec to return bytes, got {type(data).__name__}")
         return data
 
+    def encode_element(self, element: V) -> bytes:
+        """Encode the *element* of a deque, which is searched by its bytes."""
+        return self._variant("encode_comparable", self.codec[0]).encode(element)
+
+    def element_encodings(self, element: V) -> list[bytes]:
+        """Return the bytes under which a deque may hold *element*: its own, then those that version 0.4 writes."""
+        data, plain = self.encode_element(element), self._variant("encode_plain", self.codec[0])
+        return [data] if plain is self else list(dict.fromkeys([data, plain.encode(element)]))
+
     def encode_member(self, member: V) -> bytes:
         """Encode the *member* of a set or a ranking, so that equal values get equal bytes.
 
@@ -118,13 +122,14 @@ class Coder(Generic[V, K]):
         Raises:
             InvalidRequest: the codec failed, or has no unique encoding for the value.
         """
-        encode = self.codec[0]
-        typed = getattr(encode, "__self__", None)
-        if isinstance(typed, _TypedCodec):
-            encode = typed.encode_canonical
-        elif self.is_builtin:
-            encode = _CANONICAL_ENCODERS.get(encode, encode)
-        return (self if encode is self.codec[0] else attrs.evolve(self, codec=(encode, self.codec[1]))).encode(member)
+        if not self.is_builtin:
+            return self.encode(member)
+        return self._variant("encode_canonical", _CANONICAL_ENCODERS.get(self.codec[0], self.codec[0])).encode(member)
+
+    def _variant(self, method: str, default: Callable[[V], bytes]) -> Coder[V, K]:
+        """Return a coder that encodes with that *method* of the ``TypedCodec``, or with *default* if there is none."""
+        encode = getattr(getattr(self.codec[0], "__self__", None), method, default) if self.is_builtin else default
+        return self if encode is self.codec[0] else Coder((encode, self.codec[1]), self.text_keys, self.is_builtin)
 
     def encode_items(self, items: Items[V]) -> dict[bytes, bytes]:
         """Encode the keys and values of *items*; see ``item_bytes``."""
@@ -335,68 +340,6 @@ _NAMED_CODECS: Final[Mapping[str, Codec[Any]]] = {
 }
 
 
-class _TypedCodec:
-    """Converts values of *value_type* to and from the format *name*, which is "json" or "msgpack".
-
-    Raises:
-        TypeError: msgspec does not support *value_type*.
-    """
-
-    def __init__(self, name: str, value_type: Any) -> None:  # Any: a class or a type expression
-        # msgspec accepts any class here, and fails only when it decodes a value.
-        info = msgspec.inspect.type_info(value_type)
-        if isinstance(info, msgspec.inspect.CustomType) and not is_model(info.cls):
-            raise TypeError(
-                "expected a dataclass, an attrs class, a msgspec.Struct, a pydantic model or a type such as list[int]"
-            )
-        self._class = value_type if _is_checked_class(value_type) else None
-        if is_model(value_type):  # Page[int] is a subclass of Page, but must accept a Page.
-            self._class = value_type.__pydantic_generic_metadata__["origin"] or value_type
-        module = msgspec.json if name == "json" else msgspec.msgpack
-        self._arguments = name, value_type
-        self._encode: Callable[[object], bytes] = module.Encoder(enc_hook=dump_model).encode
-        self._encode_sorted: Callable[[object], bytes] = module.Encoder(
-            enc_hook=dump_model, order="deterministic"
-        ).encode
-        self._decode: Callable[[bytes], object] = module.Decoder(value_type, dec_hook=load_model).decode
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return _TypedCodec, self._arguments
-
-    def encode(self, value: object) -> bytes:
-        # Another class may have a compatible encoding, but readers would get a different value. A class with the same
-        # name is accepted, because a notebook or a reloader may have defined the class again.
-        expected = self._class
-        if expected is not None and not isinstance(value, expected) and type(value).__name__ != expected.__name__:
-            raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
-        data = self._encode(value)
-        self._decode(data)  # msgspec checks types only when it decodes. Without this, every reader would fail.
-        return data
-
-    def encode_canonical(self, value: object) -> bytes:
-        """Like ``encode``, but sort dicts and sets, and convert each part to its declared type, such as 1 to 1.0."""
-        return self._encode_sorted(self._decode(self.encode(value)))
-
-    def decode(self, data: bytes) -> object:
-        return self._decode(data)
-
-
-def _is_checked_class(value_type: object) -> bool:
-    """Return whether ``isinstance`` can check that a value is of *value_type*.
-
-    It can for a dataclass, for example. It cannot for a TypedDict, or for ``float``, which also accepts an int.
-    """
-    return isinstance(value_type, type) and (
-        issubclass(value_type, (str, bytes, msgspec.Struct))
-        or is_dataclass(value_type)
-        or attrs.has(value_type)
-        or is_model(value_type)
-    )
-
-
-_cached_typed_codec: Final = lru_cache(TYPED_CODECS_MAX)(_TypedCodec)
-
-
 def make_coder(codec: object, value_type: object = None, key_type: object = None) -> Coder[Any, Any]:
     """Return the ``Coder`` for the arguments *codec*, *type* and *key_type* of ``Node.bucket``.
 
@@ -424,12 +367,14 @@ def _find_codec(codec: object) -> Codec[Any]:
 
 
 def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class or a type expression
+    from huton.api.typed_codec import cached_typed_codec, is_checked_class  # Most programs need none of its imports.
+
     if name is not None and (type(name) is not str or name not in ("json", "msgpack")):
         raise InvalidRequest(f"codec is {describe_value(name)}: with type=, expected 'json' or 'msgpack'")
-    if not isinstance(value_type, type) and _is_checked_class(type(value_type)):
+    if not isinstance(value_type, type) and is_checked_class(type(value_type)):
         raise InvalidRequest(f"type is {describe_value(value_type)}: expected a class, not an instance")
     try:
-        typed = _cached_typed_codec(name or "json", value_type)
+        typed = cached_typed_codec(name or "json", value_type)
     except Exception as error:  # Evaluating the annotations of a class can raise anything.
         raise InvalidRequest(f"type is {_describe_type(value_type)}: {error}") from None
     return typed.encode, typed.decode

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections import deque
+from functools import cache
 from typing import Any, Final
 
 __all__ = ["dump_model", "is_model", "load_model"]
@@ -36,15 +37,21 @@ def load_model(kind: Any, data: object) -> object:
     """Reverse ``dump_model``. This is msgspec's ``dec_hook``, and msgspec rejects a result that is not a *kind*."""
     if not is_model(kind):
         return data
-    version = sys.modules["pydantic"].VERSION
-    if tuple(map(int, version.split(".")[:2])) < (2, 11):
-        raise TypeError(f"expected pydantic 2.11 or later, got {version}")
+    _check_version(sys.modules["pydantic"].VERSION)
     # A strict model accepts a date as a string, or a tuple as a list, only if the input is JSON text.
     return kind.model_validate_json(json.dumps(data), by_alias=False, by_name=True)
 
 
+@cache
+def _check_version(version: str) -> None:
+    if tuple(map(int, version.split(".")[:2])) < (2, 11):
+        raise TypeError(f"expected pydantic 2.11 or later, got {version}")
+
+
 def _normalize(value: Any, dumped: Any) -> object:
     """Return *dumped*, the dump of *value*, with sets in a fixed order. Raise ``TypeError`` for a masked secret."""
+    if not isinstance(dumped, (dict, list)) and dumped != SECRET_MASK:
+        return dumped
     if is_model(type(value)) and value.__pydantic_root_model__:
         return _normalize(value.root, dumped)
     if isinstance(dumped, dict):

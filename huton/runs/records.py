@@ -5,6 +5,9 @@
     ID/state                ``State``
     ID/KIND/STEP            ``Step``
     index/STATUS/TIME/ID    empty: an index of the runs with this status, by the time of enqueueing
+    pending/ID              empty: the run's latest change has yet to reach its children; see ``huton.runs.trees``
+    busy/ID                 the fence of a try that has ended, although its function may still be running
+    schedule/NAME           the id of the schedule's latest run, and the key of its slot
 
 A run gets a new job after each wait. The job's value is ``ID/TURN``, or ``ID`` for a run of Django's backend.
 """
@@ -22,26 +25,32 @@ import attrs
 __all__ = [
     "RUN_ID",
     "STATUSES",
+    "UNFINISHED",
     "Call",
     "Entry",
+    "Exact",
     "Progress",
     "RunInfo",
     "State",
     "Status",
     "Step",
     "StepKind",
+    "busy_key",
     "describe_error",
     "index_key",
     "index_prefix",
     "job_value",
     "keys_of",
     "parse_job_value",
+    "pending_key",
     "run_info",
+    "schedule_key",
     "step_key",
 ]
 
 Status = Literal["ready", "running", "sleeping", "waiting", "successful", "failed", "cancelled"]
 STATUSES: Final[tuple[Status, ...]] = get_args(Status)
+UNFINISHED: Final = STATUSES[:4]
 
 StepKind = Literal["step", "transact", "sleep", "event", "start", "result"]
 
@@ -59,6 +68,19 @@ TRACEBACKS_KEPT: Final = 5
 
 ENDING_CHARACTERS: Final = 200
 
+OPTIONAL_FIELDS: Final = (
+    "exact",
+    "order",
+    "origin",
+    "attempt",
+    "timers",
+    "deliveries",
+    "has_progressed",
+    "handled",
+    "blocked_on",
+)
+"""These are stored only if they are not None. Version 0.4 ignores them, and drops them from a state that it changes."""
+
 # Any, throughout this module: JSON values.
 
 
@@ -69,6 +91,18 @@ def keys_of(result_id: str) -> tuple[str, str]:
 
 def step_key(run_id: str, kind: StepKind, name: str) -> str:
     return f"{run_id}/{kind}/{name}"
+
+
+def pending_key(run_id: str) -> str:
+    return f"pending/{run_id}"
+
+
+def busy_key(run_id: str) -> str:
+    return f"busy/{run_id}"
+
+
+def schedule_key(name: str) -> str:
+    return f"schedule/{name}"
 
 
 def index_prefix(status: str) -> str:
@@ -109,17 +143,40 @@ class Entry(Protocol):
 
 
 @attrs.frozen
+class Exact:
+    """A value that its JSON, *data*, does not restore without a *patch*.
+
+    Records keep the patch in their field ``exact``, which version 0.4 ignores.
+    """
+
+    data: Any
+    patch: Any
+
+    @classmethod
+    def join(cls, data: Any, patch: Any) -> Any:
+        """Return an ``Exact``, or only *data* if there is no *patch*."""
+        return data if patch is None else cls(data, patch)
+
+    @classmethod
+    def split(cls, value: Any) -> tuple[Any, Any]:
+        """Reverse ``join``."""
+        return (value.data, value.patch) if isinstance(value, cls) else (value, None)
+
+
+@attrs.frozen
 class _Record:
     def encode(self) -> bytes:
+        fields = attrs.asdict(self, recurse=False)
+        fields = {name: value for name, value in fields.items() if value is not None or name not in OPTIONAL_FIELDS}
         # Python's json module, unlike the codec "json", preserves NaN and lone surrogates, which Django accepts.
-        return json.dumps(attrs.asdict(self, recurse=False), separators=(",", ":")).encode()
+        return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Parse a record, and ignore the fields that a later version adds. Raises ``ValueError`` for other data."""
         try:
-            fields = json.loads(data)
-            return cls(**{name: fields[name] for name in attrs.fields_dict(cls) if name in fields})
+            fields = json.loads(data.decode())
+            return cls(**{each.name: fields[each.name] for each in attrs.fields(cls) if each.name in fields})
         except (TypeError, ValueError, RecursionError) as error:
             raise ValueError(f"expected a task's record, got {data[:50]!r}") from error
 
@@ -130,6 +187,8 @@ class Call(_Record):
 
     Attributes:
         module, name: where a task of Django is defined. Other tasks have only their registered name.
+        origin: the module of a task that is registered under the name of its function.
+        exact: the patches of the arguments, by position or name; see ``Exact``.
     """
 
     module: str
@@ -140,10 +199,34 @@ class Call(_Record):
     priority: int
     run_after: float | None
     enqueued_at: float
+    exact: list[list[Any]] | None = None
+    origin: str | None = None
 
     @property
     def path(self) -> str:
         return f"{self.module}.{self.name}" if self.module else self.name
+
+    def split(self) -> Call:
+        """Return the call as it is stored, with the patch of each ``Exact`` argument in ``exact``."""
+        arguments = (*enumerate(self.args), *self.kwargs.items())
+        return attrs.evolve(
+            self,
+            args=[Exact.split(value)[0] for value in self.args],
+            kwargs={name: Exact.split(value)[0] for name, value in self.kwargs.items()},
+            exact=[[key, value.patch] for key, value in arguments if isinstance(value, Exact)] or None,
+        )
+
+    def join(self) -> Call:
+        """Reverse ``split``."""
+        if self.exact is None:
+            return self
+        patches = {key: patch for key, patch in self.exact}  # noqa: C416  # mypy wants tuples for ``dict``
+        return attrs.evolve(
+            self,
+            args=[Exact.join(data, patches.get(index)) for index, data in enumerate(self.args)],
+            kwargs={name: Exact.join(data, patches.get(name)) for name, data in self.kwargs.items()},
+            exact=None,
+        )
 
 
 @attrs.frozen(kw_only=True)
@@ -157,9 +240,16 @@ class State(_Record):
         turn: identifies the run's current job. A job with another turn is obsolete. If it is 0, it stays 0.
         job, fence: the current job's id and fencing token; 0 until a worker has started it.
         progress: the fields of a ``Progress``.
-        waiting: the kind and the name of the step that the run waits for.
+        waiting: the kind and the name of the step that the run waits for. Of several, the one that ends first.
         wakes_at: when that wait ends at the latest.
+        attempt: the number of the latest try, if it differs from *delivery* because the run has had a new job.
+        timers: the kind, the name and the deadline of each wait that has one, in the order of the deadlines.
+        deliveries: if the run waits for several steps, how many events and results it has seen. Any other wakes it.
+        has_progressed: whether the latest try, which was not the first, has saved a step.
+        handled: "KIND/STEP" for each failure to which a finished workflow has reacted.
+        blocked_on: the queue and the id of the run for whose result the running function is waiting.
         parent: the id of the run that started this one, and the name of the step that did.
+        exact: the patch of ``return_value``; see ``Exact``.
     """
 
     status: Literal["READY", "RUNNING", "SLEEPING", "WAITING", "SUCCESSFUL", "FAILED", "CANCELLED"]
@@ -186,6 +276,18 @@ class State(_Record):
     waiting: list[Any] | None = None
     wakes_at: float | None = None
     parent: list[str] | None = None
+    exact: Any = None
+    attempt: int | None = None
+    timers: list[list[Any]] | None = None
+    deliveries: int | None = None
+    has_progressed: bool | None = None
+    handled: list[str] | None = None
+    blocked_on: list[str] | None = None
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the run was retried, and has no job until that has reached its children."""
+        return self.status == "WAITING" and self.waiting is None
 
     @property
     def is_finished(self) -> bool:
@@ -206,15 +308,23 @@ class State(_Record):
         """Return the state of a task that waits for another try."""
         return attrs.evolve(self, status="READY")
 
+    def without_wait(self) -> State:
+        return attrs.evolve(self, waiting=None, wakes_at=None, deliveries=None)
+
     def succeeded(self, return_value: object, now: float) -> State:
-        return attrs.evolve(self, status="SUCCESSFUL", finished_at=now, return_value=return_value)
+        data, patch = Exact.split(return_value)
+        return attrs.evolve(self, status="SUCCESSFUL", finished_at=now, return_value=data, exact=patch)
 
     def failed(self, now: float) -> State:
         return attrs.evolve(self, status="FAILED", finished_at=now)
 
     def with_error(self, error: BaseException) -> State:
         """Return the state with *error* added to its errors."""
-        errors = [*self.errors, describe_error(error)][-HISTORY_MAX:]
+        return self.with_description(describe_error(error))
+
+    def with_description(self, error: list[str]) -> State:
+        """Like ``with_error``, for a result of ``describe_error``."""
+        errors = [*self.errors, error][-HISTORY_MAX:]
         shortened = [[path, text[-ENDING_CHARACTERS:]] for path, text in errors[:-TRACEBACKS_KEPT]]
         return attrs.evolve(self, errors=shortened + errors[-TRACEBACKS_KEPT:])
 
@@ -229,6 +339,8 @@ class Step(_Record):
         at: when it was saved, as a POSIX timestamp.
         value: its result as JSON. For "start", the id of the child.
         error: the dotted path of the exception's class and the traceback, if it has failed.
+        exact: what the JSON of the result has lost, such as a time zone, in an internal format.
+        order: when an async workflow sees the step among its other ones, in an internal format.
     """
 
     kind: StepKind
@@ -236,6 +348,8 @@ class Step(_Record):
     at: float
     value: Any = None
     error: list[str] | None = None
+    exact: Any = attrs.field(default=None, repr=False)
+    order: Any = attrs.field(default=None, repr=False)
 
 
 @attrs.frozen
@@ -289,15 +403,19 @@ def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
     if b"call" not in records or b"state" not in records:
         return None
     call, state = Call.decode(records.pop(b"call")), State.decode(records.pop(b"state"))
+    steps = [
+        attrs.evolve(Step.decode(each), exact=None, order=None) for each in records.values()
+    ]  # A patch may hold hidden fields.
+    has_moved = state.queue and not state.queue.endswith(f"/{call.queue_name}")
     return RunInfo(
         id=run_id,
         task=call.path,
-        queue=call.queue_name,
+        queue=state.queue.rpartition("/")[2] if has_moved else call.queue_name,
         status=cast("Status", state.status.lower()),
         args=call.args,
         kwargs=call.kwargs,
         result=state.return_value,
-        attempt=state.delivery,
+        attempt=state.attempt or state.delivery,
         worker=state.worker_ids[-1] if state.worker_ids else None,
         enqueued_at=call.enqueued_at,
         started_at=state.started_at,
@@ -306,6 +424,6 @@ def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
         waiting_for=state.waiting[1] if state.waiting else None,
         wakes_at=state.wakes_at,
         parent=state.parent[0] if state.parent else None,
-        steps=sorted(map(Step.decode, records.values()), key=lambda step: step.at),
+        steps=sorted(steps, key=lambda step: step.at),
         errors=[text for _, text in state.errors],
     )

@@ -2,19 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from itertools import takewhile
+from math import inf
 from typing import Any, Final
 
 import attrs
 
-from huton.runs.records import Call, Entry, State, Step, StepKind, index_key, job_value, keys_of, step_key
+from huton.runs.records import (
+    Call,
+    Entry,
+    State,
+    Step,
+    StepKind,
+    busy_key,
+    index_key,
+    job_value,
+    keys_of,
+    pending_key,
+    step_key,
+)
 
-__all__ = ["CANCELLED_ERROR", "RunStore"]
+__all__ = ["CANCELLED_ERROR", "RunStore", "Waits"]
 
 CANCELLED_ERROR: Final = "huton.tasks.errors.TaskCancelled"
+EVENT_TIMEOUT: Final = ("huton.tasks.errors.EventTimeout", "the event did not arrive in time")
 
 REWRITE_BYTES_MAX: Final = 1024
 """A record up to this size gets its TTL by being written again, because ``expire`` costs a read."""
+
+Waits = Mapping[tuple[StepKind, str], float | None]
+"""The kind and the name of each step that a workflow waits for, and when that wait ends at the latest."""
 
 
 class RunStore:
@@ -23,75 +41,166 @@ class RunStore:
     def __init__(self, transaction: Any, bucket: str, now: float) -> None:  # Any: the APIs are on higher layers
         self.transaction: Final = transaction
         self.now: Final = now
-        self._bucket: Final = transaction.bucket(bucket)
+        self.bucket: Final = transaction.bucket(bucket)
         self._scanned: Final[dict[str, Sequence[Entry]]] = {}
 
     # ------------------------------------------------------------------ reads
 
-    def state(self, run_id: str) -> State | None:
-        [entry] = self._bucket.get_many(keys_of(run_id)[1:])
-        return None if entry is None else State.decode(entry.value)
+    def get(self, *keys: str) -> list[bytes | None]:
+        return [None if entry is None else entry.value for entry in self.bucket.get_many(keys)]
 
-    def state_and_call(self, run_id: str) -> tuple[State, Call] | None:
-        call, state = self._bucket.get_many(keys_of(run_id))
-        return None if call is None or state is None else (State.decode(state.value), Call.decode(call.value))
+    def state(self, run_id: str) -> State | None:
+        return self.states([run_id])[0]
+
+    def states(self, ids: Sequence[str]) -> list[State | None]:
+        return [None if data is None else State.decode(data) for data in self.get(*[keys_of(each)[1] for each in ids])]
+
+    def state_and_call(self, run_id: str) -> tuple[State, Call, bool] | None:
+        """Return a run's state and call, and whether the function of an earlier try is still running."""
+        call, state, busy = self.get(*keys_of(run_id), busy_key(run_id))
+        if call is None or state is None:
+            return None
+        return State.decode(state), Call.decode(call).join(), busy is not None
 
     def state_and_step(self, run_id: str, kind: StepKind, name: str) -> tuple[State | None, Step | None]:
-        state, step = self._bucket.get_many([keys_of(run_id)[1], step_key(run_id, kind, name)])
-        return None if state is None else State.decode(state.value), None if step is None else Step.decode(step.value)
+        state, step = self.get(keys_of(run_id)[1], step_key(run_id, kind, name))
+        return None if state is None else State.decode(state), None if step is None else Step.decode(step)
 
     def state_to_finish(self, run_id: str) -> State | None:
-        """Like ``state``, but also read what ``finish`` needs. No step may be saved between the two calls."""
-        entries = self._scanned[run_id] = self._bucket.scan(f"{run_id}/")
+        """Like ``state``, but also read what ``finish`` needs. No step may change between the two calls."""
+        entries = self._scanned[run_id] = self.bucket.scan(f"{run_id}/")
         key = keys_of(run_id)[1].encode()
         return next((State.decode(entry.value) for entry in entries if entry.key == key), None)
 
-    def _awaited_children(self, run_id: str) -> list[Step]:
-        """Return the steps that started the children whose results are missing."""
-        started, ended = (
-            [Step.decode(entry.value) for entry in self._bucket.scan(f"{run_id}/{kind}/")]
-            for kind in ("start", "result")
-        )
-        names = {step.name for step in ended}
-        return [step for step in started if step.name not in names]
+    def starts(self, run_id: str) -> list[Step]:
+        """Return the steps that have started the run's children, oldest first."""
+        entries = sorted(self.bucket.scan(step_key(run_id, "start", "")), key=lambda entry: entry.create_revision)
+        return [Step.decode(entry.value) for entry in entries]
 
-    # ------------------------------------------------------------------ writes
+    def has_children(self, run_id: str, state: State) -> bool:
+        return state.started_at is not None and bool(self.bucket.scan(step_key(run_id, "start", ""), limit=1))
+
+    def pending(self, run_id: str) -> State | None:
+        """Return the run's state if its latest change still needs ``conclude``; see ``huton.runs.trees``."""
+        return None if self.get(pending_key(run_id))[0] is None else self.state(run_id)
+
+    def is_handled(self, run_id: str, state: State) -> bool:
+        """Return whether a workflow may have reacted to this failed run, so that a retry would contradict it."""
+        compensated = [f"{run_id}/{key}" for key in state.handled or ()]
+        if compensated and None in self.get(*compensated):  # It has reacted to a failure, and then raised that.
+            return True
+        ancestors = {run_id}
+        while state.parent is not None and state.parent[0] not in ancestors:
+            parent_id, name = state.parent
+            parent, result = self.state_and_step(parent_id, "result", name)
+            if parent is None or parent.status == "CANCELLED":
+                return True
+            if (result is not None) if parent.handled is None else f"result/{name}" in parent.handled:
+                return True
+            if parent.status != "FAILED":
+                break
+            ancestors.add(parent_id)
+            state = parent
+        return False
+
+    # ------------------------------------------------------------------ tries
 
     def create(self, run_id: str, call: Call, state: State, delay: float = 0) -> None:
         """Store a new run and its job."""
-        self._bucket.set(keys_of(run_id)[0], call.encode())
+        self.bucket.set(keys_of(run_id)[0], call.encode())
         self.save(run_id, None, state)
         self._put_job(run_id, state, delay, state.tries)
 
-    def save(self, run_id: str, before: State | None, after: State) -> None:
+    def save(self, run_id: str, before: State | None, after: State, *, expires: bool = True) -> None:
         """Replace the stored state *before* with *after*, and update the index."""
-        ttl = after.retention if after.is_finished else None
-        self._bucket.set(keys_of(run_id)[1], after.encode(), ttl=ttl)
+        ttl = after.retention if after.is_finished and expires else None
+        self.bucket.set(keys_of(run_id)[1], after.encode(), ttl=ttl)
         if after.queue and (before is None or before.status != after.status):
             if before is not None:
-                self._bucket.delete(index_key(run_id, before))
-            self._bucket.set(index_key(run_id, after), b"", ttl=ttl)
+                self.bucket.delete(index_key(run_id, before))
+            self.bucket.set(index_key(run_id, after), b"", ttl=ttl)
 
     def save_step(self, run_id: str, step: Step) -> None:
-        self._bucket.set(step_key(run_id, step.kind, step.name), step.encode())
+        self.bucket.set(step_key(run_id, step.kind, step.name), step.encode())
+
+    def save_late_step(self, run_id: str, step: Step, fence: int) -> None:
+        """Save a step of the try *fence*, which has exceeded its time limit, unless another try may have begun."""
+        key = step_key(run_id, step.kind, step.name)
+        state, busy, saved = self.bucket.get_many([keys_of(run_id)[1], busy_key(run_id), key])
+        is_current = state is not None and busy is not None and busy.value == b"%d" % fence
+        if is_current and saved is None and State.decode(state.value).status != "CANCELLED":
+            self.bucket.set(key, step.encode(), ttl=None if state.ttl == inf else state.ttl)
 
     def delete_step(self, run_id: str, step: Step) -> None:
-        self._bucket.delete(step_key(run_id, step.kind, step.name))
+        self.bucket.delete(step_key(run_id, step.kind, step.name))
+
+    def mark_busy(self, run_id: str, state: State) -> None:
+        """Delay further tries until the worker of the current one reports that its function has ended, or dies."""
+        self.bucket.set(busy_key(run_id), b"%d" % state.fence, ttl=state.lease)
+
+    def clear_busy(self, run_id: str, fence: int) -> None:
+        if self.get(busy_key(run_id)) == [b"%d" % fence]:
+            self.bucket.delete(busy_key(run_id))
 
     def next_turn(self, run_id: str, before: State, after: State, delay: float | None, tries: int = 0) -> None:
         """Save *after*, and make the run's job obsolete. Unless *delay* is None, add a new job."""
-        after = attrs.evolve(after, turn=before.turn and before.turn + 1, job=0, fence=0)
+        turn = before.turn and before.turn + 1
+        after = attrs.evolve(after, turn=turn, job=0, fence=0, has_progressed=None, blocked_on=None)
         self.save(run_id, before, after)
         if delay is not None:
             self._put_job(run_id, after, delay, tries or after.tries)
 
+    def renew(self, run_id: str, before: State, after: State, delay: float) -> None:
+        """Count the failed try of a run that has progressed as its first one."""
+        self.next_turn(run_id, before, after.ready(), delay, max(1, after.tries - 1))
+
+    # ------------------------------------------------------------------ waits
+
+    def suspend(self, run_id: str, state: State, waits: Waits, deliveries: int) -> None:
+        """Let a running workflow wait. It knows of *deliveries* events and results.
+
+        After several *waits*, the caller must compare that number with the stored steps. Doing so here would conflict
+        with every child that finishes.
+        """
+        timers = _timers(state, waits)
+        wakes_at, first = (timers[0][2], timers[0][:2]) if timers else (None, next(iter(waits)))
+        if len(waits) == 1 and self.get(step_key(run_id, *first)) != [None]:
+            self.wake(run_id, state)
+            return
+        is_asleep = all(kind == "sleep" for kind, _ in waits)
+        waiting = attrs.evolve(
+            state,
+            status="SLEEPING" if is_asleep else "WAITING",
+            waiting=list(first),
+            wakes_at=wakes_at,
+            timers=timers or None,
+            deliveries=deliveries if len(waits) > 1 and not is_asleep else None,
+        )
+        self.next_turn(run_id, state, waiting, None if wakes_at is None else max(0, wakes_at - self.now))
+
     def wake(self, run_id: str, state: State) -> None:
         """Make a run ready, with all its tries."""
-        ready = attrs.evolve(state, status="READY", waiting=None, wakes_at=None, finished_at=None)
-        self.next_turn(run_id, state, ready, 0)
+        self.next_turn(run_id, state, state.without_wait().ready(), 0)
+
+    def fire_timers(self, run_id: str, state: State, now: float) -> list[list[str]]:
+        """Save the sleeps and timeouts that have ended by *now*, and return the kind and the name of each."""
+        timers = state.timers or ([[*state.waiting, state.wakes_at]] if state.waiting and state.wakes_at else [])
+        if not (due := list(takewhile(lambda timer: timer[2] <= now, timers))):
+            return []
+        saved = self.get(*[step_key(run_id, kind, name) for kind, name, _ in due])
+        fired = [timer for timer, step in zip(due, saved, strict=True) if step is None]
+        for kind, name, deadline in fired:
+            error = None if kind == "sleep" else list(EVENT_TIMEOUT)
+            self.save_step(run_id, Step(kind=kind, name=name, at=deadline, error=error))
+        return [timer[:2] for timer in fired]
+
+    def has_ended(self, run_id: str, state: State, waits: Waits) -> bool:
+        """Return whether one of the *waits* of a running workflow has ended. This saves those that are due."""
+        self.fire_timers(run_id, attrs.evolve(state, timers=_timers(state, waits)), self.now)
+        return any(self.get(*[step_key(run_id, kind, name) for kind, name in waits]))
 
     def deliver(self, run_id: str, step: Step) -> bool | None:
-        """Save an event or a child's result, and wake the run if it waits for that.
+        """Save an event or a child's result, and wake the run if it may wait for that.
 
         Returns:
             Whether the step was saved, or None if there is no such run.
@@ -101,77 +210,140 @@ class RunStore:
             return None
         if saved is not None or state.is_finished:
             return False
-        self.save_step(run_id, step)
-        if state.waiting == [step.kind, step.name]:
+        # No worker may have ended an overdue wait. A mere sleep races with nothing, so it ignores the caller's clock.
+        fired = [] if state.status == "SLEEPING" else self.fire_timers(run_id, state, self.now)
+        wait = [step.kind, step.name]
+        if wait not in fired:
+            self.save_step(run_id, step)
+        if state.waiting and (fired or state.deliveries is not None or state.waiting == wait):
             self.wake(run_id, state)
-        return True
+        return wait not in fired
 
-    def finish(self, run_id: str, before: State, after: State) -> None:
-        """Save the final state *after*, start the run's retention, and pass its result to its parent."""
-        if after.retention is not None:
-            self._set_ttl(run_id, after.retention)
-        self.save(run_id, before, attrs.evolve(after, waiting=None, wakes_at=None))
+    def result_of(self, name: str, child: State) -> Step:
+        """Return the step that passes the outcome of a finished *child* to its parent."""
+        if child.status == "SUCCESSFUL":
+            return Step(kind="result", name=name, at=self.now, value=child.return_value, exact=child.exact)
+        error = child.errors[-1] if child.status == "FAILED" else [CANCELLED_ERROR, "the child was cancelled"]
+        return Step(kind="result", name=name, at=self.now, error=error)
+
+    # ------------------------------------------------------------------ endings
+
+    def finish(self, run_id: str, before: State, after: State, *, is_pending: bool = False) -> None:
+        """Save the final state *after*, pass its result to its parent, and start the run's retention.
+
+        Args:
+            is_pending: leave the retention to ``conclude``. It reads all steps, so it conflicts with busy children
+                until they see the final state.
+        """
+        after = attrs.evolve(after.without_wait(), timers=None, has_progressed=None, blocked_on=None)
         if after.parent is not None:
             parent_id, name = after.parent
-            _, start = self.state_and_step(parent_id, "start", name)
+            parent, start = self.state_and_step(parent_id, "start", name)
             # The parent may have expired, and another run may have its key.
-            if start is not None and start.value == run_id:
-                self.deliver(parent_id, self._result(name, after))
+            if parent is not None and start is not None and start.value == run_id:
+                if not parent.is_finished:
+                    self.deliver(parent_id, self.result_of(name, after))
+                elif parent.status != after.status == "SUCCESSFUL" and after.retention is not None:
+                    # A retry of the parent would otherwise start this child again.
+                    after = attrs.evolve(after, retention=parent.retention and max(parent.retention, after.retention))
+        if is_pending:
+            self.bucket.set(pending_key(run_id), b"")
+        elif after.retention is not None:
+            self._set_ttl(run_id, after.retention)
+        self.save(run_id, before, after, expires=not is_pending)
 
-    def cancel(self, run_id: str) -> list[tuple[str, int]] | None:
-        """Cancel a run and its unfinished descendants.
+    def lose(self, run_id: str, turn: int, job_id: int, error: list[str]) -> tuple[Call, State] | None:
+        """End the try of a run whose job is dead or deleted, unless that was obsolete. Return the run if it fails."""
+        if (found := self.state_and_call(run_id)) is None:
+            return None
+        state, call, _ = found
+        if state.is_finished or state.turn != turn or state.job not in (0, job_id):
+            return None
+        after = state.with_description(error)
+        if state.has_progressed:
+            self.renew(run_id, state, after, 0)
+            return None
+        self.finish(run_id, state, after := after.failed(self.now))
+        return call, after
 
-        Returns:
-            None if the run is finished or unknown. Otherwise the queue and the id of each job that has started. The
-            caller deletes them after the commit, so that their workers lose the leases.
-        """
-        jobs, pending = [], [run_id]
-        for each in pending:
-            if (state := self.state(each)) is None or state.is_finished:
-                if each == run_id:
-                    return None
-                continue
-            self.finish(each, state, attrs.evolve(state, status="CANCELLED", finished_at=self.now))
-            pending += [step.value for step in self._awaited_children(each)]
-            if state.job:
-                jobs.append((state.queue, state.job))
-        return jobs
+    def cancel(self, run_id: str) -> State | None:
+        """Cancel one run, and leave it pending if it may have children. Return its earlier state if it had to."""
+        if (state := self.state(run_id)) is None or state.is_finished:
+            return None
+        if state.status == "RUNNING":
+            self.mark_busy(run_id, state)
+        is_pending = state.status == "RUNNING" or self.has_children(run_id, state)
+        self.finish(run_id, state, attrs.evolve(state, status="CANCELLED", finished_at=self.now), is_pending=is_pending)
+        return state
 
     def retry(self, run_id: str) -> bool:
-        """Resume a failed or cancelled run, and such descendants as it still needs. Return False for any other run."""
+        """Resume one failed or cancelled run, or hold it as pending if it has children. Return False for any other."""
         state = self.state(run_id)
         if state is None or state.status not in ("FAILED", "CANCELLED") or not state.queue:
             return False
-        pending = [(run_id, state)]
-        for each, state in pending:
-            self._set_ttl(each, None)
-            self.wake(each, state)
-            for start in self._awaited_children(each):
-                child = self.state(start.value)
-                if child is None or child.status == "SUCCESSFUL":
-                    self.save_step(each, self._result(start.name, child))
-                elif child.is_finished:
-                    pending.append((start.value, child))
+        entries = self._scanned[run_id] = self.bucket.scan(f"{run_id}/")
+        self._set_ttl(run_id, None)
+        steps = [(entry.create_revision, Step.decode(entry.value)) for entry in entries if entry.key.count(b"/") > 1]
+        if state.handled is not None:
+            self._forget_failures(run_id, steps, set(state.handled))
+        resumed = attrs.evolve(state, finished_at=None, handled=None)
+        if any(step.kind == "start" for _, step in steps):
+            self.bucket.set(pending_key(run_id), b"")
+            self.next_turn(run_id, state, attrs.evolve(resumed, status="WAITING"), None)
+        else:
+            self.bucket.delete(pending_key(run_id))
+            self.next_turn(run_id, state, resumed.ready(), 0)
         return True
 
-    def _result(self, name: str, child: State | None) -> Step:
-        if child is None:
-            error = ["huton.tasks.errors.UnknownRun", "the child's retention has ended"]
-        elif child.status == "SUCCESSFUL":
-            return Step(kind="result", name=name, at=self.now, value=child.return_value)
-        else:
-            error = child.errors[-1] if child.status == "FAILED" else [CANCELLED_ERROR, "the child was cancelled"]
-        return Step(kind="result", name=name, at=self.now, error=error)
+    def conclude(self, run_id: str) -> None:
+        """Complete a pending change: start the retention of a finished run, or wake a held one."""
+        state = self.pending(run_id)
+        self.bucket.delete(pending_key(run_id))
+        if state is not None and state.is_held:
+            self.wake(run_id, state)
+        elif state is not None and state.is_finished and state.retention is not None:
+            self._set_ttl(run_id, state.retention)
+            self.save(run_id, None, state)
+
+    def delete(self, run_id: str) -> bool:
+        """Delete a finished run. This only frees space, so it works on a full store. Return False for any other run."""
+        if (state := self.state(run_id)) is None or not state.is_finished:
+            return False
+        if state.status == "CANCELLED" and self.pending(run_id):  # Its steps lead to children that are still running.
+            return False
+        if state.parent is not None and state.status == "SUCCESSFUL":
+            parent, result = self.state_and_step(state.parent[0], "result", state.parent[1])
+            if parent is not None and parent.status != "SUCCESSFUL" and result is None:
+                return False  # A retry of the parent would start this child again.
+        keys = [entry.key for entry in self.bucket.scan(f"{run_id}/")]
+        for key in (*keys, index_key(run_id, state), pending_key(run_id)):
+            self.bucket.delete(key)
+        return True
+
+    def _forget_failures(self, run_id: str, steps: Sequence[tuple[int, Step]], handled: set[str]) -> None:
+        """Delete the failures to which the workflow has not reacted, so that it tries or awaits these steps again."""
+        effects = [order for order, step in steps if step.kind in ("step", "transact", "start") and not step.error]
+        latest_effect = max(effects, default=0)
+        for order, step in steps:
+            if step.error and order > latest_effect and f"{step.kind}/{step.name}" not in handled:
+                self.delete_step(run_id, step)
 
     def _set_ttl(self, run_id: str, ttl: float | None) -> None:
-        for entry in self._scanned.pop(run_id, None) or self._bucket.scan(f"{run_id}/"):
+        for entry in self._scanned.pop(run_id, None) or self.bucket.scan(f"{run_id}/"):
             if len(entry.value) <= REWRITE_BYTES_MAX:
-                self._bucket.set(entry.key, entry.value, ttl=ttl)
+                self.bucket.set(entry.key, entry.value, ttl=ttl)
             elif ttl is None:
-                self._bucket.persist(entry.key)
+                self.bucket.persist(entry.key)
             else:
-                self._bucket.expire(entry.key, ttl)
+                self.bucket.expire(entry.key, ttl)
 
     def _put_job(self, run_id: str, state: State, delay: float, tries: int) -> None:
         queue = self.transaction.queue(state.queue, lease=state.lease, tries=tries, backoff=tuple(state.backoff))
         queue.put(job_value(run_id, state.turn), delay=delay, priority=state.priority)
+
+
+def _timers(state: State, waits: Waits) -> list[list[Any]]:
+    """Return ``State.timers`` for *waits*. A wait that an earlier turn has begun keeps its deadline."""
+    known = {(kind, name): deadline for kind, name, deadline in state.timers or ()}
+    deadlines = sorted((known.get(wait, deadline), wait) for wait, deadline in waits.items() if deadline is not None)
+    return [[*wait, deadline] for deadline, wait in deadlines]

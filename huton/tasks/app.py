@@ -10,18 +10,17 @@ from functools import partial
 from math import isfinite
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, Unpack, overload
 
-import attrs
 import trio
 
 import huton
 import huton.sync
 from huton.runs.records import STATUSES, RunInfo, State, Status, index_prefix
-from huton.runs.store import RunStore
 from huton.tasks.attempt import current_attempt
 from huton.tasks.connection import Connection, Location
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.errors import UnknownRun
 from huton.tasks.options import QUEUE_BYTES_MAX, Options, Seconds, TaskOptions, check_integer, check_name
+from huton.tasks.registered import RegisteredTasks
 from huton.tasks.run import Run
 from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
 from huton.tasks.task import Task
@@ -203,7 +202,8 @@ class Tasks:
         burst: bool = False,
     ) -> None:
         """Run the tasks of *queues*, by default all, in threads. The other arguments are those of ``Queue.work``."""
-        work(self, queues=self._choose(queues), concurrency=concurrency, stop=stop, grace=grace, burst=burst)
+        application = RegisteredTasks(self._connection, self._registered)
+        work(application, queues=self._choose(queues), concurrency=concurrency, stop=stop, grace=grace, burst=burst)
 
     async def awork(
         self,
@@ -215,7 +215,10 @@ class Tasks:
         burst: bool = False,
     ) -> None:
         """Like ``work``, but run async functions in the caller's event loop."""
-        await awork(self, queues=self._choose(queues), concurrency=concurrency, stop=stop, grace=grace, burst=burst)
+        application = RegisteredTasks(self._connection, self._registered, current_runtime())
+        await awork(
+            application, queues=self._choose(queues), concurrency=concurrency, stop=stop, grace=grace, burst=burst
+        )
 
     def _choose(self, queues: Sequence[str] | None) -> list[str]:
         if queues is None:
@@ -229,15 +232,8 @@ async def _report_progress(runtime: Runtime, done: object, total: object, messag
     for number in (done, 0 if total is None else total):
         if not isinstance(number, int | float) or not isfinite(number):
             raise huton.InvalidRequest(f"expected done and total to be finite numbers, got {number!r:.50}")
-    if (attempt := current_attempt.get()) is None:
-        return
-    progress = [done, total, str(message)[:MESSAGE_CHARACTERS_MAX]]
-
-    def change(store: RunStore) -> None:
-        state = attempt.own(store.state(attempt.id))
-        store.save(attempt.id, state, attrs.evolve(state, progress=progress))
-
-    await attempt.commit_from_task(runtime, change)
+    if (attempt := current_attempt.get()) is not None:
+        await attempt.update(runtime, progress=[done, total, str(message)[:MESSAGE_CHARACTERS_MAX]])
 
 
 def _path(function: object) -> str:

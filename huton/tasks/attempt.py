@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
+import dis
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import attrs
 
 import huton
-from huton.runs.records import State, Step, StepKind
+from huton.runs.records import Call, State, Step, StepKind
 from huton.runs.store import RunStore
 from huton.tasks.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
 from huton.tasks.runtimes import Runtime
+from huton.tasks.unwinding import Suspended
 
-__all__ = ["Attempt", "Suspended", "current_attempt", "log"]
+__all__ = ["Attempt", "current_attempt", "leaves", "log", "running_step"]
 
 log: Final = logging.getLogger("huton.tasks")
 
 T = TypeVar("T")
 
-
-class Suspended(BaseException):
-    """Unwinds a task's function, which must wait or has lost its run. It bypasses ``except Exception``."""
+CAUSES_MAX: Final = 20
+"""How many links of a chain of exceptions are followed. A chain can be circular."""
 
 
 @attrs.define(eq=False)
@@ -32,34 +34,91 @@ class Attempt:
     """The worker's side of the run *id*, while it holds the lease *token*.
 
     Attributes:
+        check: raises ``LeaseLost`` once the worker knows that the lease has ended.
+        tries_left: how many tries the run has after this one.
         is_over: whether the function must do nothing more.
         is_lost: whether the run was cancelled, or the lease has ended.
+        is_timed_out: whether the function has exceeded its time limit.
         was_delayed: whether a request had to be repeated because huton was unavailable or full.
-        wait: the kind and name of the step that the function must wait for, and for how many seconds at most.
+        blocked_s: for how long other tasks have blocked the function's event loop.
+        awaits_run: whether the function is blocked in ``Run.result``.
+        final_errors: the errors that every try would raise again.
+        waits: what a workflow must wait for; see ``Waits``.
+        deliveries: how many events and results the workflow knows of.
+        has_children: whether the workflow has started any.
         failures: the steps that have failed. They are saved only if the function carries on regardless.
-        final_errors: the errors that every try would raise again, each with the saved step that causes it, if any.
+        raised: each error that reports a failed step, child or wait, with that step.
+        handled: how many of *raised* the workflow has reacted to, by beginning another step.
+        coroutines: those of the running asyncio tasks that an async workflow has started, if its loop reports them.
+        enqueued: the ids of the runs that the workflow has enqueued, and gets again in each replay.
+        failed_runs: each error that reports the failure of one of those, with its id.
+        enqueue_once: see ``Task.enqueue``; None outside a workflow.
     """
 
     connection: Connection
     id: str
     token: huton.JobToken
-    name: str = "task"
     logger: logging.Logger = log
+    check: Callable[[], None] = lambda: None
+    name: str = "task"
+    tries_left: int = 0
     is_over: bool = False
     is_lost: bool = False
+    is_timed_out: bool = False
     was_delayed: bool = False
-    wait: tuple[StepKind, str, float | None] | None = None
+    blocked_s: float = 0
+    awaits_run: bool = False
+    final_errors: list[BaseException] = attrs.Factory(list)
+    waits: dict[tuple[StepKind, str], float | None] = attrs.Factory(dict)
+    deliveries: int = 0
+    has_children: bool = False
     failures: list[Step] = attrs.Factory(list)
-    final_errors: list[tuple[BaseException, Step | None]] = attrs.Factory(list)
+    raised: list[tuple[BaseException, Step]] = attrs.Factory(list)
+    handled: int = 0
+    enqueued: set[str] = attrs.Factory(set)
+    failed_runs: list[tuple[BaseException, str]] = attrs.Factory(list)
+    coroutines: dict[object, None] | None = None
+    # Any: a ``Task``, which is defined on top of this module.
+    enqueue_once: Callable[[Runtime, Any, Call], Awaitable[str]] | None = None
+    _activities: list[None] = attrs.field(init=False, factory=list)
 
     def __str__(self) -> str:
         return f"{self.name}[{self.id}]"
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the function, or a thread that it has started through its event loop, is still running."""
+        return bool(self._activities)
+
+    @contextmanager
+    def activity(self) -> Iterator[None]:
+        """Make ``is_active`` true for the duration of the block. Any thread may call this."""
+        self._activities.append(None)
+        try:
+            yield
+        finally:
+            self._activities.pop()
 
     def own(self, state: State | None) -> State:
         """Return the stored *state* if this attempt may change it. Otherwise raise ``LeaseLost``."""
         if state is None or state.status != "RUNNING" or state.fence != self.token.fence:
             raise huton.LeaseLost(f"{self} no longer runs in this worker")
         return state
+
+    def final(self, error: Exception) -> Exception:
+        """Return *error*, which fails the run without further tries unless the function catches it."""
+        self.final_errors.append(error)
+        return error
+
+    def causes(self, error: BaseException, depth: int = CAUSES_MAX) -> list[Step]:
+        """Return the failed steps, children and waits that *error* reports, or that it has replaced."""
+        steps = []
+        for leaf in leaves(error):
+            if found := [step for raised, step in self.raised if raised is leaf]:
+                steps += found
+            elif depth and (earlier := leaf.__cause__ or _replaced_by(leaf)) is not None:
+                steps += self.causes(earlier, depth - 1)
+        return steps
 
     async def persist(self, runtime: Runtime, request: Callable[[], Awaitable[T]]) -> T:
         """Repeat *request* until huton answers it, because an outage must not fail the task."""
@@ -86,11 +145,36 @@ class Attempt:
             self.is_over = self.is_lost = True
             raise Suspended from None
 
-    def save_failures(self, store: RunStore) -> None:
-        self.own(store.state(self.id))
-        for step in self.failures:
-            store.save_step(self.id, step)
+    async def update(self, runtime: Runtime, **fields: Any) -> None:  # Any: the fields of a ``State``
+        """Change the run's state from within its function."""
+
+        def change(store: RunStore) -> None:
+            state = self.own(store.state(self.id))
+            store.save(self.id, state, attrs.evolve(state, **fields))
+
+        await self.commit_from_task(runtime, change)
+
+
+def _replaced_by(error: BaseException) -> BaseException | None:
+    """Return the exception whose handler has raised *error* with a statement, and not through a bug of its own."""
+    earlier, last = error.__context__, error.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    if earlier is None or earlier.__traceback__ is None or last is None:
+        return None
+    is_statement = dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
+    return earlier if is_statement and last.tb_frame is earlier.__traceback__.tb_frame else None
+
+
+def leaves(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in a group, or only *error*."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for each in error.exceptions for leaf in leaves(each)]
+    return [error]
 
 
 current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("current_attempt", default=None)
 """The attempt that the calling code is part of."""
+
+running_step: Final[ContextVar[str | None]] = ContextVar("running_step", default=None)
+"""The name of the step that the calling code is part of."""

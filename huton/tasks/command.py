@@ -20,11 +20,15 @@ import trio
 import huton
 from huton.system.lifeline import end_with_parent
 from huton.system.signals import STOP_SIGNALS
+from huton.tasks.application import Application
+from huton.tasks.errors import TaskError
+from huton.tasks.loops import adopt_running_loop
 from huton.tasks.options import check_integer, to_seconds
 from huton.tasks.processes import ProcessPool, flush_output
 from huton.tasks.reloader import restart_on_changes
 from huton.tasks.runtimes import current_runtime
-from huton.tasks.worker import POLL_S, Application, Worker
+from huton.tasks.supervisor import POLL_S
+from huton.tasks.worker import Worker
 
 __all__ = ["LOG_FORMAT", "WorkerCommand"]
 
@@ -84,27 +88,39 @@ class WorkerCommand:
         log = application.log
         worker = Worker(application, queues=queues, concurrency=self.concurrency, grace=self.grace, burst=self.burst)
         application.connection.node()
-        on_signal = partial(self._limit_stopping, worker, log)
+        worker.on_failure = partial(self._limit_stopping, worker, log)
+
+        def on_signal(name: str) -> None:
+            advice = "another signal exits at once"
+            log.info("received %s; running tasks have %g s to finish, and %s", name, self.grace, advice)
+            self._limit_stopping(worker, log)
+
         with _stopping_on_signals(on_signal, is_supervised=self.reload) as stop, ExitStack() as stack:
             names = ", ".join(queues)
             log.info("worker %s started on %s; queues: %s; concurrency: %d", name, place, names, self.concurrency)
-            if self.pool == "threads":
-                worker.run(stop)
-            elif self.pool == "processes":
-                with closing(ProcessPool(application, load, self.max_jobs)) as pool:
-                    pool.start(stop)
-                    worker.run(stop, pool.call)
-            elif self.loop == "trio":
-                trio.run(worker.run_on_trio, _AsyncEvent(stop))
-            else:
-                stack.enter_context(asyncio.Runner()).run(worker.run_on_asyncio(_AsyncEvent(stop)))
+            try:
+                if self.pool == "threads":
+                    worker.run(stop)
+                elif self.pool == "processes":
+                    with closing(ProcessPool(application, load, self.max_jobs)) as pool:
+                        pool.start(stop)
+                        worker.run(stop, pool.call)
+                elif self.loop == "trio":
+                    trio.run(worker.run_on_trio, _AsyncEvent(stop))
+                else:
+                    stack.enter_context(asyncio.Runner()).run(_run_on_asyncio(worker, stop))
+            except TaskError:
+                if not (worker.failure and self.owns_process):
+                    raise
             log.info("worker %s stopped; jobs taken: %d", name, worker.taken)
-            if worker.released.is_set() and self.owns_process and self.pool != "processes":
-                _exit(0)  # A normal exit would wait for the tasks' threads, while other workers run the same tasks.
+            if self.owns_process and self.pool != "processes":
+                worker.supervisor.release_runs(is_exiting=True)
+                if worker.released.is_set() or worker.failure:
+                    # A normal exit would wait for the tasks' threads, while other workers run the same tasks.
+                    _exit(1 if worker.failure else 0)
 
-    def _limit_stopping(self, worker: Worker, log: logging.Logger, name: str) -> None:
-        """After the signal *name*, end the process if it does not exit by itself."""
-        log.info("received %s; running tasks have %g s to finish, and another signal exits at once", name, self.grace)
+    def _limit_stopping(self, worker: Worker, log: logging.Logger) -> None:
+        """End the process of a *worker* that has begun to stop, if it does not exit by itself."""
         if not self.owns_process:
             return
         if not worker.released.wait(self.grace + CLEANUP_S):
@@ -112,7 +128,12 @@ class WorkerCommand:
             _exit(1)
         if self.pool == "async":
             time.sleep(CANCELLATION_S)
-            _exit(0)
+            _exit(1 if worker.failure else 0)
+
+
+async def _run_on_asyncio(worker: Worker, stop: threading.Event) -> None:
+    adopt_running_loop()
+    await worker.run_on_asyncio(_AsyncEvent(stop))
 
 
 @contextmanager
@@ -152,6 +173,7 @@ class _AsyncEvent:
 
     def __init__(self, event: threading.Event) -> None:
         self.is_set: Final = event.is_set
+        self.set: Final = event.set
 
     async def wait(self) -> None:
         while not self.is_set():

@@ -18,6 +18,7 @@ import attrs
 
 import huton
 import huton.sync
+from huton.runs.records import step_key
 from huton.runs.store import RunStore
 from huton.tasks.runtimes import Runtime
 
@@ -93,6 +94,35 @@ class Connection:
         """Return all records of a run."""
         node = await self.node_for(runtime)
         return list(await runtime.call(node.bucket(self.bucket).scan, f"{run_id}/"))
+
+    async def wake_if_missed(self, runtime: Runtime, run_id: str) -> None:
+        """Wake a run that waits for several steps, if an event or a result has arrived that it has not seen."""
+        scan, count = (await self.node_for(runtime)).bucket(self.bucket).scan, 0
+        for prefix in (step_key(run_id, "event", ""), step_key(run_id, "result", "")):
+            count += len(await runtime.call(scan, prefix))
+
+        def wake(store: RunStore) -> None:
+            if (state := store.state(run_id)) is not None and state.deliveries is not None and state.deliveries < count:
+                store.wake(run_id, state)
+
+        await self.transact(runtime, wake)
+
+    def access(self, runtime: Runtime) -> _Access:
+        return _Access(self, runtime)
+
+
+@attrs.frozen
+class _Access:
+    """See ``huton.runs.trees.Access``."""
+
+    connection: Connection
+    runtime: Runtime
+
+    async def transact(self, change: Callable[[RunStore], T]) -> T:
+        return await self.connection.transact(self.runtime, change)
+
+    async def delete_job(self, queue: str, job_id: int) -> None:
+        await self.runtime.call((await self.connection.node_for(self.runtime)).queue(queue).delete, job_id)
 
 
 def _opener(location: Location, settings: Mapping[str, Any]) -> Callable[[], huton.sync.Node]:

@@ -5,26 +5,35 @@ After a crash or a wait, the function runs again from its beginning, and each sa
 
 from __future__ import annotations
 
+import asyncio
 import inspect
+import re
+import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from contextvars import ContextVar
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from datetime import datetime
 from functools import partial
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 import attrs
+import trio
 
 import huton
 import huton.sync
-from huton.runs.records import Step, StepKind, describe_error
-from huton.runs.store import CANCELLED_ERROR, RunStore
-from huton.tasks.attempt import Attempt, Suspended
+from huton.runs.records import Call, Exact, Step, StepKind, describe_error
+from huton.runs.store import CANCELLED_ERROR, RunStore, Waits
+from huton.tasks.attempt import Attempt, running_step
+from huton.tasks.branches import LAST, Branches
 from huton.tasks.errors import EventTimeout, StepFailed, TaskCancelled, TaskFailed
-from huton.tasks.options import Seconds, check_name, to_seconds
-from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
+from huton.tasks.history import History, Order, order_of
+from huton.tasks.loops import is_adopted
+from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
+from huton.tasks.runtimes import ASYNCIO, BLOCKING, Runtime, complete, current_runtime
 from huton.tasks.task import Task, derive_id
-from huton.tasks.values import dump, load, result_type
+from huton.tasks.unwinding import Suspended, unwind
+from huton.tasks.values import dump_result, load, result_type
 
 __all__ = ["AsyncContext", "Child", "Context"]
 
@@ -35,7 +44,12 @@ R_co = TypeVar("R_co", covariant=True)
 STEPS_MAX: Final = 5_000
 """The most steps in one run. The transaction that finishes a run sets the TTL of all its steps."""
 
-_running_step: Final[ContextVar[str | None]] = ContextVar("running_step", default=None)
+ENQUEUE_NAME: Final = re.compile(r"enqueue (.+) [0-9a-f]{16} [0-9]+")
+"""A call of ``Task.enqueue`` is saved under the task's name, a digest of the arguments, and a number."""
+
+STEP_CANCELLED: Final = ("asyncio.exceptions.CancelledError", "the workflow has cancelled the step")
+
+DRAIN_S: Final = 0.05
 
 # Any, throughout this module: the arguments and results of steps.
 
@@ -57,12 +71,21 @@ class Child(Generic[R_co]):
 class _Steps:
     """The implementation of both contexts."""
 
-    def __init__(self, attempt: Attempt, enqueued_at: float, saved: Iterable[Step], codec: str) -> None:
+    def __init__(self, attempt: Attempt, enqueued_at: float, history: History, codec: str) -> None:
         self._attempt: Final = attempt
         self._enqueued_at: Final = enqueued_at
-        self._saved: Final = {(step.kind, step.name): step for step in saved}
+        self._history: Final = history
         self._codec: Final = codec
         self._used: Final[set[str]] = set()
+        self._children: Final[dict[str, str]] = {}
+        self._enqueued: Final = Counter[str]()
+        self._unrepeated: Final = Counter(
+            match[1] for kind, name in history.records if kind == "transact" and (match := ENQUEUE_NAME.fullmatch(name))
+        )
+        self._operations: Final[list[None]] = []
+        self._branches: dict[threading.Thread, Branches] = {}
+        attempt.deliveries = history.deliveries
+        attempt.enqueue_once = self._enqueue
 
     @property
     def id(self) -> str:
@@ -74,111 +97,269 @@ class _Steps:
         return derive_id(self.id, self._enqueued_at, check_name("name", name))
 
     def _final(self, error: Exception, step: Step | None = None) -> Exception:
-        """Return *error*, which fails the run without further tries unless the workflow catches it."""
-        self._attempt.final_errors.append((error, step))
-        return error
+        """Return *error*, which every try would raise. If a saved *step* causes it, ``Run.retry`` repeats that."""
+        if step is not None:
+            self._attempt.raised.append((error, step))
+        return self._attempt.final(error)
 
-    async def _begin(self, runtime: Runtime, kind: StepKind, name: str) -> Step | None:
-        """Check that a step may begin, and return it if it is saved."""
-        attempt = self._attempt
-        if attempt.is_over:
-            raise Suspended
-        if (outer := _running_step.get()) is not None:
+    def _begin(self, name: str, *, is_new: bool = True, advice: str = "in a loop, add a number") -> None:
+        """Check that the step *name* may begin."""
+        if self._attempt.is_over:
+            unwind()
+        if (outer := running_step.get()) is not None:
             raise huton.InvalidRequest(f"the step {name!r} is inside the step {outer!r}: steps cannot be nested")
-        if kind != "result":
+        if is_new:
             if check_name("the step's name", name) in self._used:
-                raise self._final(
-                    huton.InvalidRequest(f"the step name {name!r} is used twice: in a loop, add a number")
-                )
+                raise self._final(huton.InvalidRequest(f"the step name {name!r} is used twice: {advice}"))
             if len(self._used) >= STEPS_MAX:
                 raise self._final(huton.InvalidRequest(f"a run has at most {STEPS_MAX:,} steps: use child workflows"))
             self._used.add(name)
-        if attempt.failures:  # The workflow has caught these errors, so a replay must take the same path.
-            saved = list(attempt.failures)
-            await attempt.commit_from_task(runtime, attempt.save_failures)
-            attempt.failures = [step for step in attempt.failures if step not in saved]
-        return self._saved.get((kind, name))
+
+    def _branches_for(self, runtime: Runtime) -> Branches | None:
+        """Return None for a plain call, or if a decorator runs the workflow in another event loop."""
+        return None if runtime is BLOCKING else self._branches.get(threading.current_thread())
+
+    async def _once(
+        self,
+        runtime: Runtime,
+        kind: StepKind,
+        name: str,
+        operation: Callable[[], Awaitable[Step]],
+        may_cancel: Callable[[], bool] = lambda: False,
+    ) -> Step:
+        """Return the saved step, or the one that *operation* saves. See ``Branches.step`` for *may_cancel*."""
+        attempt, branches = self._attempt, self._branches_for(runtime)
+        is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
+        if (found := self._history.find(kind, name)) is not None:
+            reacts_to = len(attempt.raised) if is_reaction else 0
+            if branches is not None:
+                await branches.turn(found[0])
+            attempt.handled = max(attempt.handled, reacts_to)
+            return found[1]
+        if branches is not None:
+            await branches.turn(LAST)
+        failures = list(attempt.failures) if is_reaction else []
+        if is_reaction:
+            attempt.handled = len(attempt.raised)
+
+        def save_failures(store: RunStore) -> None:
+            attempt.own(store.state(self.id))
+            for step in failures:
+                store.save_step(self.id, step)
+
+        async def run() -> tuple[Step, StepFailed | None]:
+            self._operations.append(None)
+            try:
+                if failures:  # The workflow has caught these errors, so a replay must take the same path.
+                    await attempt.commit_from_task(runtime, save_failures)
+                    attempt.failures = [step for step in attempt.failures if step not in failures]
+                return await operation(), None
+            except StepFailed as error:
+                return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
+            finally:
+                self._operations.pop()
+
+        step, error = await (run() if branches is None else branches.step(run, may_cancel))
+        if branches is not None:
+            await branches.turn(order_of(step, self._history.revision))
+        if error is not None:
+            attempt.failures.append(step)
+            attempt.raised.append((error, step))
+            raise error
+        return step
+
+    def _failure(self, runtime: Runtime, kind: StepKind, name: str, error: list[str]) -> Step:
+        branches = self._branches_for(runtime)
+        order = None if branches is None else branches.next_order()
+        return attrs.evolve(_new_step(kind, name, time.time(), None, order), error=error)
 
     async def _save(self, runtime: Runtime, kind: StepKind, name: str, produce: Callable[[RunStore], object]) -> Step:
         """Save the result of *produce* together with its writes, unless an unconfirmed commit has done so."""
+        attempt, branches = self._attempt, self._branches_for(runtime)
 
         def change(store: RunStore) -> Step:
-            state, step = store.state_and_step(self.id, kind, name)
-            self._attempt.own(state)
+            stored, step = store.state_and_step(self.id, kind, name)
+            state = attempt.own(stored)
             if step is None:
-                step = Step(kind=kind, name=name, at=store.now, value=produce(store))
-                store.save_step(self.id, step)
+                store.save_step(self.id, step := _new_step(kind, name, store.now, produce(store), order))
+                if attempt.tries_left < state.tries - 1 and not state.has_progressed and self._is_progress(name):
+                    store.save(self.id, state, attrs.evolve(state, has_progressed=True))
             return step
 
-        return await self._attempt.commit_from_task(runtime, change)
+        with nullcontext() if branches is None else branches.saving() as order:
+            return await attempt.commit_from_task(runtime, change)
 
-    def _failed(self, kind: StepKind, name: str, error: Exception) -> StepFailed:
-        description = describe_error(error)
-        self._attempt.failures.append(Step(kind=kind, name=name, at=time.time(), error=description))
-        return StepFailed(f"the step {name!r}", *description)
+    def _is_progress(self, name: str) -> bool:
+        """Return whether the step *name* follows all saved ones. If names change in each try, none does."""
+        saved = [each for kind, each in self._history.records if kind == "step"]
+        return name in self._used and self._used.issuperset(saved)
 
-    def _dump(self, name: str, value: object, kind: Any) -> Any:
+    async def _save_result(self, runtime: Runtime, name: str, data: object) -> Step:
+        """Save what the function of a step has returned, even after the try's time limit."""
+        attempt = self._attempt
+        try:
+            return await self._save(runtime, "step", name, lambda _: data)
+        except Suspended:
+            if attempt.is_timed_out:
+                late, fence = _new_step("step", name, time.time(), data), attempt.token.fence
+                with suppress(huton.RequestError):
+                    await attempt.connection.transact(runtime, lambda it: it.save_late_step(self.id, late, fence))
+            raise
+
+    @contextmanager
+    def _inside(self, name: str) -> Iterator[None]:
+        outer = running_step.set(name)
+        try:
+            yield
+        finally:
+            with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
+                running_step.reset(outer)
+
+    def _dump(self, name: str, function: object, value: object, kind: Any) -> Any:
         if inspect.iscoroutine(value):
             value.close()  # Avoids the "never awaited" warning.
             raise huton.InvalidRequest(f"the step {name!r} needs a plain function, not an async one")
-        return dump(f"the result of the step {name!r}", value, kind, self._codec)
+        return dump_result(function, f"the result of the step {name!r}", value, kind, self._codec)
 
     def _load(self, step: Step, kind: Any) -> Any:
         if step.error is not None:
-            raise self._final(StepFailed(f"the step {step.name!r}", *step.error))
-        return load(f"the result of the step {step.name!r}", step.value, kind, self._codec)
+            raise self._final(StepFailed(f"the step {step.name!r}", *step.error), step)
+        return load(f"the result of the step {step.name!r}", Exact.join(step.value, step.exact), kind, self._codec)
 
-    async def _step(self, runtime: Runtime, name: str, function: Callable[[], Any]) -> Any:
-        kind = result_type(function)
-        if (step := await self._begin(runtime, "step", name)) is None:
-            outer = _running_step.set(name)
+    async def _step(
+        self, runtime: Runtime, name: str, target: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        self._begin(name)
+        if not callable(target):
+            advice = (
+                ": use context.start, or pass its attribute function"
+                if isinstance(cast("object", target), Task)
+                else ""
+            )
+            raise self._final(huton.InvalidRequest(f"the step {name!r} needs a function, got {target!r:.50}{advice}"))
+        function = partial(target, *args, **kwargs)
+        attempt, kind, is_awaiting = self._attempt, result_type(function), False
+
+        async def save(runtime: Runtime, value: object) -> Step:
             try:
-                value = function() if inspect.iscoroutinefunction(function) else await runtime.offload(function)
-                if runtime is not BLOCKING and inspect.isawaitable(value):
-                    value = await value
-            except Exception as error:
-                raise self._failed("step", name, error) from error
-            finally:
-                with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
-                    _running_step.reset(outer)
-            try:
-                data = self._dump(name, value, kind)
-                step = await self._save(runtime, "step", name, lambda _: data)
+                return await self._save_result(runtime, name, self._dump(name, function, value, kind))
             except huton.InvalidRequest as error:
                 raise self._final(error) from None
+
+        def call() -> Any:
+            with attempt.activity():
+                with _reporting_failure(name), self._inside(name):
+                    value = function()
+                if attempt.is_timed_out and not inspect.isawaitable(value):
+                    complete(save(BLOCKING, value))  # An event loop has stopped waiting for this thread.
+                return value
+
+        async def operation() -> Step:
+            nonlocal is_awaiting
+            value = call() if inspect.iscoroutinefunction(function) else await runtime.offload(call)
+            if runtime is not BLOCKING and inspect.isawaitable(value):
+                with _reporting_failure(name), self._inside(name):
+                    is_awaiting = True
+                    value = await value
+                    is_awaiting = False
+            return await save(runtime, value)
+
+        def is_deliberate() -> bool:
+            """A task group cancels a step after a sibling's failure, but the next try would only repeat it."""
+            return attempt.handled == len(attempt.raised)
+
+        try:
+            step = await self._once(runtime, "step", name, operation, lambda: is_awaiting and is_deliberate())
+        except (asyncio.CancelledError, trio.Cancelled):
+            if is_deliberate() and not attempt.is_over and self._history.find("step", name) is None:
+                attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))
+            raise
+        if step.error == list(STEP_CANCELLED) and (branches := self._branches_for(runtime)) is not None:
+            # No outcome that this replay has seen has cancelled the step, so a timeout of the workflow's own did.
+            with branches.working(), suppress(TimeoutError):
+                await current_runtime().time_out()
+            raise self._final(TimeoutError(f"the workflow has stopped waiting for the step {name!r}"), step)
         return self._load(step, kind)
 
     async def _transact(
         self, runtime: Runtime, name: str, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
+        self._begin(name)
         kind = result_type(function)
 
         def produce(store: RunStore) -> object:
-            outer = _running_step.set(name)
-            try:
-                return self._dump(name, function(store.transaction, *args, **kwargs), kind)
-            finally:
-                _running_step.reset(outer)
+            with self._inside(name):
+                return self._dump(name, function, function(store.transaction, *args, **kwargs), kind)
 
-        if (step := await self._begin(runtime, "transact", name)) is None:
-            try:
-                step = await self._save(runtime, "transact", name, produce)
-            except Exception as error:
-                raise self._failed("transact", name, error) from error
-        return self._load(step, kind)
+        async def operation() -> Step:
+            with _reporting_failure(name):
+                return await self._save(runtime, "transact", name, produce)
 
-    async def _wait(self, runtime: Runtime, kind: StepKind, name: str, seconds: float | None) -> Step:
-        if (step := await self._begin(runtime, kind, name)) is None:
-            self._attempt.wait, self._attempt.is_over = (kind, name, seconds), True
+        return self._load(await self._once(runtime, "transact", name, operation), kind)
+
+    async def _enqueue(self, runtime: Runtime, task: Task[..., Any], call: Call) -> str:
+        """Enqueue *call* unless an earlier replay has, and return the id of its run."""
+        self._begin("enqueue", is_new=False)
+        self._enqueued[stem := f"enqueue {task.name} {_digest([list(enumerate(call.args)), call.kwargs])[:16]}"] += 1
+        name = f"{stem} {self._enqueued[stem]}"
+        run_id = derive_id(self.id, self._enqueued_at, "enqueue", name)
+        if self._history.find("transact", name) is not None:
+            self._unrepeated[task.name] -= 1
+        elif self._unrepeated[task.name]:
+            raise self._final(
+                huton.InvalidRequest(
+                    f"the workflow has enqueued {task.name} before, with other arguments than in this replay: "
+                    "use context.start, or compute the arguments in a step"
+                )
+            )
+
+        async def operation() -> Step:
+            await self._attempt.persist(runtime, partial(task._add, runtime, run_id, call, may_exist=True))
+            return await self._save(runtime, "transact", name, lambda _: run_id)
+
+        await self._once(runtime, "transact", name, operation)
+        self._attempt.enqueued.add(run_id)
+        return run_id
+
+    async def _wait(self, runtime: Runtime, waits: Waits) -> Step:
+        """Return the step among *waits* that was saved first."""
+        order, step = self._history.first(waits)
+        if (branches := self._branches_for(runtime)) is not None:
+            await branches.turn(order, waits)
+            step = step or self._history.first(waits)[1]
+        if step is None:
+            self._attempt.waits.update(waits)
+            self._attempt.is_over = True
             raise Suspended
         return step
 
-    async def _event(self, runtime: Runtime, name: str, kind: Any, timeout: Seconds | None) -> Any:
-        step = await self._wait(runtime, "event", name, None if timeout is None else to_seconds("timeout", timeout))
+    async def _sleep(self, runtime: Runtime, name: str, deadline: float | None) -> None:
+        self._begin(name)
+        await self._wait(runtime, {("sleep", name): deadline})
+
+    async def _first(
+        self, runtime: Runtime, name: str, choices: Sequence[str | Child[Any]], timeout: Seconds | datetime | None
+    ) -> str | Child[Any] | None:
+        self._begin(name)
+        if not choices:
+            raise self._final(huton.InvalidRequest("expected the name of the step, and then events or children"))
+        subjects: dict[tuple[StepKind, str], str | Child[Any]] = {}
+        for each in choices:
+            is_event = isinstance(each, str)
+            subjects[("event", check_name("event", each)) if is_event else ("result", self._name_of(each))] = each
+        waits: dict[tuple[StepKind, str], float | None] = dict.fromkeys(subjects)
+        if timeout is not None:
+            waits["sleep", name] = _deadline("timeout", timeout)
+        step = await self._wait(runtime, waits)
+        return subjects.get((step.kind, step.name))
+
+    async def _event(self, runtime: Runtime, name: str, kind: Any, timeout: Seconds | datetime | None) -> Any:
+        self._begin(name, advice="each event needs its own name. To wait for one repeatedly, use context.first")
+        step = await self._wait(runtime, {("event", name): None if timeout is None else _deadline("timeout", timeout)})
         if step.error is not None:
             raise self._final(EventTimeout(f"the event {name!r} did not arrive in time"), step)
         try:
-            return load(f"the event {name!r}", step.value, kind)
+            return load(f"the event {name!r}", Exact.join(step.value, step.exact), kind)
         except huton.InvalidRequest as error:
             raise self._final(error, step) from None
 
@@ -194,15 +375,22 @@ class _Steps:
             task._create(self.key(name), task._to_call(args, kwargs), [self.id, name], store)
             return self.key(name)
 
-        step = await self._begin(runtime, "start", name) or await self._save(runtime, "start", name, create)
+        self._begin(name)
+        self._attempt.has_children = True
+        step = await self._once(runtime, "start", name, partial(self._save, runtime, "start", name, create))
+        self._children[name] = step.value
         return Child(step.value, name, task)
 
-    async def _result(self, runtime: Runtime, child: Child[T]) -> T:
-        if type(child) is not Child or child.id != self.key(child.name):
+    def _name_of(self, child: object) -> str:
+        if type(child) is not Child or child.id != self._children.get(child.name):
             raise self._final(huton.InvalidRequest(f"expected a child that this run has started, got {child!r}"))
-        step, subject = await self._wait(runtime, "result", child.name, None), f"{child._task.name}[{child.id}]"
+        return child.name
+
+    async def _result(self, runtime: Runtime, child: Child[T]) -> T:
+        self._begin(name := self._name_of(child), is_new=False)
+        step, subject = await self._wait(runtime, {("result", name): None}), f"{child._task.name}[{child.id}]"
         if step.error is None:
-            result: T = child._task._convert_result(load, step.value)
+            result: T = child._task._load_result(step.value, step.exact)
             return result
         if step.error[0] == CANCELLED_ERROR:
             raise self._final(TaskCancelled(f"{subject} was cancelled"), step)
@@ -212,6 +400,14 @@ class _Steps:
 class Context(_Steps):
     """The first argument of a plain workflow. Each step needs a *name* that is unique within the run."""
 
+    def _run(self, workflow: Callable[[Context], T]) -> T:
+        try:
+            return workflow(self)
+        except BaseException:
+            while self._operations:  # A replay would repeat the steps that other threads are running.
+                time.sleep(DRAIN_S)
+            raise
+
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call *function* and save its result, or return the saved result.
 
@@ -219,9 +415,9 @@ class Context(_Steps):
 
         Raises:
             StepFailed: the function raised an exception. Unless the workflow catches this error and begins another
-                step, the next try calls the function again.
+                step, the next try calls the function again. If the error ends the run, ``Run.retry`` does.
         """
-        result: T = complete(self._step(BLOCKING, name, partial(function, *args, **kwargs)))
+        result: T = complete(self._step(BLOCKING, name, function, args, kwargs))
         return result
 
     def transact(
@@ -239,17 +435,31 @@ class Context(_Steps):
         result: T = complete(self._transact(BLOCKING, name, function, args, kwargs))
         return result
 
-    def sleep(self, name: str, duration: Seconds) -> None:
-        """Continue after *duration*. The run holds no worker meanwhile."""
-        complete(self._wait(BLOCKING, "sleep", name, to_seconds("duration", duration)))
+    def sleep(self, name: str, duration: Seconds | datetime) -> None:
+        """Continue after *duration*, or at a ``datetime`` with a time zone. The run holds no worker meanwhile.
+
+        If that time has passed, the run continues at once.
+        """
+        complete(self._sleep(BLOCKING, name, _deadline("duration", duration)))
+
+    def first(
+        self, name: str, /, *choices: str | Child[Any], timeout: Seconds | datetime | None = None
+    ) -> str | Child[Any] | None:
+        """Wait until one of the events with these names has arrived, or one of these children has finished.
+
+        Returns:
+            The choice that came first, which is the same in every replay, or None after *timeout*. Pass it to ``event``
+            or ``result`` to get its value.
+        """
+        return complete(self._first(BLOCKING, name, choices, timeout))
 
     @overload
-    def event(self, name: str, *, timeout: Seconds | None = None) -> Any: ...
+    def event(self, name: str, *, timeout: Seconds | datetime | None = None) -> Any: ...
 
     @overload
-    def event(self, name: str, type: type[T], *, timeout: Seconds | None = None) -> T: ...
+    def event(self, name: str, type: type[T], *, timeout: Seconds | datetime | None = None) -> T: ...
 
-    def event(self, name: str, type: Any = Any, *, timeout: Seconds | None = None) -> Any:
+    def event(self, name: str, type: Any = Any, *, timeout: Seconds | datetime | None = None) -> Any:
         """Wait for the event *name* from ``Run.send``, and return its value as a *type*. The run holds no worker.
 
         Raises:
@@ -273,6 +483,21 @@ class Context(_Steps):
 class AsyncContext(_Steps):
     """The first argument of an async workflow, on asyncio or trio. See ``Context``."""
 
+    async def _run(self, workflow: Callable[[AsyncContext], Awaitable[T]]) -> T:
+        if current_runtime() is ASYNCIO and is_adopted():
+            self._attempt.coroutines = {}
+        branches = self._branches[threading.current_thread()] = Branches(self._attempt, self._history, self._look)
+        return await branches.conduct(partial(workflow, self))
+
+    async def _look(self, waits: Waits) -> None:
+        """Read the history again if one of *waits* has ended."""
+        attempt, runtime = self._attempt, current_runtime()
+        if await attempt.commit_from_task(
+            runtime, lambda it: it.has_ended(self.id, attempt.own(it.state(self.id)), waits)
+        ):
+            self._history.add(await attempt.persist(runtime, partial(attempt.connection.records, runtime, self.id)))
+            attempt.deliveries = self._history.deliveries
+
     @overload
     async def step(self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
@@ -281,7 +506,7 @@ class AsyncContext(_Steps):
 
     async def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """See ``Context.step``. A plain *function* runs in a thread."""
-        return await self._step(current_runtime(), name, partial(function, *args, **kwargs))
+        return await self._step(current_runtime(), name, function, args, kwargs)
 
     async def transact(
         self, name: str, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
@@ -290,17 +515,23 @@ class AsyncContext(_Steps):
         result: T = await self._transact(current_runtime(), name, function, args, kwargs)
         return result
 
-    async def sleep(self, name: str, duration: Seconds) -> None:
+    async def sleep(self, name: str, duration: Seconds | datetime) -> None:
         """See ``Context.sleep``."""
-        await self._wait(current_runtime(), "sleep", name, to_seconds("duration", duration))
+        await self._sleep(current_runtime(), name, _deadline("duration", duration))
+
+    async def first(
+        self, name: str, /, *choices: str | Child[Any], timeout: Seconds | datetime | None = None
+    ) -> str | Child[Any] | None:
+        """See ``Context.first``."""
+        return await self._first(current_runtime(), name, choices, timeout)
 
     @overload
-    async def event(self, name: str, *, timeout: Seconds | None = None) -> Any: ...
+    async def event(self, name: str, *, timeout: Seconds | datetime | None = None) -> Any: ...
 
     @overload
-    async def event(self, name: str, type: type[T], *, timeout: Seconds | None = None) -> T: ...
+    async def event(self, name: str, type: type[T], *, timeout: Seconds | datetime | None = None) -> T: ...
 
-    async def event(self, name: str, type: Any = Any, *, timeout: Seconds | None = None) -> Any:
+    async def event(self, name: str, type: Any = Any, *, timeout: Seconds | datetime | None = None) -> Any:
         """See ``Context.event``."""
         return await self._event(current_runtime(), name, type, timeout)
 
@@ -311,3 +542,32 @@ class AsyncContext(_Steps):
     async def result(self, child: Child[T]) -> T:
         """See ``Context.result``."""
         return await self._result(current_runtime(), child)
+
+
+@contextmanager
+def _reporting_failure(name: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        raise StepFailed(f"the step {name!r}", *describe_error(error)) from error
+
+
+def _new_step(kind: StepKind, name: str, at: float, value: object, order: Order | None = None) -> Step:
+    data, patch = Exact.split(value)
+    return Step(kind=kind, name=name, at=at, value=data, exact=patch, order=order and [order[0], order[2]])
+
+
+def _digest(data: object) -> str:
+    """Return a digest of JSON *data* that ignores the order of items, because that of a set differs by process."""
+    if isinstance(data, dict | list | tuple):
+        return derive_id(sorted(map(_digest, data.items() if isinstance(data, dict) else data)))
+    return derive_id(data)
+
+
+def _deadline(name: str, value: object) -> float:
+    """Return the time that *value*, a ``datetime`` or a duration from now, stands for."""
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise huton.InvalidRequest(f"{name} is {value!r}: expected a datetime with a time zone")
+        value = max(0, value.timestamp() - time.time())
+    return time.time() + max(0, to_seconds(name, value, -DURATION_MAX_S))

@@ -6,352 +6,365 @@ This needs only the job's token, so it can run in a child of the process that ho
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+import threading
+import time
+from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, Literal, Protocol
+from math import inf
+from typing import Any, Final
 
 import attrs
-import trio
 
 import huton
 import huton.aio
-import huton.sync
-from huton.runs.records import Call, State, Step, describe_error, parse_job_value, run_info
+from huton.runs import trees
+from huton.runs.records import Call, State, describe_error, parse_job_value, schedule_key
 from huton.runs.store import RunStore
-from huton.tasks.attempt import Attempt, current_attempt, log
-from huton.tasks.connection import Connection, worker_name
-from huton.tasks.context import AsyncContext, Context
-from huton.tasks.errors import EventTimeout, StepFailed, TaskTimeout, WorkerLost
-from huton.tasks.runtimes import ASYNCIO, BLOCKING, TRIO, Runtime, call_within, complete, current_runtime
-from huton.tasks.task import Task, derive_id
-from huton.tasks.values import dump, load
+from huton.tasks.application import SCHEDULED, Action, Application, Delivery, Outcome, growing_delay
+from huton.tasks.attempt import Attempt, leaves
+from huton.tasks.connection import Connection
+from huton.tasks.errors import StepFailed, TaskTimeout, WorkerLost
+from huton.tasks.runtimes import ASYNCIO, BLOCKING, Runtime, complete
+from huton.tasks.supervisor import Supervisor
+from huton.tasks.task import derive_id
 
-__all__ = ["SCHEDULED", "Delivery", "Outcome", "Registry", "abandon", "aexecute", "asettle", "execute", "settle"]
-
-SCHEDULED: Final = b"@"
-"""The job of a schedule has this prefix and the task's name as its value. It enqueues a run."""
-
-UNKNOWN_DELAY_S: Final = (1.0, 60.0)
-"""The bounds on how long a worker postpones a task that it does not know. Between them, a tenth of the run's age."""
+__all__ = ["abandon", "aexecute", "execute", "settle"]
 
 REFUSALS: Final = (huton.NoLeader, huton.NotUpgraded, huton.Overloaded, huton.StorageFull)
+UNSTORABLE: Final = (TypeError, ValueError, RecursionError, huton.InvalidRequest, huton.ValueTooLarge)
 
-# Any, throughout this module: the arguments and results of tasks, and the jobs of either API.
+BACKLOG_WARNING_S: Final = 60.0
+"""The interval between a worker's warnings about one schedule."""
 
-_Invoke = Callable[[Task[..., Any], Callable[[], Any]], Awaitable[Any]]
-
-
-class Registry(Protocol):
-    """The part of ``Tasks`` that workers use."""
-
-    @property
-    def _connection(self) -> Connection: ...
-
-    @property
-    def registered(self) -> Mapping[str, Task[..., Any]]: ...
-
-    @property
-    def queues(self) -> list[str]: ...
-
-    @property
-    def bucket(self) -> str: ...
-
-    @property
-    def node(self) -> huton.sync.Node: ...
-
-
-@attrs.frozen
-class Delivery:
-    """The picklable attributes of a ``Job``."""
-
-    data: bytes
-    key: str | None
-    token: huton.JobToken
-    attempt: int
-    tries: int
-
-    @classmethod
-    def of(cls, job: huton.sync.Job[bytes] | huton.aio.Job[bytes] | huton.Job[bytes]) -> Delivery:
-        return cls(job.data, job.key, job.token, job.attempt, job.tries)
-
-
-@attrs.frozen
-class Outcome:
-    """What ``settle`` must do with a job. "reject" leaves it dead. "fail" also deletes it, as the run has the error."""
-
-    action: Literal["ack", "retry", "fail", "reject", "release", "postpone"]
-    reason: str = ""
-    delay: float | None = None
+EXCUSED_BLOCKING_S: Final = 1.0
+"""If other tasks have blocked a task's event loop for this long, its own timeouts are not its fault."""
 
 
 def execute(
-    tasks: Registry,
-    delivery: Delivery,
-    *,
-    loop: Literal["asyncio", "trio"] = "asyncio",
-    time_limit: Callable[[float | None, Callable[[], Any]], Any] | None = None,
+    application: Application, supervisor: Supervisor, delivery: Delivery, check: Callable[[], None] = lambda: None
 ) -> Outcome:
-    """Run a job in this thread. An async function gets its own event *loop*.
+    """Run a job, and block this thread meanwhile. *check* raises ``LeaseLost`` once the job is lost."""
 
-    Args:
-        time_limit: replaces ``call_within``, if another process enforces the limit.
-    """
+    def run(delivery: Delivery) -> Outcome:
+        return complete(_execute(application, supervisor, delivery, check, BLOCKING))
 
-    async def invoke(task: Task[..., Any], function: Callable[[], Any]) -> Any:
-        timeout = task.options.timeout
-        if not task.is_async:
-            return (time_limit or call_within)(timeout, function)
-
-        def run(limit: float | None = None) -> Any:
-            if loop == "trio":
-                return trio.run(TRIO.within, limit, function)
-            return asyncio.run(ASYNCIO.within(limit, function))
-
-        return run(timeout) if time_limit is None else time_limit(timeout, run)
-
-    return complete(_execute(tasks, delivery, BLOCKING, invoke))
+    return copy_context().run(application.around, delivery, run)  # No context variable reaches the thread's next job.
 
 
-async def aexecute(tasks: Registry, delivery: Delivery) -> Outcome:
-    """Run a job in this task of asyncio or trio. A plain function gets its own thread."""
-    runtime = current_runtime()
+async def aexecute(application: Application, supervisor: Supervisor, job: huton.aio.Job[bytes]) -> Outcome:
+    """Like ``execute``, on asyncio."""
+    if not application.blocks:
+        return await _execute(application, supervisor, Delivery.of(job), job.check, ASYNCIO)
+    has_left = threading.Event()
 
-    async def invoke(task: Task[..., Any], function: Callable[[], Any]) -> Any:
-        return await runtime.within(
-            task.options.timeout, function if task.is_async else partial(runtime.offload, function)
-        )
+    def check() -> None:
+        if has_left.is_set():
+            raise huton.LeaseLost("the worker has left the job")
 
-    return await _execute(tasks, delivery, runtime, invoke)
+    try:
+        return await ASYNCIO.offload(partial(execute, application, supervisor, Delivery.of(job), check))
+    finally:
+        has_left.set()
 
 
-def abandon(tasks: Registry, delivery: Delivery, error: BaseException | None) -> Outcome:
+def abandon(application: Application, delivery: Delivery, error: Exception | None) -> Outcome:
     """Record that ``execute`` will not return. An *error* uses a try. Without one, the job may be released already."""
     if (parsed := parse_job_value(delivery.data)) is None:
         return Outcome("release") if error is None else Outcome("retry", _summary(error))
-    execution = _Execution(tasks, delivery, BLOCKING, *parsed)
+    execution = _Execution(application, delivery, BLOCKING, *parsed)
     if error is not None:
-        return complete(execution.fail(error))
+        return complete(execution.fail(application.lost_error(str(error)) if isinstance(error, WorkerLost) else error))
     with suppress(huton.RequestError):
-        complete(tasks._connection.transact(BLOCKING, execution.make_ready))
+        complete(application.connection.transact(BLOCKING, execution.make_ready))
     return Outcome("release")
 
 
-def settle(connection: Connection, job: huton.sync.Job[bytes], outcome: Outcome) -> None:
-    """End *job*. This must be the last call in the function of ``Queue.work``, or in the job's block."""
-    complete(_settle(connection, BLOCKING, job, outcome))
-
-
-async def asettle(connection: Connection, job: huton.aio.Job[bytes], outcome: Outcome) -> None:
-    """Like ``settle``, on asyncio."""
-    await _settle(connection, ASYNCIO, job, outcome)
-
-
-async def _settle(connection: Connection, runtime: Runtime, job: Any, outcome: Outcome) -> None:
+async def settle(connection: Connection, runtime: Runtime, job: Any, outcome: Outcome) -> None:  # Any: of either API
+    """End *job*. This must be the last call in the function of ``Queue.work``."""
     if outcome.action == "postpone":
         raise huton.Overloaded(outcome.reason)  # After a refusal, the queue delays the job without using a try.
     with suppress(huton.RequestError):  # The lease then expires, or has ended already.
         if outcome.action == "retry":
-            await runtime.call(job.retry, outcome.delay, reason=outcome.reason)
+            await runtime.call(job.retry, reason=outcome.reason)
         elif outcome.action == "release":
             await runtime.call(job.release)
         elif outcome.action != "ack":
             await runtime.call(job.fail, outcome.reason)
             if outcome.action == "fail":
-                await runtime.call((await connection.node_for(runtime)).queue(job.queue).delete, job.id)
+                await connection.access(runtime).delete_job(job.queue, job.id)
 
 
-async def _execute(tasks: Registry, delivery: Delivery, runtime: Runtime, invoke: _Invoke) -> Outcome:
+async def _execute(
+    application: Application, supervisor: Supervisor, delivery: Delivery, check: Callable[[], None], runtime: Runtime
+) -> Outcome:
+    if delivery.data.startswith(SCHEDULED):
+        with suppress(huton.LeaseLost):
+            return await _enqueue_scheduled(application, delivery, runtime)
+        return Outcome("release")
+    if (parsed := parse_job_value(delivery.data)) is None:
+        return Outcome("reject", f"expected the job of a task, got {delivery.data[:50]!r}")
+    execution = _Execution(application, delivery, runtime, *parsed)
+    attempt = execution.attempt
+    attempt.check = check
     try:
-        if delivery.data.startswith(SCHEDULED):
-            return await _enqueue_scheduled(tasks, delivery, runtime)
-        if (parsed := parse_job_value(delivery.data)) is None:
-            return Outcome("reject", f"expected the job of a task, got {delivery.data[:50]!r}")
-        return await _Execution(tasks, delivery, runtime, *parsed).run(invoke)
+        return await execution.run(supervisor)
     except huton.LeaseLost:
+        attempt.is_lost = True
+        application.log.warning("%s was cancelled or lost its lease, so this worker stores no result", attempt)
         return Outcome("release")  # If the job is obsolete, its next worker acknowledges it.
+    finally:
+        supervisor.dismiss(attempt)
 
 
-async def _enqueue_scheduled(tasks: Registry, delivery: Delivery, runtime: Runtime) -> Outcome:
+async def _enqueue_scheduled(application: Application, delivery: Delivery, runtime: Runtime) -> Outcome:
     name = delivery.data.removeprefix(SCHEDULED).decode(errors="replace")
-    if (task := tasks.registered.get(name)) is None:
-        return Outcome("postpone", f"this worker does not know the task {name!r}")
+    if (schedule := await runtime.offload(lambda: application.schedules().get(name))) is None:
+        return Outcome("postpone", f"this worker does not know the periodic task {name!r}")
     key = derive_id(delivery.key, delivery.token.id)
-    attempt = Attempt(tasks._connection, task.run(key=key).id, delivery.token, name)
-    await attempt.commit(runtime, lambda store: task.using(key=key, transaction=store.transaction).enqueue())
+
+    def change(store: RunStore) -> tuple[tuple[str, Call] | None, bool]:
+        """Return the run that this adds, if any, and whether the previous one has yet to start."""
+        previous_id, _, previous_key = (store.get(schedule_key(name))[0] or b"").decode().partition(" ")
+        previous = store.state(previous_id) if previous_id and previous_key != key else None
+        is_unfinished = previous is not None and not previous.is_finished
+        if is_unfinished and not schedule.overlap:
+            return None, False
+        added = application.enqueue(store, name, key)
+        store.bucket.set(schedule_key(name), f"{added[0]} {key}".encode())
+        return added, is_unfinished and previous is not None and previous.started_at is None
+
+    attempt = Attempt(application.connection, key, delivery.token, application.log, name=name)
+    added, is_behind = await attempt.commit(runtime, change)
+    if added is None:
+        application.log.info("the schedule %r skips a slot, because its previous run has not finished", name)
+        return Outcome("ack")
+    if is_behind and (now := time.monotonic()) - application.warned_at.get(name, -inf) > BACKLOG_WARNING_S:
+        application.warned_at[name] = now
+        advice = "add workers, or set overlap=False to skip such slots"
+        application.log.warning("the schedule %r is due again before its last run has started: %s", name, advice)
+    application.on_enqueued(*added)
     return Outcome("ack")
 
 
 class _Execution:
     """One delivery of the job of the run *run_id* for *turn*."""
 
-    def __init__(self, tasks: Registry, delivery: Delivery, runtime: Runtime, run_id: str, turn: int) -> None:
-        self._tasks: Final = tasks
+    def __init__(self, application: Application, delivery: Delivery, runtime: Runtime, run_id: str, turn: int) -> None:
+        self.attempt: Final = Attempt(application.connection, run_id, delivery.token, application.log)
+        self._application: Final = application
+        self._log: Final = application.log
         self._delivery: Final = delivery
         self._runtime: Final = runtime
         self._id: Final = run_id
         self._turn: Final = turn
-        self._attempt: Final = Attempt(tasks._connection, run_id, delivery.token)
 
-    async def run(self, invoke: _Invoke) -> Outcome:
-        attempt, runtime = self._attempt, self._runtime
-        if (begun := await attempt.commit(runtime, self._begin)) is None:
+    async def run(self, supervisor: Supervisor) -> Outcome:
+        attempt, runtime = self.attempt, self._runtime
+        if (begun := await attempt.commit(runtime, partial(self._begin, supervisor))) is None:
             return Outcome("ack")
         state, call = begun
-        task = self._tasks.registered[call.path]
-        context = [await self._context(task, state)] if task.is_workflow else []
-        log.info("%s started (attempt %d)", attempt, self._delivery.attempt)
-        value = failure = None
-        attempt.was_delayed = False  # The time limit starts now.
-        outer = current_attempt.get()
-        current_attempt.set(attempt)
-        try:
-            args, kwargs = task._convert(load, call.args, call.kwargs)
-            value = await invoke(task, partial(task.function, *context, *args, **kwargs))
-        except BaseException as error:
-            if any(_interrupts_worker(runtime, each) for each in _leaves(error)):
-                raise
-            failure = error
-        finally:
-            attempt.is_over = True
-            current_attempt.set(outer)
+        attempt.tries_left = self._tries_left(state)
+        function = await self._application.bind(runtime, attempt, call, state, supervisor.loop is not None)
+        self._log.info("%s started (attempt %d)", attempt, state.attempt or state.delivery)
+        attempt.was_delayed, began = False, time.monotonic()  # The time limit starts now.
+        outcome = await supervisor.call(runtime, attempt, state, function)
         if attempt.is_lost:
-            return Outcome("release")
-        if attempt.wait is not None:
-            await attempt.commit(runtime, self._suspend)
-            log.info("%s waits at the step %r", attempt, attempt.wait[1])
-            return Outcome("ack")
-        return await (self._succeed(task, value) if failure is None else self.fail(failure))
-
-    def _begin(self, store: RunStore) -> tuple[State, Call] | None:
-        """Mark the run as running. Return None if this worker has nothing to do."""
-        delivery, found = self._delivery, store.state_and_call(self._id)
-        if found is None or found[0].turn != self._turn or found[0].is_finished:
-            return None
-        before, call = found
-        self._attempt.name = call.path
-        if before.fence == delivery.token.fence:
-            return found  # An earlier request has committed without a reply.
-        if (task := self._tasks.registered.get(call.path)) is None:
-            delay = min(max(UNKNOWN_DELAY_S[0], (store.now - call.enqueued_at) / 10), UNKNOWN_DELAY_S[1])
-            log.warning("this worker does not know the task %r, and postpones it for %.0f s", call.path, delay)
-            after = before if before.waiting else before.ready()
-            store.next_turn(self._id, before, after, delay, delivery.tries - delivery.attempt + 1)
-            return None
-        state = before
-        if before.waiting is not None:  # Nothing has woken the run, so this job is its timer.
-            kind, name = before.waiting
-            error = None if kind == "sleep" else describe_error(EventTimeout("the event did not arrive in time"))
-            store.save_step(self._id, Step(kind=kind, name=name, at=store.now, error=error))
-        elif before.status == "RUNNING" and delivery.attempt > before.delivery:
-            state = state.with_error(WorkerLost(f"the worker {state.worker_ids[-1]} did not finish its try"))
-        state = attrs.evolve(
-            state.started(worker_name(), delivery.attempt, store.now),
-            job=delivery.token.id,
-            fence=delivery.token.fence,
-            timeout=task.options.timeout,
-            waiting=None,
-            wakes_at=None,
-        )
-        store.save(self._id, before, state)
-        return state, call
-
-    async def _context(self, task: Task[..., Any], state: State) -> Context | AsyncContext:
-        attempt, steps = self._attempt, []
-        if len(state.worker_ids) > 1:  # At first there can only be events, which ``_suspend`` finds.
-            records = await attempt.persist(self._runtime, partial(attempt.connection.records, self._runtime, self._id))
-            if (info := run_info(self._id, records)) is None:
-                raise huton.LeaseLost(f"{attempt} was deleted")
-            steps = info.steps
-        return (AsyncContext if task.is_async else Context)(attempt, state.enqueued_at, steps, task.options.codec)
-
-    def _suspend(self, store: RunStore) -> None:
-        assert self._attempt.wait is not None
-        kind, name, seconds = self._attempt.wait
-        stored, step = store.state_and_step(self._id, kind, name)
-        state = self._attempt.own(stored)
-        if step is not None:
-            store.wake(self._id, state)
-            return
-        waiting = attrs.evolve(
-            state,
-            status="SLEEPING" if kind == "sleep" else "WAITING",
-            waiting=[kind, name],
-            wakes_at=None if seconds is None else store.now + seconds,
-        )
-        store.next_turn(self._id, state, waiting, seconds)
-
-    async def _succeed(self, task: Task[..., Any], value: object) -> Outcome:
-        def change(store: RunStore) -> None:
-            state = self._attempt.own(store.state_to_finish(self._id))
-            store.finish(self._id, state, state.succeeded(data, store.now))
-
+            raise huton.LeaseLost(f"{attempt} no longer runs in this worker")
+        if attempt.waits and not attempt.is_timed_out:
+            return await self._suspend()
+        if (failure := outcome.exception()) is not None:
+            return await self.fail(failure)
+        attempt.enqueue_once = None  # No replay follows, and the function may have left a task behind.
         try:
-            data = task._convert_result(dump, value)
-            await self._attempt.commit(self._runtime, change)
-        except (huton.InvalidRequest, huton.ValueTooLarge) as error:
-            error.add_note("The task returned, but its result cannot be stored.")
-            self._attempt.final_errors.append((error, None))
-            return await self.fail(error)
-        log.info("%s succeeded", self._attempt)
+            data = self._application.dump_result(call, outcome.result())
+            state = await attempt.commit(runtime, partial(self._succeed, data))
+        except UNSTORABLE as error:
+            error.add_note("The task returned, but its return value cannot be stored.")
+            return await self.fail(attempt.final(error))
+        self._log.info("%s succeeded in %.3f s", attempt, time.monotonic() - began)
+        await self._conclude(call, state, None)
         return Outcome("ack")
 
-    async def fail(self, error: BaseException) -> Outcome:
-        """Store that this try has ended with *error*."""
-        attempt, delivery = self._attempt, self._delivery
-        causes = [step for final, step in attempt.final_errors if any(final is each for each in _leaves(error))]
-        is_last = bool(causes) or delivery.attempt >= delivery.tries
-        if isinstance(error, StepFailed) and error.__cause__ is not None:
-            error.__cause__.add_note(f"In {error.args[0]}.")
-            error = error.__cause__
-        kinds = (*REFUSALS, huton.OutcomeUnknown) if is_last else REFUSALS
+    def _tries_left(self, state: State) -> int:
+        """Return the number of tries after this one. The jobs of Django's backend had a million in version 0.4."""
+        return max(0, min(self._delivery.tries, state.tries) - self._delivery.attempt)
 
-        def is_excused() -> bool:
-            # A parent that has killed its child learns of a delay only when its own commit is refused.
-            is_late = isinstance(error, TaskTimeout) and attempt.was_delayed
-            return delivery.tries > 1 and (is_late or all(_is_caused_by(each, kinds) for each in _leaves(error)))
+    def _begin(self, supervisor: Supervisor, store: RunStore) -> tuple[State, Call] | None:
+        """Mark the run as running. Return None if this worker has nothing to do."""
+        token = self._delivery.token
+        if (found := store.state_and_call(self._id)) is None:
+            return None
+        before, call, is_busy = found
+        # A run of Django keeps its turn, so it can have two jobs. The first one to start it keeps it.
+        if before.turn != self._turn or before.is_finished or before.job not in (0, token.id):
+            return None
+        self.attempt.name = call.path if call.path.isprintable() else ascii(call.path)
+        if before.fence == token.fence:
+            return before, call  # An earlier request has committed without a reply.
+        state = self._start(supervisor, store, before, call, is_busy=is_busy)
+        return None if state is None else (state, call)
+
+    def _start(
+        self, supervisor: Supervisor, store: RunStore, before: State, call: Call, *, is_busy: bool
+    ) -> State | None:
+        """Save and return the state of a new try, or else cancel or postpone the run."""
+        application, delivery, token = self._application, self._delivery, self._delivery.token
+        if before.parent and (parent := store.pending(before.parent[0])) and parent.status == "CANCELLED":
+            store.cancel(self._id)  # The cancellation is still on its way to this child.
+            return None
+        state, was_lost = before, before.status == "RUNNING" and delivery.attempt > before.delivery
+        if was_lost:
+            state = state.with_error(
+                application.lost_error(f"the worker {state.worker_ids[-1]} did not finish its try")
+            )
+        if before.has_progressed:
+            store.renew(self._id, before, state, 0)
+            return None
+        if (delay := application.postponement(self._id, call, store.now)) is None:
+            state = application.configure(call, state)
+            if is_busy or supervisor.is_running(self._id):
+                delay = growing_delay(store.now - (state.last_attempted_at or store.now))
+                self._log.warning("%s waits for the function of its last try, which is still running", self.attempt)
+            elif was_lost and delivery.tries > state.tries:
+                delay = 0  # The queue must know the number of tries, to run the last one alone.
+        if delay is not None:
+            store.next_turn(
+                self._id, before, state if state.waiting else state.ready(), delay, self._tries_left(state) + 1
+            )
+            return None
+        if before.waiting is not None:  # Nothing has woken the run, so this job is its timer.
+            store.fire_timers(self._id, before, max(store.now, before.wakes_at or 0))
+        state = state.without_wait().started(application.worker_id(), delivery.attempt, store.now)
+        number = state.tries - self._tries_left(state)
+        state = attrs.evolve(
+            state,
+            job=token.id,
+            fence=token.fence,
+            blocked_on=None,
+            attempt=number if number > delivery.attempt else None,
+        )
+        store.save(self._id, before, state)
+        return state
+
+    async def _suspend(self) -> Outcome:
+        attempt = self.attempt
 
         def change(store: RunStore) -> None:
             state = attempt.own(store.state(self._id))
-            attempt.name = state.name
-            if is_excused() or not is_last:
-                store.save(self._id, state, (state if is_excused() else state.with_error(error)).ready())
-                return
-            for step in filter(None, causes):  # After ``Run.retry``, the workflow waits for these again.
-                store.delete_step(self._id, step)
-            store.finish(self._id, state, state.with_error(error).failed(store.now))
+            for step in attempt.failures:  # The workflow has caught these errors, so a replay must take the same path.
+                store.save_step(self._id, step)
+            store.suspend(self._id, state, attempt.waits, attempt.deliveries)
 
         try:
             await attempt.commit(self._runtime, change)
-        except huton.LeaseLost:
-            is_last = False  # The run may be unfinished, so a dead job must stay until ``upkeep`` has seen it.
-        if is_excused():
-            return Outcome("postpone", _summary(error))
-        log.error("%s failed in attempt %d of %d", attempt, delivery.attempt, delivery.tries, exc_info=error)
-        return Outcome("fail" if is_last else "retry", _summary(error))
+        except huton.LeaseLost:  # An earlier request may have committed without a reply.
+            attempt.is_lost = True
+        else:
+            self._log.info("%s waits at the step %r", attempt, next(iter(attempt.waits))[1])
+        if len(attempt.waits) > 1:
+            await attempt.persist(self._runtime, partial(attempt.connection.wake_if_missed, self._runtime, self._id))
+        return Outcome("release" if attempt.is_lost else "ack")
+
+    def _succeed(self, data: object, store: RunStore) -> State:
+        attempt = self.attempt
+        stored = store.state(self._id) if attempt.has_children else store.state_to_finish(self._id)
+        if stored is not None and (stored.status, stored.fence) == ("SUCCESSFUL", attempt.token.fence):
+            return stored  # An earlier request has committed without a reply.
+        return self._finish(store, state := attempt.own(stored), state.succeeded(data, store.now), len(attempt.raised))
+
+    def _finish(self, store: RunStore, before: State, after: State, handled: int) -> State:
+        """Save the final state of a run that has reacted to this many of its failures."""
+        attempt = self.attempt
+        if attempt.raised or attempt.has_children:
+            after = attrs.evolve(after, handled=[f"{step.kind}/{step.name}" for _, step in attempt.raised[:handled]])
+        store.finish(self._id, before, after, is_pending=attempt.has_children)
+        return after
+
+    async def _conclude(self, call: Call, state: State, error: BaseException | None) -> None:
+        if self.attempt.has_children:
+            with suppress(huton.RequestError):  # ``upkeep`` then does it.
+                await trees.propagate(self.attempt.connection.access(self._runtime), self._id)
+        self._application.on_finished(self._id, call, state, error)
+
+    async def fail(self, error: BaseException) -> Outcome:
+        """Store that this try has ended with *error*."""
+        application, attempt, delivery = self._application, self.attempt, self._delivery
+        causes = attempt.causes(error)
+        is_final = any(final is each for each in leaves(error) for final in attempt.final_errors)
+        if isinstance(error, StepFailed) and error.__cause__ is not None:
+            error.__cause__.add_note(f"In {error.args[0]}.")
+            error = error.__cause__
+        is_final = is_final or not application.may_retry(error)
+        outcome, description = Outcome("retry", _summary(error)), describe_error(error)
+        call: Call | None = None
+        numbers = delivery.attempt, delivery.tries
+
+        def change(store: RunStore) -> State | None:
+            nonlocal outcome, call, numbers
+            stored, call, _ = store.state_and_call(self._id) or (None, None, None)
+            if stored is not None and stored.fence == attempt.token.fence and stored.status in ("READY", "FAILED"):
+                return stored  # An earlier request has committed without a reply.
+            state = attempt.own(stored)
+            attempt.name, failed = state.name, state.with_description(description)
+            if attempt.is_timed_out and attempt.is_active:
+                store.mark_busy(self._id, state)
+            is_last = is_final or not (self._tries_left(state) or state.has_progressed)
+            action: Action = "fail"
+            after, number = None, state.attempt or state.delivery
+            numbers = number, number if is_last else state.tries
+            if state.tries > 1 and self._is_excused(error, is_last):
+                action = "postpone" if delivery.tries > 1 else "ack"  # The queue postpones no job with one try.
+                if action == "postpone":
+                    store.save(self._id, state, application.refund(state).ready())
+                else:
+                    store.next_turn(self._id, state, application.refund(state).ready(), growing_delay(0), 1)
+            elif is_last:
+                for step in causes:  # After ``Run.retry``, the workflow tries or awaits these again.
+                    store.delete_step(self._id, step)
+                after = self._finish(store, state, failed.failed(store.now), attempt.handled)
+            elif state.has_progressed:
+                store.renew(self._id, state, failed, state.backoff[0])
+            else:
+                action = "retry"
+                store.save(self._id, state, failed.ready())
+            for failure, run_id in () if after else attempt.failed_runs:
+                if any(failure is each for each in leaves(error)):
+                    store.retry(run_id)  # The next try gets the same run from ``enqueue``.
+            outcome = Outcome(action, outcome.reason)
+            return after
+
+        try:
+            state = await attempt.commit(self._runtime, change)
+        except huton.LeaseLost:  # The run may be unfinished, so a dead job must stay until ``upkeep`` has seen it.
+            attempt.is_lost, state, outcome = True, None, Outcome("retry", outcome.reason)
+        if outcome.action in ("retry", "fail"):
+            self._log.error("%s failed in attempt %d of %d", attempt, *numbers, exc_info=error)
+        if call is not None and state is not None and state.is_finished:
+            await self._conclude(call, state, error)
+        return outcome
+
+    def _is_excused(self, error: BaseException, is_last: bool) -> bool:
+        """Return whether *error* is the fault of huton or of another task."""
+        if isinstance(error, TaskTimeout):
+            # A parent that has killed its child learns of a delay only when its own commit is refused.
+            return self.attempt.was_delayed
+
+        def is_excused(each: BaseException | None) -> bool:
+            if isinstance(each, REFUSALS) or (is_last and isinstance(each, huton.OutcomeUnknown)):
+                return True
+            # The timeouts of HTTP and database clients have no common base class.
+            is_timeout = "Timeout" in type(each).__name__ and not isinstance(each, huton.HutonError)
+            return is_timeout and self.attempt.blocked_s > EXCUSED_BLOCKING_S
+
+        return all(is_excused(each) or is_excused(each.__cause__) for each in leaves(error))
 
     def make_ready(self, store: RunStore) -> None:
-        state = self._attempt.own(store.state(self._id))
-        store.save(self._id, state, state.ready())
-
-
-def _leaves(error: BaseException) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for each in error.exceptions for leaf in _leaves(each)]
-    return [error]
-
-
-def _interrupts_worker(runtime: Runtime, error: BaseException) -> bool:
-    """Return whether *error* is meant for the worker. A function that awaits a cancelled future has merely failed."""
-    if isinstance(error, asyncio.CancelledError):
-        worker = asyncio.current_task() if runtime is ASYNCIO else None
-        return worker is not None and worker.cancelling() > 0
-    return isinstance(error, KeyboardInterrupt | GeneratorExit | trio.Cancelled)
-
-
-def _is_caused_by(error: BaseException, kinds: tuple[type[Exception], ...]) -> bool:
-    return isinstance(error, kinds) or isinstance(error.__cause__, kinds)
+        store.clear_busy(self._id, self.attempt.token.fence)
+        with suppress(huton.LeaseLost):
+            state = self.attempt.own(store.state(self._id))
+            store.save(self._id, state, state.ready())
 
 
 def _summary(error: BaseException) -> str:

@@ -10,6 +10,7 @@ import attrs
 import huton
 
 __all__ = [
+    "DURATION_MAX_S",
     "QUEUE_BYTES_MAX",
     "Options",
     "Seconds",
@@ -34,7 +35,7 @@ class TaskOptions(TypedDict, total=False):
     """The keyword arguments of ``Tasks.task`` and ``Tasks.workflow``. Durations are seconds or a ``timedelta``.
 
     Attributes:
-        name: identifies the task in stored runs. The default is the function's name.
+        name: identifies the task in stored runs. The default is the function's name, within its module.
         queue: the queue of its runs; "default" by default.
         priority: from -1,000 to 1,000; 0 by default. Workers take the highest first.
         tries: after how many failed tries a run has failed; 3 by default.
@@ -46,6 +47,8 @@ class TaskOptions(TypedDict, total=False):
         every: enqueue the task at this interval; see ``Queue.periodic``.
         cron: enqueue the task at the times of this cron expression.
         timezone: the time zone of *cron*; UTC by default.
+        overlap: False skips a slot of the schedule while its previous run is unfinished.
+        own_loop: run an async function in an event loop of its own, because it blocks. By default, tasks share one.
     """
 
     name: str
@@ -60,6 +63,8 @@ class TaskOptions(TypedDict, total=False):
     every: Seconds
     cron: str
     timezone: str | tzinfo
+    overlap: bool
+    own_loop: bool
 
 
 @attrs.frozen(kw_only=True)
@@ -76,6 +81,9 @@ class Options:
     retention: float | None
     codec: str
     schedule: dict[str, Any]
+    overlap: bool
+    own_loop: bool
+    has_own_name: bool
 
     @classmethod
     def parse(cls, given: TaskOptions, default_name: object) -> Options:
@@ -93,6 +101,11 @@ class Options:
         schedule = {name: value for name, value in given.items() if name in ("every", "cron", "timezone")}
         if sorted(schedule) not in ([], ["every"], ["cron"], ["cron", "timezone"]):
             raise huton.InvalidRequest("expected either every, or cron with an optional timezone")
+        if "overlap" in given and not schedule:
+            raise huton.InvalidRequest("overlap needs a schedule: pass every or cron")
+        for name in ("overlap", "own_loop"):
+            if not isinstance(flag := given.get(name, False), bool):
+                raise huton.InvalidRequest(f"{name} is {flag!r:.50}: expected True or False")
         to_seconds("every", given.get("every", 1), 0.1)
         timeout, retention = given.get("timeout"), given.get("retention", 7 * DAY_S)
         return cls(
@@ -106,6 +119,9 @@ class Options:
             retention=None if retention is None else to_seconds("retention", retention, 1),
             codec=codec,
             schedule=schedule,
+            overlap=given.get("overlap", True),
+            own_loop=given.get("own_loop", False),
+            has_own_name="name" in given,
         )
 
 

@@ -25,9 +25,10 @@ import huton.sync
 from huton.system.forks import register_at_fork
 from huton.system.lifeline import ChildProcess, describe_exit, end_with_parent, inherit_connection
 from huton.system.signals import STOP_SIGNALS, block_signals, unblock_signals
+from huton.tasks.application import Application, Delivery, Outcome
 from huton.tasks.errors import TaskError, TaskTimeout, WorkerLost
-from huton.tasks.execution import Delivery, Outcome
-from huton.tasks.worker import POLL_S, Application
+from huton.tasks.execution import abandon, execute
+from huton.tasks.supervisor import POLL_S, Supervisor
 
 __all__ = ["ProcessPool", "flush_output"]
 
@@ -42,7 +43,7 @@ EXIT_S: Final = 5.0
 
 CHILD_CODE: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as it; it._serve(int(sys.argv[1]))"
 
-# Any, throughout this module: the messages, and the results of tasks.
+# Any, throughout this module: the messages.
 
 
 class ProcessPool:
@@ -86,9 +87,10 @@ class ProcessPool:
             outcome = child.execute(delivery, job.check)
         except (TaskError, huton.LeaseLost) as error:
             self._remove(child)
-            if self._is_closed or isinstance(error, huton.LeaseLost):
+            if self._is_closed:
                 return Outcome("release")
-            return self._application.abandon(delivery, error.with_traceback(None))
+            is_lost = isinstance(error, huton.LeaseLost)
+            return abandon(self._application, delivery, None if is_lost else error.with_traceback(None))
         if child.jobs == self._max_jobs:
             self._remove(child, EXIT_S)
         else:
@@ -190,29 +192,20 @@ def _serve(handle: int) -> None:
     pipe = inherit_connection(handle)
     del sys.argv[1:]
 
-    def time_limit(timeout: float | None, function: Callable[[], Any]) -> Any:
-        if timeout is None:
-            return function()
-        pipe.send(timeout)
-        try:
-            return function()
-        finally:
-            pipe.send(inf)  # Storing the outcome may have to wait for an outage to end.
-
     try:
         application: Application = pipe.recv()()
         application.connection.node()
     except huton.HutonError as error:
         pipe.send(str(error))
         return
-    outcome = None
+    outcome, supervisor = None, Supervisor(application.library, report_limit=pipe.send)
     with suppress(EOFError, ConnectionError):
         while True:
             flush_output()
             pipe.send(outcome)
             delivery = pipe.recv()
             try:
-                outcome = application.execute(delivery, time_limit)
+                outcome = execute(application, supervisor, delivery)
             except Exception as error:
                 application.log.exception("cannot run the job %d", delivery.token.id)
                 outcome = Outcome("retry", repr(error))

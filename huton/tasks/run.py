@@ -5,18 +5,22 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from math import inf
 from typing import Any, Final, Generic, TypeVar
 
-from huton.runs.records import RUN_ID, RunInfo, State, Step, keys_of, run_info
+from huton.runs import trees
+from huton.runs.records import RUN_ID, Exact, RunInfo, State, Step, describe_error, keys_of, run_info
 from huton.runs.store import RunStore
+from huton.tasks.attempt import current_attempt
 from huton.tasks.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
+from huton.tasks.deadlocks import DeadlockCheck
 from huton.tasks.errors import TaskCancelled, TaskFailed, UnknownRun, WorkerLost
 from huton.tasks.options import Seconds, check_name, to_seconds
-from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
+from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, Runtime, complete, current_runtime
 from huton.tasks.values import dump
 
-__all__ = ["DEAD_CHECK_S", "Run", "fail_lost_run"]
+__all__ = ["DEAD_CHECK_S", "Run", "why_lost"]
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -25,9 +29,6 @@ DEAD_CHECK_S: Final = 5.0
 
 They act on the second sighting, because a worker that reconnects after an outage undoes the expiry of its leases.
 """
-
-WAIT_MIN_S: Final = 0.001
-"""The shortest wait. What rounding leaves of a deadline may be too small to advance a simulated clock."""
 
 
 class Run(Generic[R_co]):
@@ -56,6 +57,7 @@ class Run(Generic[R_co]):
             TaskFailed: its last try raised an exception, exceeded the time limit or lost its worker.
             TaskCancelled: it was cancelled.
             UnknownRun: it does not exist.
+            InvalidRequest: the caller is a task, and every worker that could run this run is waiting in the same way.
             TimeoutError: it has not finished within *timeout*, and continues. In an outage, the call can take the
                 node's ``request_timeout`` longer.
         """
@@ -89,23 +91,32 @@ class Run(Generic[R_co]):
         return await self._send(current_runtime(), event, value)
 
     def cancel(self) -> bool:
-        """Cancel the run and its children. Return False if it has finished or does not exist.
+        """Cancel the run and its descendants. Return False if it has finished or does not exist.
 
-        It saves no further step or result. A worker that is running it loses the job's lease.
+        Once this has returned, none of them starts, or saves a step or a result. Their workers lose the leases. If the
+        call is interrupted after it has cancelled the run, workers cancel the remaining descendants.
         """
-        return complete(self._cancel(BLOCKING))
+        return bool(complete(trees.cancel(self._connection.access(BLOCKING), [self.id])))
 
     async def acancel(self) -> bool:
         """See ``cancel``."""
-        return await self._cancel(current_runtime())
+        return bool(await trees.cancel(self._connection.access(current_runtime()), [self.id]))
 
     def retry(self) -> bool:
         """Resume a failed or cancelled run after its saved steps, with all its tries. Return False for any other."""
-        return complete(self._connection.transact(BLOCKING, lambda store: store.retry(self.id)))
+        return bool(complete(trees.retry(self._connection.access(BLOCKING), [self.id])))
 
     async def aretry(self) -> bool:
         """See ``retry``."""
-        return await self._connection.transact(current_runtime(), lambda store: store.retry(self.id))
+        return bool(await trees.retry(self._connection.access(current_runtime()), [self.id]))
+
+    def delete(self) -> bool:
+        """Delete a finished run before its retention ends, even on a full store. Return False for any other run."""
+        return bool(complete(trees.delete(self._connection.access(BLOCKING), [self.id])))
+
+    async def adelete(self) -> bool:
+        """See ``delete``."""
+        return bool(await trees.delete(self._connection.access(current_runtime()), [self.id]))
 
     def _unknown(self) -> UnknownRun:
         return UnknownRun(f"there is no run {self.id} in the bucket {self._connection.bucket!r}; it may have expired")
@@ -117,24 +128,34 @@ class Run(Generic[R_co]):
 
     async def _send(self, runtime: Runtime, event: str, value: object) -> bool:
         name = check_name("event", event)
-        step = Step(kind="event", name=name, at=time.time(), value=dump(f"the event {name!r}", value, type(value)))
+        data, patch = Exact.split(dump(f"the event {name!r}", value, type(value), mode="json"))
+        step = Step(kind="event", name=name, at=time.time(), value=data, exact=patch)
         if (is_saved := await self._connection.transact(runtime, lambda store: store.deliver(self.id, step))) is None:
             raise self._unknown()
         return is_saved
 
-    async def _cancel(self, runtime: Runtime) -> bool:
-        jobs = await self._connection.transact(runtime, lambda store: store.cancel(self.id))
-        node = await self._connection.node_for(runtime)
-        with suppress(*TEMPORARY_ERRORS):  # The workers then notice at their next write.
-            for queue, job_id in jobs or ():
-                await runtime.call(node.queue(queue).delete, job_id)
-        return jobs is not None
-
     async def _result(self, runtime: Runtime, timeout: Seconds | None) -> R_co:
         deadline = inf if timeout is None else time.monotonic() + to_seconds("timeout", timeout)
+        if (attempt := current_attempt.get()) is None or attempt.is_over:
+            return self._result_in(await self._outlast_outages(runtime, deadline, None))
+        may_deadlock = timeout is None and attempt.connection is self._connection
+        deadlock = DeadlockCheck(attempt, runtime, self.id) if may_deadlock else None
+        attempt.awaits_run = runtime is BLOCKING
+        try:
+            return self._result_in(await self._outlast_outages(runtime, deadline, deadlock))
+        except TaskFailed as error:
+            if self.id in attempt.enqueued:
+                attempt.failed_runs.append((error, self.id))
+            raise
+        finally:
+            attempt.awaits_run = False
+            if deadlock is not None:
+                deadlock.end()
+
+    async def _outlast_outages(self, runtime: Runtime, deadline: float, deadlock: DeadlockCheck | None) -> State:
         while True:
             try:
-                return self._result_in(await self._wait(runtime, deadline))
+                return await self._wait(runtime, deadline, deadlock)
             except TEMPORARY_ERRORS as error:
                 if (left := deadline - time.monotonic()) <= 0:
                     raise TimeoutError(f"cannot read the run {self.id}: {error}") from error
@@ -151,7 +172,7 @@ class Run(Generic[R_co]):
         hint = "; is a worker running that knows this task?" if state.started_at is None else ""
         raise TimeoutError(f"{subject} is still {state.status.lower()}{hint}")
 
-    async def _wait(self, runtime: Runtime, deadline: float) -> State:
+    async def _wait(self, runtime: Runtime, deadline: float, deadlock: DeadlockCheck | None) -> State:
         """Return the run's final state, or its state at *deadline*."""
         node = await self._connection.node_for(runtime)
         bucket, key = node.bucket(self._connection.bucket), keys_of(self.id)[1].encode()
@@ -164,9 +185,12 @@ class Run(Generic[R_co]):
             check_at = time.monotonic() + DEAD_CHECK_S
             while not state.is_finished and (now := time.monotonic()) < deadline:
                 if now >= check_at:
-                    reason = await _why_lost(runtime, node.queue(state.queue), state) if state.queue else None
+                    reason = await why_lost(runtime, node, state, {})
                     if reason and suspected == state:
-                        await fail_lost_run(self._connection, runtime, self.id, state.turn, reason)
+                        job, error = (self.id, state.turn, state.job), describe_error(WorkerLost(reason))
+                        await self._connection.transact(runtime, partial(_lose, *job, error))
+                    if deadlock is not None:
+                        await deadlock.check(node, state)
                     suspected, check_at = state if reason else None, time.monotonic() + DEAD_CHECK_S
                 with suppress(TimeoutError):
                     batch = await runtime.next_batch(watch, max(min(deadline, check_at) - now, WAIT_MIN_S))
@@ -181,23 +205,25 @@ class Run(Generic[R_co]):
         return State.decode(data)
 
 
-async def _why_lost(runtime: Runtime, queue: Any, state: State) -> str | None:  # Any: see ``Runtime.adapt``
-    """Return why no worker will get the run's current job, if that is certain."""
-    if state.status == "WAITING":
+async def why_lost(runtime: Runtime, node: Any, state: State, empty: dict[str, bool]) -> str | None:
+    """Return why no worker will get the run's current job, if that is certain.
+
+    Args:
+        node: see ``Runtime.adapt``.
+        empty: caches which queues have no job. Its entries must be newer than *state*.
+    """
+    if not state.queue or (state.status == "WAITING" and state.wakes_at is None):
         return None
+    queue = node.queue(state.queue)
     if not state.job:
-        counts = await runtime.call(queue.counts)
-        return None if counts.ready + counts.delayed + counts.leased else "the run's job is dead or was deleted"
+        if state.queue not in empty:
+            counts = await runtime.call(queue.counts)
+            empty[state.queue] = not counts.ready + counts.delayed + counts.leased
+        return "the run's job is dead or was deleted" if empty[state.queue] else None
     if (job := await runtime.call(queue.get, state.job)) is None:
         return "the run's job was deleted"
     return f"the run's job is dead: {job.reason}" if job.state == "dead" else None
 
 
-async def fail_lost_run(connection: Connection, runtime: Runtime, run_id: str, turn: int, reason: str) -> None:
-    """Fail the run whose job of *turn* is dead or deleted, unless that job was obsolete."""
-
-    def fail(store: RunStore) -> None:
-        if (state := store.state(run_id)) is not None and state.turn == turn and not state.is_finished:
-            store.finish(run_id, state, state.with_error(WorkerLost(reason)).failed(store.now))
-
-    await connection.transact(runtime, fail)
+def _lose(run_id: str, turn: int, job_id: int, error: list[str], store: RunStore) -> None:
+    store.lose(run_id, turn, job_id, error)

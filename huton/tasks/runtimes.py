@@ -9,25 +9,49 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import Future, wait
-from contextlib import suppress
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from concurrent.futures import Future
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 import trio
 
 import huton.aio
 import huton.sync
-from huton.tasks.errors import TaskTimeout
 
-__all__ = ["ASYNCIO", "BLOCKING", "TRIO", "Runtime", "call_within", "complete", "current_runtime"]
+__all__ = [
+    "ASYNCIO",
+    "BLOCKING",
+    "TRIO",
+    "WAIT_MIN_S",
+    "AsyncRuntime",
+    "Runtime",
+    "Spawn",
+    "call_into",
+    "complete",
+    "current_runtime",
+    "start_thread",
+]
 
 T = TypeVar("T")
 
-# Any, throughout this module: the objects of either ``huton.sync`` or ``huton.aio``.
+WAIT_MIN_S: Final = 0.001
+"""The shortest wait. What rounding leaves of a deadline may be too small to advance a simulated clock."""
+
+# Any, throughout this module: the objects of either ``huton.sync`` or ``huton.aio``, and the events of any runtime.
+
+Spawn: TypeAlias = Callable[[Callable[[], Coroutine[Any, Any, None]]], object]
+"""Starts a task, with a copy of the caller's context."""
 
 
 class Runtime:
@@ -48,6 +72,27 @@ class Runtime:
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251  # there is no event loop
 
+    def event(self) -> Any:
+        return threading.Event()
+
+    async def wait(self, event: Any, timeout: float = inf) -> None:
+        """Return once *event* is set, or after *timeout*."""
+        event.wait(None if timeout == inf else timeout)
+
+    def portal(self) -> Callable[[Callable[[], object]], None]:
+        """Return a function with which any thread can make a call in the caller's event loop, while that is open."""
+
+        def call(function: Callable[[], object]) -> None:
+            function()
+
+        return call
+
+    def event_of(self, future: Future[Any]) -> Any:
+        """Return an event that is set once *future* is done."""
+        event, portal = self.event(), self.portal()
+        future.add_done_callback(lambda _: portal(event.set))
+        return event
+
     async def open_watch(self, watch: Any) -> None:
         await self.call(watch.__enter__)
 
@@ -55,7 +100,30 @@ class Runtime:
         return await self.call(watch.next, timeout=timeout)
 
 
-class _Asyncio(Runtime):
+class AsyncRuntime(Runtime, ABC):
+    """asyncio or trio."""
+
+    @abstractmethod
+    def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run *main* in a new event loop."""
+
+    @abstractmethod
+    def spawner(self) -> AbstractAsyncContextManager[Spawn]:
+        """Provide a way to start tasks. The end of the block cancels them, and waits for them."""
+
+    @abstractmethod
+    def cancel_scope(self) -> AbstractContextManager[Callable[[], object]]:
+        """Provide a function that cancels the block, which must be the rest of its task."""
+
+    @abstractmethod
+    def current_task(self) -> object: ...
+
+    @abstractmethod
+    async def time_out(self) -> NoReturn:
+        """End the caller as the timeout around it would."""
+
+
+class _Asyncio(AsyncRuntime):
     def adapt(self, node: huton.sync.Node) -> Any:
         return huton.aio.Node.from_sync(node)
 
@@ -64,19 +132,23 @@ class _Asyncio(Runtime):
 
     async def offload(self, function: Callable[[], T]) -> T:
         # Not the default executor, which has few threads, and waits for hung ones at exit.
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
-
-        def wake(_: object) -> None:
-            with suppress(RuntimeError):  # The loop is closed.
-                loop.call_soon_threadsafe(done.set)
-
-        future = _start_thread(function)
-        future.add_done_callback(wake)
-        await done.wait()
+        future = start_thread(function)
+        await self.event_of(future).wait()
         return future.result()
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    def event(self) -> Any:
+        return asyncio.Event()
+
+    async def wait(self, event: Any, timeout: float = inf) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if timeout == inf else timeout):
+                await event.wait()
+
+    def portal(self) -> Callable[[Callable[[], object]], None]:
+        return partial(_call_if_open, asyncio.get_running_loop().call_soon_threadsafe)
 
     async def open_watch(self, watch: Any) -> None:
         await watch.__aenter__()
@@ -85,19 +157,47 @@ class _Asyncio(Runtime):
         async with asyncio.timeout(timeout):
             return await watch.next()
 
-    async def within(self, timeout: float | None, function: Callable[[], Awaitable[T]]) -> T:
-        """Await *function*. After *timeout* seconds, cancel it and raise ``TaskTimeout``."""
-        limit = asyncio.timeout(timeout)
+    def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        with asyncio.Runner() as runner:
+            loop = runner.get_loop()
+            task = loop.create_task(main())
+            while not task.done():
+                with suppress(SystemExit, KeyboardInterrupt):  # These stop the loop, but concern only their own task.
+                    loop.run_until_complete(task)
+
+    @asynccontextmanager
+    async def spawner(self) -> AsyncIterator[Spawn]:
+        tasks: dict[asyncio.Task[None], None] = {}
+
+        def spawn(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+            tasks[task := asyncio.create_task(function())] = None
+            task.add_done_callback(tasks.pop)
+
         try:
-            async with limit:
-                return await function()
-        except TimeoutError as error:
-            if limit.expired():
-                raise _timed_out(timeout) from error.__cause__
+            yield spawn
+        except GeneratorExit:  # The loop has gone.
+            tasks = {}
             raise
+        finally:
+            for task in tasks:
+                task.cancel()
+            for task in list(tasks):
+                await asyncio.wait([task])
+
+    @contextmanager
+    def cancel_scope(self) -> Iterator[Callable[[], object]]:
+        task = asyncio.current_task()
+        assert task is not None
+        yield task.cancel
+
+    def current_task(self) -> object:
+        return asyncio.current_task()
+
+    async def time_out(self) -> NoReturn:
+        raise TimeoutError
 
 
-class _Trio(Runtime):
+class _Trio(AsyncRuntime):
     """Uses ``huton.sync`` in threads, because a node of the trio API cannot outlive a block."""
 
     async def offload(self, function: Callable[[], T]) -> T:
@@ -107,11 +207,43 @@ class _Trio(Runtime):
     async def sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)
 
-    async def within(self, timeout: float | None, function: Callable[[], Awaitable[T]]) -> T:
-        """See ``_Asyncio.within``."""
-        with trio.move_on_after(inf if timeout is None else timeout):
-            return await function()
-        raise _timed_out(timeout)
+    def event(self) -> Any:
+        return trio.Event()
+
+    async def wait(self, event: Any, timeout: float = inf) -> None:
+        with trio.move_on_after(timeout):
+            await event.wait()
+
+    def portal(self) -> Callable[[Callable[[], object]], None]:
+        return partial(_call_if_open, trio.lowlevel.current_trio_token().run_sync_soon)
+
+    def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        trio.run(main)
+
+    @asynccontextmanager
+    async def spawner(self) -> AsyncIterator[Spawn]:
+        try:
+            async with trio.open_nursery() as nursery:
+                yield nursery.start_soon
+                nursery.cancel_scope.cancel()
+        except BaseExceptionGroup as group:
+            error = group.exceptions[0]
+        else:
+            return
+        raise error
+
+    @contextmanager
+    def cancel_scope(self) -> Iterator[Callable[[], object]]:
+        with trio.CancelScope() as scope:
+            yield scope.cancel
+
+    def current_task(self) -> object:
+        return trio.lowlevel.current_task()
+
+    async def time_out(self) -> NoReturn:
+        if trio.current_effective_deadline() < inf:
+            await trio.sleep_forever()
+        raise TimeoutError
 
 
 BLOCKING: Final = Runtime()
@@ -119,7 +251,7 @@ ASYNCIO: Final = _Asyncio()
 TRIO: Final = _Trio()
 
 
-def current_runtime() -> _Asyncio | _Trio:
+def current_runtime() -> AsyncRuntime:
     """Return the runtime of the calling async task."""
     try:
         return TRIO if asyncio.current_task() is None else ASYNCIO
@@ -137,28 +269,23 @@ def complete(operation: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a blocking operation does not suspend")
 
 
-def call_within(timeout: float | None, function: Callable[[], T]) -> T:
-    """Call *function*. After *timeout* seconds, raise ``TaskTimeout`` and leave it running in a thread."""
-    if timeout is None:
-        return function()
-    future = _start_thread(function)
-    if not wait([future], timeout).done:
-        raise _timed_out(timeout)
-    return future.result()
-
-
-def _start_thread(function: Callable[[], T]) -> Future[T]:
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(function())
-        except BaseException as error:
-            future.set_exception(error)
-
-    threading.Thread(target=copy_context().run, args=(run,), name="huton-task", daemon=True).start()
+def start_thread(function: Callable[[], T], future: Future[T] | None = None) -> Future[T]:
+    """Call *function* in a daemon thread, with a copy of the caller's context. It cannot be cancelled."""
+    future = Future() if future is None else future
+    future.set_running_or_notify_cancel()
+    arguments = (call_into, future, function)
+    threading.Thread(target=copy_context().run, args=arguments, name="huton-task", daemon=True).start()
     return future
 
 
-def _timed_out(timeout: float | None) -> TaskTimeout:
-    return TaskTimeout(f"the task exceeded its time limit of {timeout:g} s")
+def call_into(future: Future[T], function: Callable[[], T]) -> None:
+    """Call *function*, and store its outcome in *future*."""
+    try:
+        future.set_result(function())
+    except BaseException as error:
+        future.set_exception(error)
+
+
+def _call_if_open(call_soon: Callable[[Callable[[], object]], object], function: Callable[[], object]) -> None:
+    with suppress(RuntimeError):  # The loop is closed.
+        call_soon(function)

@@ -11,19 +11,21 @@ import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from pathlib import PurePath
 from typing import Any, Final, Generic, ParamSpec, Self, TypeAlias, TypeVar
 
 import huton
 import huton.aio
 import huton.sync
-from huton.runs.records import Call, State
+from huton.runs.records import Call, Exact, State
 from huton.runs.store import RunStore
-from huton.tasks.attempt import current_attempt
+from huton.tasks.attempt import current_attempt, running_step
 from huton.tasks.connection import Connection
+from huton.tasks.functions import Parameters, adapt, is_async
 from huton.tasks.options import Options, Seconds, check_name, check_priority, to_seconds
 from huton.tasks.run import Run
 from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
-from huton.tasks.values import dump, load, resolve
+from huton.tasks.values import dump_result, load
 
 __all__ = ["Task", "derive_id"]
 
@@ -47,26 +49,28 @@ class Task(Generic[P, R_co]):
         self, connection: Connection, function: Callable[..., Any], options: Options, is_workflow: bool
     ) -> None:
         self.name: Final = options.name
-        self.function: Final = function
+        self.function: Final = adapt(function)
         self.options: Final = options
         self.is_workflow: Final = is_workflow
-        self.is_async: Final = any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function))))
+        self.is_async: Final = is_async(function)
         self.__doc__ = function.__doc__
         self._connection: Final = connection
-        self._signature: Final = _signature_of(function, is_workflow)
-        self._types: Final[dict[str, Any]] = {}
+        self._parameters: Final = Parameters(function, options.name, options.codec, is_workflow)
+        self._origin: Final = None if options.has_own_name else _module_of(function)
         self._delay: float = 0
         self._priority = options.priority
         self._key: str | None = None
         self._transaction: AnyTransaction | None = None
         if options.schedule:
-            self._convert(dump, (), {})  # A schedule passes no arguments.
+            self._parameters.dump((), {})  # A schedule passes no arguments.
 
     def __repr__(self) -> str:
         return f"<huton task {self.name!r}>"
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R_co]:
         """Store a call of the function for a worker, and return its handle.
+
+        In the body of a workflow, the call is saved like a step, so a replay returns the same run.
 
         Raises:
             InvalidRequest: the arguments do not match the function's signature and annotations, or are too large.
@@ -116,11 +120,19 @@ class Task(Generic[P, R_co]):
         return Run(self._connection, run_id, self._result_of)
 
     async def _enqueue(self, runtime: Runtime, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Run[R_co]:
+        call, attempt = self._to_call(args, kwargs), current_attempt.get()
+        is_in_body = self._key is None and self._transaction is None and running_step.get() is None
+        if is_in_body and attempt is not None and attempt.enqueue_once is not None:
+            return self.run(await attempt.enqueue_once(runtime, self, call))
         run = self.run(uuid.uuid4().hex) if self._key is None else self.run(key=self._key)
-        create = partial(self._create, run.id, self._to_call(args, kwargs), None)
+        await self._add(runtime, run.id, call, may_exist=self._key is not None)
+        return run
+
+    async def _add(self, runtime: Runtime, run_id: str, call: Call, *, may_exist: bool) -> None:
+        create = partial(self._create, run_id, call, None, may_exist=may_exist)
         if self._transaction is not None:
             create(self._connection.store(self._transaction))
-            return run
+            return
         try:
             await self._connection.transact(runtime, create)
         except huton.StorageFull:
@@ -128,10 +140,9 @@ class Task(Generic[P, R_co]):
                 raise
             # A running task may use the space that is kept for finishing the backlog.
             await self._connection.transact(runtime, create, attempt.token)
-        return run
 
     def _to_call(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
-        now, (stored_args, stored_kwargs) = time.time(), self._convert(dump, args, kwargs)
+        now, (stored_args, stored_kwargs) = time.time(), self._parameters.dump(args, kwargs)
         return Call(
             module="",
             name=self.name,
@@ -141,10 +152,13 @@ class Task(Generic[P, R_co]):
             priority=self._priority,
             run_after=now + self._delay if self._delay else None,
             enqueued_at=now,
-        )
+            origin=self._origin,
+        ).split()
 
-    def _create(self, run_id: str, call: Call, parent: list[str] | None, store: RunStore) -> None:
-        if self._key is not None and store.state(run_id) is not None:
+    def _create(
+        self, run_id: str, call: Call, parent: list[str] | None, store: RunStore, *, may_exist: bool = False
+    ) -> None:
+        if may_exist and store.state(run_id) is not None:
             return
         options = self.options
         state = State(
@@ -163,61 +177,38 @@ class Task(Generic[P, R_co]):
         )
         store.create(run_id, call, state, self._delay)
 
-    def _convert(
-        self, convert: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> tuple[list[Any], dict[str, Any]]:
-        """Apply ``dump`` or ``load`` to each argument."""
-        try:
-            bound = self._signature.bind(*args, **kwargs)
-        except TypeError as error:
-            raise huton.InvalidRequest(f"cannot call the task {self.name}: {error}") from None
-        for name, value in bound.arguments.items():
-            parameter = self._signature.parameters[name]
-            kind = self._type(name, parameter.annotation)
-            each = partial(convert, f"the argument {name!r} of {self.name}", kind=kind, codec=self.options.codec)
-            if parameter.kind is parameter.VAR_POSITIONAL:
-                bound.arguments[name] = tuple(map(each, value))
-            elif parameter.kind is parameter.VAR_KEYWORD:
-                bound.arguments[name] = {key: each(item) for key, item in value.items()}
-            else:
-                bound.arguments[name] = each(value)
-        # Keyword arguments keep their names, so that a later version of the function may reorder them.
-        named = dict(list(zip(self._signature.parameters, bound.args, strict=False))[len(args) :])
-        return list(bound.args[: len(args)]), {**named, **bound.kwargs}
+    def _has_origin(self, origin: str | None) -> bool:
+        """Return whether a call of the task with this name in the module *origin* is meant for this task."""
+        if origin is None or self._origin is None:
+            return True
+        shorter, longer = sorted([f".{origin}", f".{self._origin}"], key=len)  # Processes may differ in ``sys.path``.
+        exported = getattr(sys.modules.get(origin), self.name, None)
+        return longer.endswith(shorter) or getattr(exported, "function", None) is self.function
 
-    def _convert_result(self, convert: Callable[..., Any], value: object) -> Any:
-        kind = self._type("return", self._signature.return_annotation)
-        return convert(f"the result of {self.name}", value, kind, self.options.codec)
+    def _dump_result(self, value: object) -> Any:
+        subject, kind = f"the result of {self.name}", self._parameters.result_type
+        return dump_result(self.function, subject, value, kind, self.options.codec)
+
+    def _load_result(self, data: object, patch: object) -> Any:
+        subject, kind = f"the result of {self.name}", self._parameters.result_type
+        return load(subject, Exact.join(data, patch), kind, self.options.codec)
 
     def _result_of(self, state: State) -> Any:
         # Another task's result could be a string that a user chose, which must not be unpickled.
         if state.name != self.name:
             raise huton.InvalidRequest(f"expected a run of the task {self.name}, got one of {state.name}")
-        return self._convert_result(load, state.return_value)
+        return self._load_result(state.return_value, state.exact)
 
-    def _type(self, name: str, annotation: object) -> Any:
-        """Evaluate an annotation on first use, when the classes after the task's declaration exist too."""
-        if name not in self._types:
-            self._types[name] = resolve(self.function, annotation)
-        return self._types[name]
+
+def _module_of(function: Callable[..., Any]) -> str | None:
+    """Return the name under which other processes import the module of *function*, or None if they cannot."""
+    module = getattr(function, "__module__", None)
+    if module not in ("__main__", "__mp_main__", "<run_path>"):
+        return module
+    file = getattr(inspect.unwrap(function), "__globals__", {}).get("__file__")
+    return None if file is None or (stem := PurePath(file).stem) == "__main__" or not stem.isidentifier() else stem
 
 
 def derive_id(*parts: object) -> str:
     """Return an id that depends only on *parts*."""
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]
-
-
-def _signature_of(function: Callable[..., Any], is_workflow: bool) -> inspect.Signature:
-    """Return the signature of *function*, without a workflow's context."""
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise huton.InvalidRequest("a task cannot be a generator function: use return instead of yield")
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
-    else:
-        signature = inspect.signature(function)
-    parameters = list(signature.parameters.values())
-    if is_workflow and (not parameters or parameters.pop(0).kind > inspect.Parameter.POSITIONAL_OR_KEYWORD):
-        raise huton.InvalidRequest("a workflow needs a first parameter for its context")
-    return signature.replace(parameters=parameters)

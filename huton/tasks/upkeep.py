@@ -1,59 +1,187 @@
-"""What every worker does beside its jobs: it runs the schedules, and fails the runs whose jobs have died."""
+"""What every worker does beside its jobs: it runs the schedules, and looks after the runs that no job would reach."""
 
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Final
+
+import attrs
 
 import huton
 import huton.sync
-from huton.runs.records import parse_job_value
-from huton.tasks.attempt import log
-from huton.tasks.connection import TEMPORARY_ERRORS
-from huton.tasks.execution import SCHEDULED, Registry
-from huton.tasks.run import DEAD_CHECK_S, fail_lost_run
+from huton.runs import trees
+from huton.runs.records import (
+    UNFINISHED,
+    Call,
+    State,
+    describe_error,
+    index_prefix,
+    keys_of,
+    parse_job_value,
+    pending_key,
+)
+from huton.runs.store import RunStore
+from huton.tasks.application import SCHEDULED, Application
+from huton.tasks.run import DEAD_CHECK_S, why_lost
 from huton.tasks.runtimes import BLOCKING, complete
 
 __all__ = ["upkeep"]
 
+PAGE_RUNS: Final = 50
+"""How many unfinished runs of each status a round examines."""
+
+FOREIGN_JOBS_MAX: Final = 100
+"""How many jobs of unknown tasks a round passes, in a queue that no task uses any more."""
+
+NEW_QUEUE_S: Final = 300.0
+"""How long a worker leaves alone a run that is newer than itself. Its queue may belong to newer code."""
+
+IGNORED_ERRORS: Final = (huton.RequestError, ValueError, TypeError)
+"""The next round tries again. A damaged run stays as it is, for an operator to see."""
+
 
 @contextmanager
-def upkeep(tasks: Registry, queues: Sequence[str]) -> Iterator[None]:
+def upkeep(application: Application, queues: Sequence[str]) -> Iterator[None]:
     """Look after *queues* in the background for the duration of the block. Entering it blocks the thread."""
-    handles = {name: tasks.node.queue(f"{tasks.bucket}/{name}") for name in queues}
-    stop = threading.Event()
+    keeper, stop = _Keeper(application, queues), threading.Event()
 
     def check_regularly() -> None:
-        seen: set[int] = set()
         with suppress(huton.Closed):
             while not stop.wait(DEAD_CHECK_S):
-                seen = {job_id for queue in handles.values() for job_id in _fail_dead_runs(tasks, queue, seen)}
+                keeper.look(is_first=False)
 
     with ExitStack() as stack:
-        for task in tasks.registered.values():
-            if (options := task.options).schedule and options.queue in handles:
-                queue, value = handles[options.queue], SCHEDULED + task.name.encode()
-                stack.enter_context(queue.periodic(task.name, value, priority=options.priority, **options.schedule))
-        for queue in handles.values():
-            _fail_dead_runs(tasks, queue, None)  # A burst may end before a second look.
+        for name, schedule in application.schedules().items():
+            if schedule.queue in queues:
+                queue = application.connection.node().queue(f"{application.connection.bucket}/{schedule.queue}")
+                value, key = SCHEDULED + name.encode(), None if schedule.overlap else name
+                stack.enter_context(queue.periodic(name, value, priority=schedule.priority, key=key, **schedule.times))
+        application.on_start()
+        keeper.look(is_first=True)
         stack.callback(stop.set)
         threading.Thread(target=check_regularly, name="huton-tasks-upkeep", daemon=True).start()
         yield
 
 
-def _fail_dead_runs(tasks: Registry, queue: huton.sync.Queue[bytes], seen: set[int] | None) -> list[int]:
-    """Fail the runs of the dead jobs in *seen*, or of all, and delete those jobs. Return the ids of all dead jobs."""
-    dead: list[int] = []
-    with suppress(*TEMPORARY_ERRORS):
-        while jobs := queue.dead(after=dead[-1] if dead else 0):
-            for job in jobs:
-                dead.append(job.id)
-                if (seen is None or job.id in seen) and (parsed := parse_job_value(job.data)) is not None:
-                    reason = f"the run's job is dead: {job.reason}"
-                    # A run with a damaged record keeps its dead job, for an operator to see.
-                    with suppress(ValueError, huton.InvalidRequest):
-                        complete(fail_lost_run(tasks._connection, BLOCKING, *parsed, reason))
-                        if queue.delete(job.id):
-                            log.error("the job of the run %s has died: %s", parsed[0], job.reason)
-    return dead
+class _Keeper:
+    """Acts on what two rounds in a row have seen, because its owner may still be at work. See ``DEAD_CHECK_S``."""
+
+    def __init__(self, application: Application, queues: Sequence[str]) -> None:
+        self._application: Final = application
+        self._connection: Final = application.connection
+        self._node: Final = self._connection.node()
+        self._bucket: Final = self._node.bucket(self._connection.bucket)
+        self._prefix: Final = f"{self._connection.bucket}/"
+        self._queues: Final = [self._prefix + name for name in queues]
+        self._started_at: Final = time.time()
+        self._is_first = True
+        self._seen: dict[object, object] = {}
+        self._seen_before: dict[object, object] = {}
+        self._cursors: Final[dict[str, bytes | None]] = {}
+        self._suspects: list[str] = []
+        self._drained: Final[dict[str, tuple[int, float]]] = {}
+
+    def look(self, *, is_first: bool) -> None:
+        """Make one round. The first acts at once, because a burst may end before the second."""
+        self._is_first, self._seen_before, self._seen = is_first, self._seen, {}
+        checks = [self._fail_dead_jobs, self._conclude_changes, self._drain_former_queues]
+        for check in checks if is_first else (*checks, self._examine_runs):
+            with suppress(*IGNORED_ERRORS):
+                check()
+
+    def _is_confirmed(self, subject: object, detail: object = True) -> bool:
+        self._seen[subject] = detail
+        return self._is_first or self._seen_before.get(subject) == detail
+
+    def _fail_dead_jobs(self) -> None:
+        for queue in map(self._node.queue, self._queues):
+            after = 0
+            while jobs := queue.dead(after=after):
+                after = jobs[-1].id
+                for job in jobs:
+                    if self._is_confirmed(job.id) and (parsed := parse_job_value(job.data)) is not None:
+                        with suppress(ValueError, huton.InvalidRequest):
+                            self._lose(*parsed, job.id, f"the run's job is dead: {job.reason}")
+                            queue.delete(job.id)
+
+    def _lose(self, run_id: str, turn: int, job_id: int, reason: str) -> None:
+        error = self._application.lost_error(reason)
+        change = partial(RunStore.lose, run_id=run_id, turn=turn, job_id=job_id, error=describe_error(error))
+        if (failed := complete(self._connection.transact(BLOCKING, change))) is not None:
+            self._application.log.error("the run %s has failed: %s", run_id, reason)
+            self._application.on_finished(run_id, *failed, error)
+
+    def _conclude_changes(self) -> None:
+        """Complete each ``cancel`` or ``retry`` whose caller has died."""
+        for entry in self._bucket.scan(pending_key(""), limit=PAGE_RUNS):
+            if self._is_confirmed(entry.key, entry.mod_revision):
+                with suppress(ValueError, huton.InvalidRequest):
+                    complete(trees.propagate(self._connection.access(BLOCKING), entry.key[-32:].decode()))
+
+    def _examine_runs(self) -> None:
+        """Find the runs whose job was deleted, and those that a client of version 0.4 has failed to wake."""
+        ids, self._suspects = self._suspects, []
+        for status in UNFINISHED:
+            page = self._bucket.scan(index_prefix(status), start=self._cursors.get(status), limit=PAGE_RUNS)
+            self._cursors[status] = page[-1].key + b"\0" if len(page) == PAGE_RUNS else None
+            ids += [entry.key[-32:].decode() for entry in page]
+        ids = list(dict.fromkeys(ids))
+        empty: dict[str, bool] = {}
+        for run_id, entry in zip(ids, self._bucket.get_many([keys_of(each)[1] for each in ids]), strict=True):
+            with suppress(ValueError, TypeError, huton.InvalidRequest):
+                if entry is None or (state := State.decode(entry.value)).is_finished or state.queue not in self._queues:
+                    continue
+                if state.deliveries is not None:
+                    complete(self._connection.wake_if_missed(BLOCKING, run_id))
+                if (reason := complete(why_lost(BLOCKING, self._node, state, empty))) is not None:
+                    self._suspects.append(run_id)
+                    if self._is_confirmed(run_id, entry.mod_revision):
+                        self._lose(run_id, state.turn, state.job, reason)
+
+    def _drain_former_queues(self) -> None:
+        """Move the ready jobs of queues that no task uses and no worker serves to the queues of their tasks."""
+        if not (current := self._application.queues()):
+            return
+        for name, counts in self._node.queues().items():
+            is_former = name.startswith(self._prefix) and name.removeprefix(self._prefix) not in current
+            is_unserved = is_former and name not in self._queues and counts.ready and not counts.leased
+            # If nothing has changed since the last attempt, only foreign jobs are left.
+            mark, period = counts.ready + counts.added, time.time() // NEW_QUEUE_S
+            if is_unserved and self._is_confirmed(name) and self._drained.get(name) != (mark, period):
+                self._drained[name] = self._drain(self._node.queue(name)) + counts.added, period
+
+    def _drain(self, queue: huton.sync.Queue[bytes]) -> int:
+        """Move the jobs of known tasks, and return the number of the remaining ones."""
+        foreign: list[huton.sync.Job[bytes]] = []
+        try:
+            while len(foreign) < FOREIGN_JOBS_MAX and (job := queue.take(timeout=0)) is not None:
+                foreign.append(job)
+                with suppress(ValueError):
+                    if self._move(job):
+                        foreign.pop().ack()
+        finally:
+            for job in foreign:
+                job.release()
+        return queue.counts().ready
+
+    def _move(self, job: huton.sync.Job[bytes]) -> bool:
+        """Give the run of *job* a new job in its task's queue. Return False if the job belongs to someone else."""
+        if (parsed := parse_job_value(job.data)) is None or (data := self._bucket.get(keys_of(parsed[0])[0])) is None:
+            return False
+        call = Call.decode(data)
+        is_new = call.enqueued_at > max(self._started_at, time.time() - NEW_QUEUE_S)
+        if is_new or (queue := self._application.queue_of(call)) is None:
+            return False
+        complete(self._connection.transact(BLOCKING, partial(_move, job, *parsed, self._prefix + queue), job.token))
+        return True
+
+
+def _move(job: huton.sync.Job[bytes], run_id: str, turn: int, queue: str, store: RunStore) -> None:
+    state = store.state(run_id)
+    if state is not None and not state.is_finished and (state.turn, state.queue) == (turn, job.queue):
+        moved = attrs.evolve(state if state.waiting else state.ready(), queue=queue)
+        store.next_turn(run_id, state, moved, 0, max(1, min(job.tries, state.tries) - job.attempt + 1))

@@ -4,38 +4,41 @@ from __future__ import annotations
 
 import base64
 import inspect
-import json
 import pickle
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
-import msgspec
-
 import huton
-from huton.api.pydantic_models import dump_model, load_model
+from huton.api.exact_values import Mode, dump_exact, load_exact
+from huton.runs.records import Exact
 
-__all__ = ["dump", "load", "resolve", "result_type"]
+__all__ = ["dump", "dump_result", "is_decorated", "load", "resolve", "result_type"]
 
 # Any, throughout this module: the application's values, and type expressions.
 
 
-def dump(subject: str, value: object, kind: Any, codec: str = "json") -> Any:
-    """Return *value* as JSON types. Raises ``InvalidRequest`` unless ``load`` could restore it as a *kind*."""
+def dump(subject: str, value: object, kind: Any, codec: str = "json", mode: Mode = "typed") -> Any:
+    """Return *value* as JSON types or as an ``Exact``. Raises ``InvalidRequest`` unless ``load`` would restore it."""
     try:
         if codec == "pickle":
             return base64.b64encode(pickle.dumps(value, protocol=5)).decode()
-        # Without a type to restore, a date or bytes would silently come back as a string.
-        is_typed = kind is not Any and kind is not object
-        data = json.loads(
-            json.dumps(msgspec.to_builtins(value, str_keys=True, enc_hook=dump_model) if is_typed else value)
-        )
+        return Exact.join(*dump_exact(value, kind, mode))
+    except RecursionError:
+        raise huton.InvalidRequest(f"cannot store {subject}: it contains itself, or is nested too deeply") from None
     except Exception as error:
-        advice = "; annotate it with a type that msgspec or pydantic supports" if codec == "json" else ""
-        raise huton.InvalidRequest(f"cannot store {subject}: {error}{advice}") from None
-    load(subject, data, kind)
-    return data
+        raise huton.InvalidRequest(f"cannot store {subject}: {error}") from None
+
+
+def dump_result(function: object, subject: str, value: object, kind: Any, codec: str) -> Any:
+    """Like ``dump``, for a result of *function*. A decorator may return another type than the annotation says."""
+    try:
+        return dump(subject, value, kind, codec)
+    except huton.InvalidRequest:
+        if not is_decorated(function):
+            raise
+        return dump(subject, value, kind, codec, "unchecked")
 
 
 def load(subject: str, data: Any, kind: Any, codec: str = "json") -> Any:
@@ -43,9 +46,16 @@ def load(subject: str, data: Any, kind: Any, codec: str = "json") -> Any:
     try:
         if codec == "pickle":
             return pickle.loads(base64.b64decode(data))  # noqa: S301  # the task's declaration asks for it
-        return msgspec.convert(data, kind, str_keys=True, dec_hook=load_model)
+        return load_exact(data.data, data.patch, kind) if type(data) is Exact else load_exact(data, None, kind)
     except Exception as error:
         raise huton.InvalidRequest(f"{subject} does not match its declaration: {error}") from None
+
+
+def is_decorated(function: object) -> bool:
+    """Return whether *function* has the signature of another function that it wraps."""
+    while isinstance(function, partial):
+        function = function.func
+    return hasattr(function, "__wrapped__")
 
 
 def resolve(function: object, annotation: object) -> Any:

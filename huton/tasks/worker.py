@@ -3,86 +3,42 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
-from collections.abc import Callable, Sequence
-from concurrent.futures import Future, wait
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, Literal, Protocol, TypeAlias
+from typing import Any, Final
 
 import trio
 
 import huton
 import huton.aio
 import huton.sync
-from huton.tasks.attempt import log
-from huton.tasks.connection import Connection
-from huton.tasks.errors import TaskTimeout
-from huton.tasks.execution import Delivery, Outcome, Registry, abandon, aexecute, asettle, execute, settle
+from huton.tasks.application import Application, Delivery, Outcome
+from huton.tasks.errors import TaskError
+from huton.tasks.execution import abandon, aexecute, execute, settle
+from huton.tasks.loops import Loop
 from huton.tasks.options import Seconds
-from huton.tasks.runtimes import ASYNCIO, TRIO, call_within, current_runtime
+from huton.tasks.runtimes import ASYNCIO, BLOCKING, TRIO, complete, start_thread
+from huton.tasks.supervisor import POLL_S, STRAYS_MIN, Supervisor
 from huton.tasks.upkeep import upkeep
 
-__all__ = ["POLL_S", "Application", "RegisteredTasks", "TimeLimit", "Worker", "awork", "work"]
-
-POLL_S: Final = 0.2
-"""How often a waiting thread checks for events that cannot wake it, such as a lost lease or another thread's signal."""
+__all__ = ["Worker", "awork", "work"]
 
 RELEASE_S: Final = 10.0
 """How long a stopping worker tries to mark its unfinished runs as ready."""
 
-# Any, throughout this module: the results of tasks, the arguments of ``Worker``, and the events of any runtime.
-
-TimeLimit: TypeAlias = Callable[[float | None, Callable[[], Any]], Any]
-"""A function like ``call_within``."""
+# Any, throughout this module: the arguments of ``Worker``, and the events of any runtime.
 
 
-class Application(Protocol):
-    """What a worker serves: a ``Tasks`` object or a backend of Django. See the functions with the methods' names."""
-
-    connection: Connection
-    log: logging.Logger
-
-    def upkeep(self, queues: Sequence[str]) -> AbstractContextManager[object]: ...
-
-    def execute(self, delivery: Delivery, time_limit: TimeLimit | None = None) -> Outcome: ...
-
-    async def aexecute(self, delivery: Delivery) -> Outcome: ...
-
-    def abandon(self, delivery: Delivery, error: Exception | None) -> Outcome: ...
+def work(application: Application, *, stop: threading.Event | None, **options: Any) -> None:
+    Worker(application, **options).run(threading.Event() if stop is None else stop)
 
 
-class RegisteredTasks:
-    """The ``Application`` for *tasks*. In ``execute``, an async function gets its own event *loop*."""
-
-    def __init__(self, tasks: Registry, loop: Literal["asyncio", "trio"] = "asyncio") -> None:
-        self.connection = tasks._connection
-        self.log = log
-        self._tasks: Final = tasks
-        self._loop: Final = loop
-
-    def upkeep(self, queues: Sequence[str]) -> AbstractContextManager[object]:
-        return upkeep(self._tasks, queues)
-
-    def execute(self, delivery: Delivery, time_limit: TimeLimit | None = None) -> Outcome:
-        return execute(self._tasks, delivery, loop=self._loop, time_limit=time_limit)
-
-    async def aexecute(self, delivery: Delivery) -> Outcome:
-        return await aexecute(self._tasks, delivery)
-
-    def abandon(self, delivery: Delivery, error: Exception | None) -> Outcome:
-        return abandon(self._tasks, delivery, error)
-
-
-def work(tasks: Registry, *, stop: threading.Event | None, **options: Any) -> None:
-    Worker(RegisteredTasks(tasks), **options).run(threading.Event() if stop is None else stop)
-
-
-async def awork(tasks: Registry, *, stop: Any, **options: Any) -> None:
-    worker = Worker(RegisteredTasks(tasks), **options)
-    if current_runtime() is ASYNCIO:
+async def awork(application: Application, *, stop: Any, **options: Any) -> None:
+    worker = Worker(application, **options)
+    if application.library is ASYNCIO:
         await worker.run_on_asyncio(asyncio.Event() if stop is None else stop)
     elif isinstance(stop, trio.Event | None):
         await worker.run_on_trio(trio.Event() if stop is None else stop)
@@ -96,6 +52,8 @@ class Worker:
     Attributes:
         taken: how many jobs this worker has taken.
         released: set if it has stopped, and has released unfinished jobs. Their functions may still be running.
+        failure: why the worker has given up, if it has. It then stops, and raises ``TaskError``.
+        on_failure: called once it has given up, in a thread that may block.
     """
 
     def __init__(
@@ -103,6 +61,11 @@ class Worker:
     ) -> None:
         self.taken = 0
         self.released: Final = threading.Event()
+        self.failure = ""
+        self.on_failure: Callable[[], object] = lambda: None
+        strays_max = max(STRAYS_MIN, concurrency) if type(concurrency) is int else 0  # ``Queue.work`` checks it.
+        self.supervisor: Final = Supervisor(application.library, strays_max=strays_max, give_up=self._give_up)
+        self._stop: Callable[[], object] = lambda: None
         self._application: Final = application
         self._connection: Final = application.connection
         self._queues: Final = queues
@@ -119,13 +82,15 @@ class Worker:
         def handle(job: huton.sync.Job[bytes]) -> None:
             delivery, is_interrupted = self._begin(job), False
             try:
-                outcome = self._application.execute(delivery) if call is None else call(job)
+                outcome = (
+                    execute(self._application, self.supervisor, delivery, job.check) if call is None else call(job)
+                )
                 is_interrupted = outcome.action == "release" and stop.is_set()
             finally:
                 self._end(delivery, is_interrupted)
-            settle(self._connection, job, outcome)
+            complete(settle(self._connection, BLOCKING, job, outcome))
 
-        with self._application.upkeep(self._queues):
+        with self._serving(lambda: stop.set()), upkeep(self._application, self._queues):  # *stop* is not checked yet
             try:
                 while True:
                     before = self.taken
@@ -172,16 +137,23 @@ class Worker:
         async def handle(job: huton.aio.Job[bytes]) -> None:
             delivery, is_interrupted = self._begin(job), False
             try:
-                outcome = await self._application.aexecute(delivery)
+                outcome = await aexecute(self._application, self.supervisor, job)
             except asyncio.CancelledError:
                 is_interrupted = stop.is_set() or caller.cancelling() > 0
                 raise
             finally:
                 self._end(delivery, is_interrupted)
-            await asettle(self._connection, job, outcome)
+            await settle(self._connection, ASYNCIO, job, outcome)
 
+        portal = ASYNCIO.portal()
+        with self._serving(lambda: portal(stop.set)):
+            async with ASYNCIO.spawner() as spawn:
+                self.supervisor.loop = Loop(spawn)
+                await self._serve_in_tasks(handle, stop)
+
+    async def _serve_in_tasks(self, handle: Callable[[huton.aio.Job[bytes]], Awaitable[None]], stop: Any) -> None:
         node, stack = await self._connection.node_for(ASYNCIO), ExitStack()
-        enter = partial(stack.enter_context, self._application.upkeep(self._queues))
+        enter = partial(stack.enter_context, upkeep(self._application, self._queues))
         entering = asyncio.create_task(ASYNCIO.offload(enter))
         try:
             await asyncio.shield(entering)
@@ -201,54 +173,49 @@ class Worker:
 
     async def run_on_trio(self, stop: Any) -> None:
         """Like ``run_on_asyncio``. Threads hold the jobs, because the node belongs to ``huton.sync``."""
-        stop_threads, context = threading.Event(), copy_context()
-        in_loop = trio.lowlevel.current_trio_token().run_sync_soon
-
-        async def run(delivery: Delivery, scope: trio.CancelScope, future: Future[Outcome]) -> None:
-            try:
-                with scope:
-                    future.set_result(await self._application.aexecute(delivery))
-            except Exception as error:
-                future.set_exception(error)
-            except BaseException:
-                stop_threads.set()
-                raise
-            finally:
-                if not future.done():
-                    future.set_result(Outcome("release"))
-
-        def start(delivery: Delivery, scope: trio.CancelScope, future: Future[Outcome]) -> None:
-            try:
-                context.run(nursery.start_soon, run, delivery, scope, future)
-            except RuntimeError:  # The nursery has closed.
-                future.set_result(Outcome("release"))
+        stop_threads, is_cancelled, context = threading.Event(), threading.Event(), copy_context()
 
         def call(job: huton.sync.Job[bytes]) -> Outcome:
-            scope, future = trio.CancelScope(), Future[Outcome]()
-            in_loop(start, Delivery.of(job), scope, future)
-            while not wait([future], POLL_S).done:
-                try:
-                    job.check()
-                except huton.LeaseLost:
-                    in_loop(scope.cancel)
-            return future.result()
+            def check() -> None:
+                if is_cancelled.is_set():
+                    raise huton.LeaseLost("the worker was cancelled")
+                job.check()
+
+            outcome = context.copy().run(execute, self._application, self.supervisor, Delivery.of(job), check)
+            if outcome.action == "release":
+                stop_threads.wait(POLL_S)  # A cancellation can reach the function before ``forward_stop``.
+            return outcome
 
         async def forward_stop() -> None:
             try:
                 await stop.wait()
+                stop_threads.set()
+                await trio.sleep_forever()
             finally:
                 stop_threads.set()
+                is_cancelled.set()
 
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(forward_stop)
-                with trio.CancelScope(shield=True):
-                    await TRIO.offload(partial(self.run, stop_threads, call))
-                nursery.cancel_scope.cancel()
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        async with TRIO.spawner() as spawn:
+            self.supervisor.loop = Loop(spawn)
+            spawn(forward_stop)
+            with trio.CancelScope(shield=True):
+                await TRIO.offload(partial(self.run, stop_threads, call))
 
     # ------------------------------------------------------------------ for all runtimes
+
+    @contextmanager
+    def _serving(self, stop: Callable[[], object]) -> Iterator[None]:
+        self._stop = stop
+        yield
+        if self.failure:
+            raise TaskError(f"the worker has stopped, and needs a new process: {self.failure}")
+
+    def _give_up(self, reason: str) -> None:
+        if not self.failure:
+            self.failure = f"{reason}. Only --pool processes can end such functions"
+            self._application.log.error("the worker stops, because %s", self.failure)
+            self._stop()
+            start_thread(self.on_failure)
 
     def _is_drained(self, taken_before: int) -> bool:
         """Return whether a burst is over. A task may have added another one to a queue that was empty already."""
@@ -269,9 +236,10 @@ class Worker:
         """Mark the runs of the jobs that ``Queue.work`` has released as ready."""
         if deliveries := list(self._running):
             self._application.log.warning("unfinished jobs that will run again: %d", len(deliveries))
-            with suppress(TaskTimeout, huton.Closed):
-                call_within(RELEASE_S, lambda: [self._application.abandon(each, None) for each in deliveries])
+            releasing = start_thread(lambda: [abandon(self._application, each, None) for each in deliveries])
+            BLOCKING.event_of(releasing).wait(RELEASE_S)
             self.released.set()
+        self.supervisor.release_runs()
 
 
 def _join(threads: Sequence[threading.Thread]) -> None:

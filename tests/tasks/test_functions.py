@@ -67,7 +67,7 @@ def test_two_functions_cannot_share_a_name():
 def test_invalid_arguments_are_refused_before_anything_is_stored(tasks):
     typed, untyped = tasks.task(add), tasks.task(lambda value: value)
 
-    for task, args in [(typed, ()), (typed, ("1",)), (untyped, (b"",)), (untyped, ("x" * (17 << 20),))]:
+    for task, args in [(typed, ()), (typed, ("1",)), (untyped, (object(),)), (untyped, ("x" * (17 << 20),))]:
         with pytest.raises(huton.InvalidRequest):
             task.enqueue(*args)
     assert tasks.runs() == []
@@ -138,7 +138,7 @@ def test_a_run_exists_only_if_its_transaction_commits(tasks):
     [
         (lambda: {}["a"], "KeyError", 2),
         (lambda: sys.exit(1), "SystemExit", 2),
-        (lambda: time.sleep(100), "TaskTimeout", 2),
+        (lambda: time.sleep(1.5), "TaskTimeout", 2),
         (lambda: object(), "InvalidRequest", 1),
     ],
 )

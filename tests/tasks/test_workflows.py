@@ -35,7 +35,7 @@ def test_a_retry_resumes_after_the_saved_steps(tasks):
     run = flow.enqueue()
 
     assert run.result() == 2
-    assert seen == [(*keys, date(2026, 1, 1), [1, 2])] * 2
+    assert seen == [(*keys, date(2026, 1, 1), (1, 2))] * 2
     assert [step.name for step in run.info().steps] == ["day", "pair", "count", "flaky"]
     assert "In the step 'flaky'" in run.info().errors[0]
 
@@ -160,7 +160,7 @@ def test_a_try_that_exceeded_its_time_limit_commits_nothing(tasks):
         (lambda context: [context.step("a", int) for _ in range(2)], "used twice"),
         (lambda context: context.step("a", context.sleep, "b", 1), "cannot be nested"),
         (lambda context: context.step("a", asyncio.sleep, 0), "needs a plain function"),
-        (lambda context: context.step("a", lambda: b""), "cannot store the result of the step"),
+        (lambda context: context.step("a", lambda: object()), "cannot store the result of the step"),
         (lambda context: context.start("a", print), "expected a task"),
     ],
 )

@@ -67,7 +67,11 @@ class StoredDeque(Handle[V, Any]):
 
     async def contains(self, value: V) -> bool:
         """Return whether *value* is in the deque."""
-        return await self._access.read((b"LPOS", self._encode(value))) is not None
+        position = None
+        for data in self._element_encodings(value):
+            if (position := await self._access.read((b"LPOS", data))) is not None:
+                break
+        return position is not None
 
     async def index(self, value: V) -> int:
         """Return the index of the first occurrence of *value*.
@@ -75,10 +79,10 @@ class StoredDeque(Handle[V, Any]):
         Raises:
             ValueError: *value* is not in the deque.
         """
-        position = await self._access.read((b"LPOS", self._encode(value)))
-        if position is None:
-            raise ValueError("the value is not in the deque")
-        return int(position)
+        for data in self._element_encodings(value):
+            if (position := await self._access.read((b"LPOS", data))) is not None:
+                return int(position)
+        raise ValueError("the value is not in the deque")
 
     def values(self) -> AsyncIterator[V]:
         """Return a lazy iterator over the elements, from left to right.
@@ -93,19 +97,23 @@ class StoredDeque(Handle[V, Any]):
 
     async def append(self, value: V, *, holding: FencingToken | None = None) -> None:
         """Add *value* on the right. Elements beyond ``maxlen`` are removed from the left."""
-        await self._access.send(*self._target.push([self._encode(value)], left=False), holding=holding)
+        await self._access.send(*self._target.push([self._encode_element(value)], left=False), holding=holding)
 
     async def appendleft(self, value: V, *, holding: FencingToken | None = None) -> None:
         """Add *value* on the left. Elements beyond ``maxlen`` are removed from the right."""
-        await self._access.send(*self._target.push([self._encode(value)], left=True), holding=holding)
+        await self._access.send(*self._target.push([self._encode_element(value)], left=True), holding=holding)
 
     async def extend(self, values: Iterable[V], *, holding: FencingToken | None = None) -> None:
         """Add up to 250,000 *values* on the right, like ``append``."""
-        await self._access.send(*self._target.push(element_words(values, self._encode), left=False), holding=holding)
+        await self._access.send(
+            *self._target.push(element_words(values, self._encode_element), left=False), holding=holding
+        )
 
     async def extendleft(self, values: Iterable[V], *, holding: FencingToken | None = None) -> None:
         """Add up to 250,000 *values* on the left, like ``appendleft``. The last value becomes the leftmost."""
-        await self._access.send(*self._target.push(element_words(values, self._encode), left=True), holding=holding)
+        await self._access.send(
+            *self._target.push(element_words(values, self._encode_element), left=True), holding=holding
+        )
 
     async def pop(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the rightmost element; see ``popleft``."""
@@ -134,7 +142,7 @@ class StoredDeque(Handle[V, Any]):
             IndexError: *index* is out of range.
         """
         try:
-            await self._access.write((b"LSET", index_word(index), self._encode(value)), holding=holding)
+            await self._access.write((b"LSET", index_word(index), self._encode_element(value)), holding=holding)
         except CommandFailed as error:
             if error.code != INVALID_ARGUMENT:
                 raise
@@ -146,8 +154,10 @@ class StoredDeque(Handle[V, Any]):
         Raises:
             ValueError: *value* is not in the deque.
         """
-        if not (await self._access.write((b"LREM", b"1", self._encode(value)), holding=holding))[0]:
-            raise ValueError("the value is not in the deque")
+        for data in self._element_encodings(value):
+            if (await self._access.write((b"LREM", b"1", data), holding=holding))[0]:
+                return
+        raise ValueError("the value is not in the deque")
 
     async def rotate(self, n: int = 1, *, holding: FencingToken | None = None) -> None:
         """Move up to 1,000 elements from the right end to the left end, or the other way if *n* is negative."""

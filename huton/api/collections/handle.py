@@ -44,6 +44,12 @@ class Handle(Generic[V, K]):
     def _encode(self, value: V) -> bytes:
         return to_builtin(self._coder.encode(value))
 
+    def _encode_element(self, element: V) -> bytes:
+        return to_builtin(self._coder.encode_element(element))
+
+    def _element_encodings(self, element: V) -> list[bytes]:
+        return list(map(to_builtin, self._coder.element_encodings(element)))
+
     def _encode_member(self, member: V) -> bytes:
         return to_builtin(self._coder.encode_member(member))
 

@@ -284,14 +284,18 @@ class DequeView(Handle[V, Any]):
 
     def contains(self, value: V) -> bool:
         """See ``StoredDeque.contains``."""
-        return self._access.read((b"LPOS", self._encode(value))) is not None
+        position = None
+        for data in self._element_encodings(value):
+            if (position := (self._access.read((b"LPOS", data)))) is not None:
+                break
+        return position is not None
 
     def index(self, value: V) -> int:
         """See ``StoredDeque.index``."""
-        position = self._access.read((b"LPOS", self._encode(value)))
-        if position is None:
-            raise ValueError("the value is not in the deque")
-        return int(position)
+        for data in self._element_encodings(value):
+            if (position := (self._access.read((b"LPOS", data)))) is not None:
+                return int(position)
+        raise ValueError("the value is not in the deque")
 
     def values(self) -> Iterator[V]:
         """See ``StoredDeque.values``."""
@@ -333,19 +337,19 @@ class TransactionDeque(DequeView[V]):
 
     def append(self, value: V) -> None:
         """See ``StoredDeque.append``. The transaction does not read the key, and gets no result."""
-        self._access.send(*self._target.push([self._encode(value)], left=False))
+        self._access.send(*self._target.push([self._encode_element(value)], left=False))
 
     def appendleft(self, value: V) -> None:
         """See ``StoredDeque.appendleft``. The transaction does not read the key, and gets no result."""
-        self._access.send(*self._target.push([self._encode(value)], left=True))
+        self._access.send(*self._target.push([self._encode_element(value)], left=True))
 
     def extend(self, values: Iterable[V]) -> None:
         """See ``StoredDeque.extend``. The transaction does not read the key, and gets no result."""
-        self._access.send(*self._target.push(element_words(values, self._encode), left=False))
+        self._access.send(*self._target.push(element_words(values, self._encode_element), left=False))
 
     def extendleft(self, values: Iterable[V]) -> None:
         """See ``StoredDeque.extendleft``. The transaction does not read the key, and gets no result."""
-        self._access.send(*self._target.push(element_words(values, self._encode), left=True))
+        self._access.send(*self._target.push(element_words(values, self._encode_element), left=True))
 
     def pop(self) -> V:
         """See ``StoredDeque.pop``."""
@@ -362,7 +366,7 @@ class TransactionDeque(DequeView[V]):
     def set(self, index: int, value: V) -> None:
         """See ``StoredDeque.set``."""
         try:
-            self._access.write((b"LSET", index_word(index), self._encode(value)))
+            self._access.write((b"LSET", index_word(index), self._encode_element(value)))
         except CommandFailed as error:
             if error.code != INVALID_ARGUMENT:
                 raise
@@ -370,8 +374,10 @@ class TransactionDeque(DequeView[V]):
 
     def remove(self, value: V) -> None:
         """See ``StoredDeque.remove``."""
-        if not (self._access.write((b"LREM", b"1", self._encode(value))))[0]:
-            raise ValueError("the value is not in the deque")
+        for data in self._element_encodings(value):
+            if (self._access.write((b"LREM", b"1", data)))[0]:
+                return
+        raise ValueError("the value is not in the deque")
 
     def rotate(self, n: int = 1) -> None:
         """See ``StoredDeque.rotate``. The transaction does not read the key, and gets no result."""

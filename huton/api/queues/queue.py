@@ -19,6 +19,7 @@ from huton.backend.blocking import on_discard
 from huton.backend.fencing import fencing_condition
 from huton.backend.interface import Backend, NodeBackend
 from huton.backend.leases.job_ledger import Lease
+from huton.backend.runs.changes import purge_queue
 from huton.backend.submit import submit, submit_transaction
 from huton.base.public import public
 from huton.base.text import quote_bytes
@@ -26,10 +27,10 @@ from huton.errors import StorageFull
 from huton.kv.commands import TransactionCommand
 from huton.kv.limits import INTEGER_MAX, check_integer
 from huton.kv.queries import DeadJobsQuery, JobQuery, QueueCountsQuery, QueuesQuery
-from huton.kv.queues.commands import DeleteDeadJobs, DeleteJobs, PurgeQueue, PutJobs, ReviveDeadJobs, ReviveJobs
+from huton.kv.queues.commands import DeleteDeadJobs, DeleteJobs, PutJobs, ReviveDeadJobs, ReviveJobs
 from huton.kv.queues.fields import BATCH_JOBS_MAX
 from huton.kv.queues.reads import QueueCounts
-from huton.kv.results import DeleteResult, JobsResult, PutResult
+from huton.kv.results import JobsResult, PutResult
 
 __all__ = ["JobIterator", "Queue", "list_queues"]
 
@@ -218,12 +219,14 @@ class Queue(Generic[V]):
     async def purge(self, *, dead_only: bool = False) -> int:
         """Delete all jobs atomically, including leased and dead ones, and return their number.
 
+        If the queue belongs to tasks, their runs fail with ``WorkerLost``, and can be retried.
+
         Args:
             dead_only: delete only the dead jobs. Each batch of 1,000 jobs is then one write.
         """
         if check_flag("dead_only", dead_only):
             return await self._change_dead_jobs(DeleteDeadJobs)
-        return (await submit(self._backend, PurgeQueue(self._options.name), DeleteResult)).count
+        return await purge_queue(self._backend, self._options.name, self._backend.clock.utc() / 1e9)
 
     # ------------------------------------------------------------------ in the caller's thread
 

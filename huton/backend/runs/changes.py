@@ -1,30 +1,32 @@
-"""Retry and cancel runs with ``RunStore``, as ``huton.tasks`` does, but without the Python API."""
+"""Change runs with ``RunStore``, as ``huton.tasks`` does, but without the Python API."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
 import attrs
 import msgspec
 
+from huton.backend.interface import TransactionBackend
 from huton.backend.replica_backend import LocalReplica, ReplicaBackend
 from huton.backend.submit import linearizable_state, submit
 from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.backend.ttl import ttl_ns
 from huton.base.pacing import pace
-from huton.errors import Conflict, HutonError, InvalidRequest, RequestError, WrongType
+from huton.errors import Conflict, HutonError, InvalidRequest, PermissionDenied, RequestError, WrongType
 from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import COMMAND_DECODER, check_bucket_name, check_key, encode_command
 from huton.kv.machine import KeyValue
 from huton.kv.queries import Query, ReadContext
-from huton.kv.queues.commands import DeleteJobs, JobSettings, PutJobs
-from huton.kv.results import JobsResult
+from huton.kv.queues.commands import DeleteJobs, JobSettings, PurgeQueue, PutJobs
+from huton.kv.results import DeleteResult, JobsResult
+from huton.runs import trees
 from huton.runs.store import RunStore
 from huton.statemachine import StateReader
 
-__all__ = ["cancel_runs", "retry_runs"]
+__all__ = ["LocalRuns", "purge_queue"]
 
 T = TypeVar("T")
 C = TypeVar("C", PutJobs, DeleteJobs)
@@ -44,56 +46,79 @@ TRIES: Final = 20
 """How often a change is tried before its ``Conflict`` with the runs' workers is raised."""
 
 
-async def retry_runs(backend: LocalReplica, bucket: str, ids: Sequence[str], now: float) -> list[str]:
-    """Retry those of the runs *ids* that have failed or were cancelled, atomically, and return their ids."""
-    return (await _change(backend, bucket, ids, now, RunStore.retry))[0]
+async def purge_queue(backend: TransactionBackend, name: bytes, now: float) -> int:
+    """Delete all jobs of the queue *name*, and return their number. If they belong to runs, fail those."""
+    queue, found = name.decode(errors="replace"), []
+    for runs in [_Runs(backend, queue[:end], now) for end, character in enumerate(queue) if character == "/"]:
+        with suppress(InvalidRequest, PermissionDenied):  # Workers find such runs too, once the queue is empty.
+            found.append((runs, await trees.runs_with_jobs(runs, queue)))
+    count = (await submit(backend, PurgeQueue(name), DeleteResult)).count
+    for runs, ids in found:
+        with suppress(RequestError):
+            await trees.fail_purged(runs, ids)
+    return count
 
 
-async def cancel_runs(backend: LocalReplica, bucket: str, ids: Sequence[str], now: float) -> list[str]:
-    """Cancel those of the runs *ids* that are unfinished, atomically, and return their ids."""
+class _Runs:
+    """The runs in *bucket* at the time *now*. See ``huton.runs.trees.Access``."""
 
-    def cancel(store: RunStore, run_id: str) -> list[DeleteJobs]:
-        return [_checked(DeleteJobs(queue.encode(), (job,))) for queue, job in store.cancel(run_id) or ()]
+    def __init__(self, backend: TransactionBackend, bucket: str, now: float) -> None:
+        self._backend: Final = backend
+        self._bucket: Final = bucket
+        self._now: Final = now
 
-    changed, deletions = await _change(backend, bucket, ids, now, cancel)
-    with suppress(RequestError):  # The workers then notice at their next write.
-        for command in [command for commands in deletions for command in commands]:
-            await submit(backend, command, JobsResult)
-    return changed
+    async def transact(self, change: Callable[[RunStore], T]) -> T:
+        for _ in range(TRIES - 1):
+            with suppress(Conflict):
+                return await self._transact_once(change)
+        return await self._transact_once(change)
 
+    async def delete_job(self, queue: str, job_id: int) -> None:
+        with _reporting_damage():
+            command = _checked(DeleteJobs(queue.encode(), (job_id,)))
+        await submit(self._backend, command, JobsResult)
 
-async def _change(
-    backend: LocalReplica, bucket: str, ids: Sequence[str], now: float, change: Callable[[RunStore, str], T]
-) -> tuple[list[str], list[T]]:
-    """Apply *change* to each run. Return the runs that have finished or resumed, even as children, and the results."""
-
-    def prepare(reader: StateReader) -> tuple[TransactionBuffer, list[str], list[T]]:
-        buffer = TransactionBuffer(_FixedStateBackend(backend, reader), None)
-        buffer.is_open = True
-        store = RunStore(_Transaction(buffer), bucket, now)
-        try:
-            before = {each: state.is_finished for each in ids if (state := store.state(each))}
-            results = [change(store, each) for each in before]
-            changed = [each for each in before if (state := store.state(each)) and state.is_finished != before[each]]
-        except WrongType as error:
-            raise InvalidRequest(f"a record is damaged: {error}") from error
-        except HutonError:
-            raise
-        except DAMAGE_ERRORS as error:
-            raise InvalidRequest(f"a record is damaged: {error!a:.300}") from error
-        return buffer, changed, results
-
-    async def transact() -> tuple[list[str], list[T]]:
-        await linearizable_state(backend)
-        # A workflow with a thousand children would otherwise delay the node's heartbeats.
-        buffer, changed, results = await TaskRunner().read(backend.state, prepare)
+    async def _transact_once(self, change: Callable[[RunStore], T]) -> T:
+        buffer = TransactionBuffer(self._backend, None)
+        await buffer.begin()
+        result = self._apply(change, buffer)
         await buffer.commit()
-        return changed, results
+        return result
 
-    for _ in range(TRIES - 1):
-        with suppress(Conflict):
-            return await transact()
-    return await transact()
+    def _apply(self, change: Callable[[RunStore], T], buffer: TransactionBuffer) -> T:
+        with _reporting_damage():
+            return change(RunStore(_Transaction(buffer), self._bucket, self._now))
+
+
+class LocalRuns(_Runs):
+    """Reads in slices, because a workflow with thousands of steps would otherwise delay the node's heartbeats."""
+
+    def __init__(self, replica: LocalReplica, bucket: str, now: float) -> None:
+        super().__init__(ReplicaBackend(replica), bucket, now)
+        self._replica: Final = replica
+
+    async def _transact_once(self, change: Callable[[RunStore], T]) -> T:
+        def prepare(reader: StateReader) -> tuple[TransactionBuffer, T]:
+            buffer = TransactionBuffer(_FixedStateBackend(self._replica, reader), None)
+            buffer.is_open = True
+            return buffer, self._apply(change, buffer)
+
+        await linearizable_state(self._replica)
+        buffer, result = await TaskRunner().read(self._replica.state, prepare)
+        await buffer.commit()
+        return result
+
+
+@contextmanager
+def _reporting_damage() -> Iterator[None]:
+    try:
+        yield
+    except WrongType as error:
+        raise InvalidRequest(f"a record is damaged: {error}") from error
+    except HutonError:
+        raise
+    except DAMAGE_ERRORS as error:
+        raise InvalidRequest(f"a record is damaged: {error!a:.300}") from error
 
 
 def _checked(command: C) -> C:
@@ -136,13 +161,13 @@ class _Bucket:
     def get_many(self, keys: Sequence[str]) -> list[KeyValue | None]:
         return self.buffer.get(self.name, [_key(key) for key in keys])
 
-    def scan(self, prefix: str) -> list[KeyValue]:
-        return self.buffer.scan(self.name, _key(prefix), start=None, stop=None, limit=None, reverse=False)
+    def scan(self, prefix: str, *, start: bytes | None = None, limit: int | None = None) -> list[KeyValue]:
+        return self.buffer.scan(self.name, _key(prefix), start=start, stop=None, limit=limit, reverse=False)
 
     def set(self, key: str | bytes, value: bytes, *, ttl: float | None = None) -> None:
         self.buffer.set(self.name, _key(key), value, None if ttl is None else ttl_ns(ttl), keep_ttl=False)
 
-    def delete(self, key: str) -> None:
+    def delete(self, key: str | bytes) -> None:
         self.buffer.delete(self.name, _key(key))
 
     def expire(self, key: bytes, ttl: float) -> None:

@@ -201,11 +201,13 @@ def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
         "id": run_id,
         "task": _cut(state.name),
         "status": state.status.lower(),
-        "attempt": state.delivery,
+        "attempt": state.attempt or state.delivery,
         "tries": state.tries if state.turn else None,  # The limit of Django's tasks is in the worker's settings.
         "enqueued_at": state.enqueued_at,
         "duration": duration,
         "overdue": state.status == "RUNNING" and (duration or 0) > limit,
+        "parent": _cut(state.parent[0]) if state.parent else None,
+        "has_handled_failures": bool(state.handled),
         "progress": progress,
         "waiting": waiting,
         "error": _headline(state.errors[-1]) if state.errors and state.status in ("READY", "FAILED") else None,
@@ -229,7 +231,6 @@ async def describe_run(
     return _summarize(run_id, attrs.evolve(state, name=call.path, enqueued_at=call.enqueued_at), now) | {
         "queue": _cut(state.queue or call.queue_name),
         "worker": _cut(state.worker_ids[-1]) if state.worker_ids else None,
-        "parent": _cut(state.parent[0]) if state.parent else None,
         "run_after": call.run_after,
         "started_at": state.started_at,
         "finished_at": state.finished_at,

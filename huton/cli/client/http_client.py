@@ -508,9 +508,10 @@ class NodeClient:
         """Return the run *id* with its steps and tracebacks, or None if *bucket* does not hold it."""
         return self._request_json("GET", f"{_bucket_path(bucket)}/runs/{quote(encode_argument(id), safe='')}", "steps")
 
-    def change_runs(self, bucket: str, action: str, ids: Iterable[str]) -> list[str]:
-        """Apply the *action* "retry" or "cancel" to up to 50 runs, and return the ids of those that it has changed."""
-        response = self._request("PUT", f"{_bucket_path(bucket)}/runs/{action}?ids={','.join(ids)}")
+    def change_runs(self, bucket: str, action: str, ids: Iterable[str], *, skip_handled: bool = False) -> list[str]:
+        """Retry, cancel or delete up to 50 runs, as *action* says, and return the ids of those that have changed."""
+        query = f"ids={','.join(ids)}" + "&skip_handled=true" * skip_handled
+        response = self._request("PUT", f"{_bucket_path(bucket)}/runs/{action}?{query}")
         return list(self._parse_json(response, "ids")["ids"])
 
     def members(self) -> list[dict[str, Any]]:

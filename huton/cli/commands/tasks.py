@@ -1,4 +1,4 @@
-"""``huton tasks``: count, list and show the runs of tasks, and retry or cancel them."""
+"""``huton tasks``: count, list and show the runs of tasks, and retry, cancel or delete them."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from math import inf
 from typing import Any, Final
 
 import click
@@ -14,7 +15,7 @@ from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
 from huton.cli.client.http_client import NodeClient
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
-from huton.cli.options import EXIT_USAGE
+from huton.cli.options import EXIT_USAGE, parse_duration
 from huton.cli.output import (
     confirm,
     format_duration,
@@ -28,11 +29,11 @@ from huton.cli.output import (
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.errors import HutonError, InvalidRequest
-from huton.runs.records import RUN_ID, STATUSES
+from huton.runs.records import RUN_ID, STATUSES, UNFINISHED
 
 __all__ = ["tasks"]
 
-UNFINISHED: Final = ("ready", "running", "sleeping", "waiting")
+FINISHED: Final = ("successful", "failed", "cancelled")
 
 ROWS: Final = 20
 """The default number of rows in the table of runs."""
@@ -40,9 +41,9 @@ ROWS: Final = 20
 DETAIL_COLUMNS: Final = 60
 
 BATCH_RUNS: Final = 50
-"""The number of runs that one request retries or cancels."""
+"""The number of runs that one request changes."""
 
-PAST_TENSES: Final = {"retry": "retried", "cancel": "cancelled"}
+PAST_TENSES: Final = {"retry": "retried", "cancel": "cancelled", "delete": "deleted"}
 
 bucket_option: Final = click.option("--bucket", help="The bucket of the tasks.  [default: the only one with runs]")
 task_option: Final = click.option("--task", metavar="NAME", help="Select only the runs of this task.")
@@ -50,7 +51,7 @@ task_option: Final = click.option("--task", metavar="NAME", help="Select only th
 
 @click.group(
     cls=DefaultListGroup,
-    short_help="Show the runs of tasks, and retry or cancel them.",
+    short_help="Show the runs of tasks, and retry, cancel or delete them.",
     epilog="""\b
 Examples:
   huton tasks                                 count the runs by status
@@ -62,7 +63,7 @@ Examples:
 Exit code 1: there is no such run, or its status does not allow the change.""",
 )
 def tasks() -> None:
-    """Inspect, retry and cancel the runs of huton.tasks and of Django's task backend.
+    """Inspect, retry, cancel and delete the runs of huton.tasks and of Django's task backend.
 
     A run is one enqueued call of a task. These commands do not import your code.
     """
@@ -91,7 +92,7 @@ def list_(client: NodeClient, as_json: bool) -> None:
 @tasks.command(
     epilog="""\b
 Examples:
-  huton tasks runs --status failed --task shop.send_mail
+  huton tasks runs --status failed --task send_mail
   huton tasks runs --overdue
 
 \b
@@ -198,10 +199,11 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
     epilog="""\b
 Examples:
   huton tasks retry 0f8fad5bd9cb469fa16570867728950e
-  huton tasks retry --all --task shop.send_mail
+  huton tasks retry --all --task send_mail
 
 \b
-A retried run is ready at once, has all its tries again, and keeps its saved steps."""
+A retried run is ready at once, has all its tries again, and keeps its saved steps.
+--all skips a failure to which a workflow has reacted, for example with a refund."""
 )
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @click.option("--all", "every", is_flag=True, help="Retry all failed runs.")
@@ -215,8 +217,15 @@ def retry(
     """Resume failed or cancelled runs."""
     _check_selection(ids, every, task)
     bucket = _choose_bucket(client, bucket)
-    selected = ids or _find_ids(client, bucket, ["failed"], task)
-    changed = _change(client, "retry", bucket, selected, as_json)
+    failed = [] if ids else _find_runs(client, bucket, ["failed"], task)
+    # An agent of version 0.4 lists neither field, and would refuse the option.
+    related = {run["id"] for run in failed if run.get("parent") or run.get("has_handled_failures")}
+    selected = ids or [run["id"] for run in failed]
+    changed = _change(client, "retry", bucket, selected, as_json, skip_handled=bool(related))
+    if skipped := related - changed:
+        skipped &= {run["id"] for run in client.runs(bucket, ["failed"], task)}  # A parent's retry resumes others.
+    if skipped:
+        print_warning(f"skipped {_count_runs(len(skipped))} whose failure a workflow has handled: retry those by id")
     _explain_unchanged(client, "retry", bucket, [each for each in ids if each not in changed])
 
 
@@ -224,7 +233,7 @@ def retry(
     epilog="""\b
 Examples:
   huton tasks cancel 0f8fad5bd9cb469fa16570867728950e
-  huton tasks cancel --all --task shop.send_mail
+  huton tasks cancel --all --task send_mail
 
 \b
 A cancelled run saves no further step or result, and its worker loses the job's lease."""
@@ -249,11 +258,62 @@ def cancel(
     """Cancel unfinished runs and their children."""
     _check_selection(ids, every, task)
     bucket = _choose_bucket(client, bucket)
-    selected = ids or _find_ids(client, bucket, UNFINISHED, task)
+    selected = ids or [run["id"] for run in _find_runs(client, bucket, UNFINISHED, task)]
     if every and selected and not yes:
         confirm("cancel", f"{_count_runs(len(selected))} in the bucket {bucket!r}", as_json)
     changed = _change(client, "cancel", bucket, selected, as_json)
     _explain_unchanged(client, "cancel", bucket, [each for each in ids if each not in changed])
+
+
+@tasks.command(
+    epilog="""\b
+Examples:
+  huton tasks delete 0f8fad5bd9cb469fa16570867728950e
+  huton tasks delete --all --status successful --older-than 1d
+
+\b
+This also works on a full store. A deleted run has no result, and its key is free again."""
+)
+@click.argument("ids", metavar="[ID]...", nargs=-1)
+@click.option("--all", "every", is_flag=True, help="Delete all finished runs.")
+@click.option(
+    "--status",
+    "statuses",
+    type=click.Choice(FINISHED),
+    multiple=True,
+    help="Select only the runs with this status. May be repeated.",
+)
+@task_option
+@click.option("--older-than", metavar="TIME", help="Select only the runs that were enqueued this long ago.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation of --all.")
+@bucket_option
+@json_option
+@client_options
+def delete(
+    client: NodeClient,
+    *,
+    ids: tuple[str, ...],
+    every: bool,
+    statuses: tuple[str, ...],
+    task: str | None,
+    older_than: str | None,
+    yes: bool,
+    bucket: str | None,
+    as_json: bool,
+) -> None:
+    """Delete finished runs before their retention ends."""
+    _check_selection(ids, every, task)
+    if ids and (statuses or older_than is not None):
+        raise click.UsageError("--status and --older-than need --all")
+    if (age := -inf if older_than is None else parse_duration(older_than)) is None:
+        raise click.UsageError(f"--older-than is {older_than!r}: expected seconds or a duration such as 12h")
+    bucket, newest = _choose_bucket(client, bucket), time.time() - age
+    found = [] if ids else _find_runs(client, bucket, statuses or FINISHED, task)
+    selected = ids or [run["id"] for run in found if run["enqueued_at"] <= newest]
+    if every and selected and not yes:
+        confirm("delete", f"{_count_runs(len(selected))} in the bucket {bucket!r}", as_json)
+    changed = _change(client, "delete", bucket, selected, as_json)
+    _explain_unchanged(client, "delete", bucket, [each for each in ids if each not in changed])
 
 
 def _choose_bucket(client: NodeClient, bucket: str | None) -> str:
@@ -275,19 +335,21 @@ def _check_selection(ids: Sequence[str], every: bool, task: str | None) -> None:
             raise click.UsageError(f"expected a run's id of 32 hexadecimal digits, got {each!r:.50}")
 
 
-def _find_ids(client: NodeClient, bucket: str, statuses: Sequence[str], task: str | None) -> list[str]:
+def _find_runs(client: NodeClient, bucket: str, statuses: Sequence[str], task: str | None) -> list[dict[str, Any]]:
     """Return the oldest run first, so that retried runs keep their order, and a parent precedes its children."""
-    return [run["id"] for run in client.runs(bucket, statuses, task)][::-1]
+    return list(client.runs(bucket, statuses, task))[::-1]
 
 
-def _change(client: NodeClient, action: str, bucket: str, ids: Sequence[str], as_json: bool) -> set[str]:
-    """Retry or cancel runs, report their number, and return their ids. A run that is refused stops no other."""
+def _change(
+    client: NodeClient, action: str, bucket: str, ids: Sequence[str], as_json: bool, *, skip_handled: bool = False
+) -> set[str]:
+    """Change runs, report their number, and return their ids. A run that is refused stops no other."""
     changed: set[str] = set()
     refusals: list[str] = []
 
     def change_batch(batch: Sequence[str]) -> Iterator[str]:
         try:
-            yield from client.change_runs(bucket, action, batch)
+            yield from client.change_runs(bucket, action, batch, skip_handled=skip_handled)
         except InvalidRequest as error:
             if len(batch) == 1:
                 refusals.append(f"cannot {action} {batch[0]}: {error}")
@@ -320,6 +382,8 @@ def _explain_unchanged(client: NodeClient, action: str, bucket: str, ids: Sequen
             reasons.append(_no_such_run(bucket, each))
         elif action == "retry" and run["status"] in ("failed", "cancelled"):
             reasons.append(f"cannot retry {each}: it has only just ended, or huton 0.3 stored it")
+        elif action == "delete" and run["status"] in FINISHED:
+            reasons.append(f"cannot delete {each}: its parent or its children still need it")
         else:
             reasons.append(f"cannot {action} {each}: its status is {run['status']!r}")
     if reasons:

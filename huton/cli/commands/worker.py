@@ -21,7 +21,7 @@ from huton.errors import HutonError, InvalidRequest, RequestError
 
 if TYPE_CHECKING:
     from huton.tasks import Tasks
-    from huton.tasks.worker import RegisteredTasks
+    from huton.tasks.registered import RegisteredTasks
 
 __all__ = ["worker"]
 
@@ -119,11 +119,12 @@ def find_tasks(target: str) -> Tasks:
 
 
 def _load(target: str, loop: Literal["asyncio", "trio"], log_level: str) -> RegisteredTasks:
-    from huton.tasks.worker import RegisteredTasks
+    from huton.tasks.registered import RegisteredTasks
+    from huton.tasks.runtimes import ASYNCIO, TRIO
 
     tasks = find_tasks(target)
     _configure_logging(log_level)  # After the import, so that the application's own configuration wins.
-    return RegisteredTasks(tasks, loop)
+    return RegisteredTasks(tasks._connection, tasks.registered, TRIO if loop == "trio" else ASYNCIO)
 
 
 def _configure_logging(level: str) -> None:

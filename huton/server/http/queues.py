@@ -6,17 +6,19 @@ import re
 
 import msgspec
 
+from huton.backend.replica_backend import ReplicaBackend
+from huton.backend.runs import changes
 from huton.backend.server_context import ServerContext
 from huton.backend.submit import linearizable_state, submit
 from huton.base.text import bytes_to_json_field
 from huton.errors import InvalidRequest
 from huton.kv.limits import INTEGER_MAX
 from huton.kv.queues import reads
-from huton.kv.queues.commands import DeleteDeadJobs, DeleteJobs, PurgeQueue, ReviveDeadJobs, ReviveJobs
+from huton.kv.queues.commands import DeleteDeadJobs, DeleteJobs, ReviveDeadJobs, ReviveJobs
 from huton.kv.queues.fields import BATCH_JOBS_MAX, JOB_BYTES_MAX, QUEUE_NAME_BYTES_MAX
 from huton.kv.queues.reads import JobInfo, QueueCounts
 from huton.kv.queues.state import read_queue
-from huton.kv.results import DeleteResult, JobsResult
+from huton.kv.results import JobsResult
 from huton.server.http.messages import HttpProblem, Request, Response, json_response
 from huton.statemachine import StateReader
 
@@ -51,7 +53,8 @@ async def describe_queue(context: ServerContext, request: Request) -> Response:
 
 async def purge_queue(context: ServerContext, request: Request) -> Response:
     name, _ = await _find_queue(context, request)
-    return json_response(200, {"deleted": (await submit(context.backend, PurgeQueue(name), DeleteResult)).count})
+    count = await changes.purge_queue(ReplicaBackend(context.backend), name, context.clock.utc() / 1e9)
+    return json_response(200, {"deleted": count})
 
 
 async def list_dead_jobs(context: ServerContext, request: Request) -> Response:

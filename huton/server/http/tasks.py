@@ -1,4 +1,4 @@
-"""HTTP endpoints for the operators of tasks: counts, runs, retries and cancellations."""
+"""HTTP endpoints for the operators of tasks: counts, runs, retries, cancellations and deletions."""
 
 from __future__ import annotations
 
@@ -10,10 +10,19 @@ from huton.backend.submit import linearizable_state
 from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
+from huton.runs import trees
 from huton.runs.records import RUN_ID, STATUSES
 from huton.server.http.messages import HttpProblem, Request, Response, json_response
 
-__all__ = ["cancel_runs", "describe_run", "get_run_counts", "list_runs", "local_run_counts", "retry_runs"]
+__all__ = [
+    "cancel_runs",
+    "delete_runs",
+    "describe_run",
+    "get_run_counts",
+    "list_runs",
+    "local_run_counts",
+    "retry_runs",
+]
 
 PAGE_RUNS_MAX: Final = 1_000
 
@@ -72,13 +81,21 @@ async def describe_run(context: ServerContext, request: Request) -> Response:
 
 
 async def retry_runs(context: ServerContext, request: Request) -> Response:
-    ids = await changes.retry_runs(context.backend, _bucket(request), _ids(request), _now(context))
+    skip_handled = request.query.pop_bool("skip_handled")
+    ids = await trees.retry(_runs(context, request), _ids(request), skip_handled=skip_handled)
     return json_response(200, {"ids": ids})
 
 
 async def cancel_runs(context: ServerContext, request: Request) -> Response:
-    ids = await changes.cancel_runs(context.backend, _bucket(request), _ids(request), _now(context))
-    return json_response(200, {"ids": ids})
+    return json_response(200, {"ids": await trees.cancel(_runs(context, request), _ids(request))})
+
+
+async def delete_runs(context: ServerContext, request: Request) -> Response:
+    return json_response(200, {"ids": await trees.delete(_runs(context, request), _ids(request))})
+
+
+def _runs(context: ServerContext, request: Request) -> changes.LocalRuns:
+    return changes.LocalRuns(context.backend, _bucket(request), _now(context))
 
 
 async def _prepare_read(context: ServerContext, request: Request) -> None:

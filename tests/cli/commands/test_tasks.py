@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import time
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -18,7 +19,7 @@ from huton.eventloop import slices
 from huton.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from huton.runs.records import Step
 from huton.server.http import diagnostics
-from huton.tasks import TaskCancelled, Tasks
+from huton.tasks import TaskCancelled, TaskFailed, Tasks
 from tests.access.harness import http, open_secured, secret
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
@@ -93,6 +94,29 @@ def test_workflow_that_is_retried_in_a_closed_directory_resumes(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+def test_retry_all_skips_a_handled_failure_and_delete_all_spares_unfinished_runs(tmp_path):
+    tasks, place = Tasks(tmp_path), ("--data-dir", tmp_path)
+    charge = tasks.task(lambda: 1 / 0, name="charge", tries=1, lease=DEADLINE_S)
+
+    @tasks.workflow(lease=DEADLINE_S)
+    def order(context):
+        with suppress(TaskFailed):
+            context.result(context.start("charge", charge))
+
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node, tasks.use(node):
+        order.enqueue()
+        alone = charge.enqueue()
+        tasks.work(burst=True)
+
+        assert "skipped 1 run whose failure a workflow has handled" in invoke("retry", "--all", *place).output
+        assert invoke("delete", "--all", "--older-than", "1d", "--yes", *place).exit_code == 0
+        assert sorted(info.status for info in tasks.runs()) == ["failed", "ready", "successful"]
+        assert invoke("delete", alone.id, *place).exit_code != 0
+        assert invoke("delete", "--all", "--yes", *place).exit_code == 0
+        assert [info.id for info in tasks.runs()] == [alone.id]
+
+
 async def test_filters_and_changes_cover_all_pages_and_a_page_reads_few_runs(tmp_path, monkeypatch):
     async with open_servers(tmp_path) as servers:
         async with servers.node.transaction() as transaction:

@@ -11,7 +11,7 @@ import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import datetime, timedelta
 from functools import partial
 from importlib import import_module
@@ -42,6 +42,7 @@ from tests.repository.test_docs import blocks_of, open_shell, run_block
 from tests.support.agents import free_addresses
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.tasks.pool_suite import Command, PoolSuite
 
 pytestmark = pytest.mark.real_time
 
@@ -724,6 +725,7 @@ def test_a_commit_without_a_reply_counts_as_finished(shop, monkeypatch, caplog):
         calls.append(transact(*args, **kwargs))
         if len(calls) % 2:
             raise huton.OutcomeUnknown("no reply")
+        return calls[-1]
 
     monkeypatch.setattr(huton.sync.Node, "transact", lose_the_reply)
     result = run(shop.echo.enqueue())
@@ -768,3 +770,18 @@ def test_the_examples_of_the_page_work(tmp_path, monkeypatch):
         for block in blocks:
             if not block.is_output:
                 run_block(shell, block, outputs.get(block))
+
+
+class TestPools(PoolSuite):
+    """See the base class."""
+
+    @pytest.fixture(scope="class", params=["threads", "async", "processes"])
+    @staticmethod
+    def command(request, project):
+        with closing(Command("django", "huton_worker", "--backend", "pools", "--pool", request.param)) as command:
+            yield command
+
+    @pytest.fixture
+    def enqueue(self, shop, tmp_path):
+        jobs, runs = import_module("tests.tasks.pool_jobs"), Tasks(get_node(), bucket="pools")
+        return lambda name: runs.run(getattr(jobs, name).enqueue(str(tmp_path)).id)

@@ -161,13 +161,14 @@ class HutonTaskBackend(BaseTaskBackend):
         """Raise ``ImproperlyConfigured`` unless the tasks that the settings name exist."""
         for name in self.huton_options.periodic:
             self._periodic_call(name)
-        for path in self.huton_options.time_limits:
-            try:
-                defined = _task_at(path).module_path
-            except InvalidTask as error:
-                raise ImproperlyConfigured(f"OPTIONS: time_limits: {error}") from error
-            if defined != path:
-                raise ImproperlyConfigured(f"OPTIONS: time_limits: expected the path {defined}, got {path}")
+        for option in ("time_limits", "own_loop"):
+            for path in getattr(self.huton_options, option):
+                try:
+                    defined = _task_at(path).module_path
+                except InvalidTask as error:
+                    raise ImproperlyConfigured(f"OPTIONS: {option}: {error}") from error
+                if defined != path:
+                    raise ImproperlyConfigured(f"OPTIONS: {option}: expected the path {defined}, got {path}")
 
     def _store(self, transaction: huton.sync.Transaction | huton.aio.Transaction, result_id: str, call: Call) -> None:
         options = self.huton_options

@@ -26,16 +26,10 @@ DEFAULTS: Final[Mapping[str, object]] = {
     "backoff": (1, 600),
     "time_limit": None,
     "time_limits": {},
+    "own_loop": (),
     "periodic": {},
     "unknown_task_wait": 86_400,
 }
-
-JOB_TRIES: Final = 1_000_000
-"""The tries of each job in huton's queue.
-
-The worker applies the option ``tries`` itself. If the queue did, a job whose last lease expired would become a dead
-letter without any worker learning of it, and its result would stay RUNNING.
-"""
 
 TASK_TRIES_MAX: Final = 100
 """The highest value of the option ``tries``. A result lists the error of every try."""
@@ -54,6 +48,7 @@ class Periodic:
     args: Sequence[object]
     kwargs: Mapping[str, object]
     schedule: Mapping[str, Any]
+    overlap: bool
 
 
 @attrs.frozen(eq=False)
@@ -70,6 +65,7 @@ class TaskOptions:
         backoff: the delay before the first retry, and the longest delay.
         time_limit: how long one try may take; None for no limit.
         time_limits: replaces *time_limit* for the tasks with these paths.
+        own_loop: the paths of the async tasks that get an event loop of their own.
         periodic: the schedules by name.
         unknown_task_wait: how long a task that is due waits for a worker that can import it.
     """
@@ -83,6 +79,7 @@ class TaskOptions:
     backoff: tuple[float, float]
     time_limit: float | None
     time_limits: Mapping[str, float | None]
+    own_loop: Sequence[str]
     periodic: Mapping[str, Periodic]
     unknown_task_wait: float
 
@@ -90,11 +87,11 @@ class TaskOptions:
         """Return the *state* of *call* with these settings. This also completes a record of version 0.3."""
         return attrs.evolve(
             state,
-            queue=self.queue_name(call.queue_name),
+            queue=state.queue or self.queue_name(call.queue_name),
             name=call.path,
             enqueued_at=call.enqueued_at,
             priority=call.priority,
-            tries=JOB_TRIES,
+            tries=self.tries,
             lease=self.lease,
             backoff=list(self.backoff),
             timeout=self.time_limits.get(call.path, self.time_limit),
@@ -132,6 +129,7 @@ def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
             path: _parse_limit(f"time_limits: {path}", limit)
             for path, limit in _parse_dict("time_limits", given["time_limits"]).items()
         },
+        own_loop=_parse_paths("own_loop", given["own_loop"]),
         periodic={name: _parse_periodic(name, it) for name, it in _parse_dict("periodic", given["periodic"]).items()},
         unknown_task_wait=_parse_seconds("unknown_task_wait", given["unknown_task_wait"], 0, CENTURY_S),
     )
@@ -164,11 +162,19 @@ def _parse_dict(name: str, value: object) -> dict[str, object]:
     return dict(value)
 
 
+def _parse_paths(name: str, value: object) -> Sequence[str]:
+    if not isinstance(value, list | tuple) or not all(isinstance(each, str) for each in value):
+        raise ImproperlyConfigured(f"OPTIONS: {name}: expected a list of dotted paths, got {value!r}")
+    return value
+
+
 def _parse_periodic(name: str, entry: object) -> Periodic:
     where = f"periodic: {name}"
     schedule = _parse_dict(where, entry)
     task, args = schedule.pop("task", None), schedule.pop("args", ())
     kwargs = _parse_dict(f"{where}: kwargs", schedule.pop("kwargs", {}))
+    if not isinstance(overlap := schedule.pop("overlap", True), bool):
+        raise ImproperlyConfigured(f"OPTIONS: {where}: overlap: expected True or False, got {overlap!r}")
     if not isinstance(task, str):
         raise ImproperlyConfigured(f"OPTIONS: {where}: task: expected a dotted path, got {task!r}")
     if not isinstance(args, list | tuple):
@@ -180,7 +186,7 @@ def _parse_periodic(name: str, entry: object) -> Periodic:
         _parse_seconds(f"{where}: every", schedule["every"], 0.1, CENTURY_S)
     else:
         schedule.setdefault("timezone", settings.TIME_ZONE)
-    return Periodic(task, args, kwargs, schedule)
+    return Periodic(task, args, kwargs, schedule, overlap)
 
 
 def _parse_backoff(value: object) -> tuple[float, float]:

@@ -1,7 +1,10 @@
-"""Three task backends and a cache in one directory, and a SQLite database."""
+"""Four task backends and a cache in one directory, and a SQLite database."""
 
 import os
 from pathlib import Path
+
+from huton.tasks import TaskTimeout
+from tests.tasks.pool_options import LEASE_S, TIME_LIMITS, TRIES
 
 BASE_DIR = Path(os.environ["SHOP"])
 HUTON = {"BACKEND": "huton.contrib.django.HutonTaskBackend", "LOCATION": BASE_DIR / "huton"}
@@ -26,5 +29,16 @@ TASKS = {
         },
     },
     "brief": {**HUTON, "OPTIONS": {"bucket": "brief", "lease": BRIEF_LEASE_S, "tries": 2, "backoff": (0, 0)}},
+    "pools": {
+        **HUTON,
+        "OPTIONS": {
+            "bucket": "pools",
+            "tries": TRIES,
+            "lease": LEASE_S,
+            "backoff": (0, 0),
+            "retry_on": [TaskTimeout],
+            "time_limits": {f"tests.tasks.pool_jobs.{name}": seconds for name, seconds in TIME_LIMITS.items()},
+        },
+    },
     "forgetful": {**HUTON, "QUEUES": [], "OPTIONS": {"bucket": "forgetful", "result_ttl": 1}},
 }

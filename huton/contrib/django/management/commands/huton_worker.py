@@ -69,7 +69,7 @@ class Command(BaseCommand):
                     command.supervise(program.parent if program.name == "manage.py" else Path.cwd(), log)
                 else:
                     tasks, load = BackendTasks(backend), partial(_load_in_child, alias, verbosity)
-                    command.run(tasks, load, queues, tasks.worker_id, str(nodes.location))
+                    command.run(tasks, load, queues, tasks.worker_id(), str(nodes.location))
         except (ImproperlyConfigured, ImportError, huton.HutonError) as error:  # A cron schedule needs an extra.
             raise CommandError(str(error)) from error
 

@@ -1,0 +1,96 @@
+"""Convert a value to JSON types and a patch, from which it comes back equal. See ``value_patches``."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import Any, Literal
+
+from huton.api.pydantic_models import dump_model, is_model
+from huton.api.value_classes import Unstorable, layout_of
+from huton.api.value_patches import Patcher, is_same, to_scalar
+from huton.api.value_types import conform, from_json, to_json
+
+__all__ = ["Mode", "dump_exact", "find_patch", "load_exact"]
+
+Mode = Literal["typed", "json", "unchecked"]
+"""The base of a patch: the JSON as the declared type, or the JSON itself. "unchecked" also ignores that type."""
+
+# Any, throughout this module: the application's values, type expressions and patches.
+
+
+def dump_exact(value: object, kind: Any, mode: Mode = "typed") -> tuple[Any, list[Any] | None]:
+    """Return *value* as JSON types, and the mode and patch that ``load_exact`` needs with them, if any.
+
+    With the *mode* "json", the reader chooses the type.
+
+    Raises:
+        Unstorable: *value* is not a *kind*, or would not come back equal.
+    """
+    if mode == "typed" and (kind is Any or kind is type(value)) and _is_plain_scalar(value):
+        return value, None
+    data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
+    if mode != "typed":
+        return data, [mode, Patcher(kind, is_lenient=mode == "json").checked_diff(value, data)]
+    try:
+        base = data if kind is Any else from_json(data, kind)
+    except Exception:  # msgspec lacks the type, or the value does not match it.
+        return data, ["json", Patcher(kind).checked_diff(conform(value, kind), data)]
+    patch = find_patch(value, base, kind)
+    return data, None if patch is None else [mode, patch]
+
+
+def load_exact(data: Any, exact: list[Any] | None, kind: Any) -> Any:
+    """Reverse ``dump_exact``."""
+    if exact is None:
+        try:
+            return data if kind is Any or kind is type(data) else from_json(data, kind)
+        except Exception:
+            return conform(data, kind)  # For a type that msgspec lacks, or else for an error with a path.
+    mode, patch = exact
+    value = Patcher(kind).apply(patch, from_json(data, kind) if mode == "typed" else data)
+    return conform(value, kind) if mode == "json" else value
+
+
+def find_patch(value: object, base: object, kind: Any) -> Any:
+    """Return the patch that turns *base*, which was decoded as a *kind*, into *value*. Return None if it needs none."""
+    try:
+        if (layout := layout_of(type(value))) is None or type(base) is not type(value):
+            if is_same(value, base):
+                return None
+        elif is_same(layout.values(value), layout.values(base)):  # Most models differ at most in their unset fields.
+            return None if (given := layout.given(value)) == layout.given(base) else ["fields", {}, sorted(given)]
+    except (RecursionError, ArithmeticError):  # A cycle through private attributes, or a signaling NaN.
+        pass
+    try:
+        value = conform(value, kind)
+    except Unstorable:
+        with suppress(Unstorable):  # The plain encoding is enough, even if the annotation is imprecise.
+            if Patcher(kind).diff(value, base) is None:
+                return None
+        raise
+    return Patcher(kind).checked_diff(value, base)
+
+
+def _is_plain_scalar(value: object) -> bool:
+    # JSON refuses an int with thousands of digits.
+    return value is None or type(value) in (str, bool, float) or (type(value) is int and value.bit_length() <= 64)
+
+
+def _plain(value: object, is_typed: bool) -> Any:
+    """Return the JSON that version 0.4 stores for *value*. If it refuses the value, return something readable."""
+    if not is_typed:
+        try:
+            return json.loads(json.dumps(value))
+        except Exception:  # noqa: S110  # ``suppress`` is slower
+            pass
+    try:
+        return to_json(value, _describe)
+    except Exception:
+        return f"<{type(value).__name__}>"
+
+
+def _describe(value: Any) -> object:
+    if is_model(type(value)):
+        return dump_model(value)
+    return str(value) if (scalar := to_scalar(value)) is value else scalar

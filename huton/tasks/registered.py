@@ -1,0 +1,87 @@
+"""``RegisteredTasks``: the tasks of a ``Tasks`` object, as a worker sees them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import Any, Final
+
+import attrs
+
+from huton.runs.records import Call, State
+from huton.runs.store import RunStore
+from huton.tasks.application import Application, Schedule, growing_delay
+from huton.tasks.attempt import Attempt, log
+from huton.tasks.connection import Connection, worker_name
+from huton.tasks.context import AsyncContext, Context
+from huton.tasks.history import Histories, History
+from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Runtime
+from huton.tasks.supervisor import Function
+from huton.tasks.task import Task
+
+__all__ = ["RegisteredTasks"]
+
+# Any, throughout this module: the arguments and results of tasks.
+
+
+class RegisteredTasks(Application):
+    """Serves the *tasks* with these names. See ``Application`` for the methods."""
+
+    def __init__(
+        self, connection: Connection, tasks: Mapping[str, Task[..., Any]], library: AsyncRuntime = ASYNCIO
+    ) -> None:
+        super().__init__(connection, log, library)
+        self._tasks: Final = tasks
+        self._histories: Final = Histories()
+
+    def worker_id(self) -> str:
+        return worker_name()
+
+    def queues(self) -> Collection[str]:
+        return {task.options.queue for task in self._tasks.values()}
+
+    def queue_of(self, call: Call) -> str | None:
+        task = self._tasks.get(call.path)
+        return task.options.queue if task is not None and task._has_origin(call.origin) else None
+
+    def schedules(self) -> Mapping[str, Schedule]:
+        options = [task.options for task in self._tasks.values() if task.options.schedule]
+        return {each.name: Schedule(each.queue, each.priority, each.schedule, each.overlap) for each in options}
+
+    def enqueue(self, store: RunStore, schedule: str, key: str) -> tuple[str, Call]:
+        task = self._tasks[schedule]
+        run_id, call = task.run(key=key).id, task._to_call((), {})
+        task._create(run_id, call, None, store, may_exist=True)
+        return run_id, call
+
+    def postponement(self, run_id: str, call: Call, now: float) -> float | None:
+        if self.queue_of(call) is not None:
+            return None
+        delay, hint = growing_delay(now - call.enqueued_at), ""
+        if call.path in self._tasks:
+            hint = (
+                f": the run {run_id} is for the function in the module {call.origin}. If that function has moved, "
+                f"declare it with name={call.path!r}. Otherwise give each application its own bucket"
+            )
+        log.warning("this worker does not know the task %r, and postpones it for %.0f s%s", call.path, delay, hint)
+        return delay
+
+    def configure(self, call: Call, state: State) -> State:
+        return attrs.evolve(state, timeout=self._tasks[call.path].options.timeout)
+
+    async def bind(self, runtime: Runtime, attempt: Attempt, call: Call, state: State, _has_loop: bool, /) -> Function:
+        task = self._tasks[call.path]
+
+        def function(*context: object) -> Any:
+            args, kwargs = task._parameters.load(call.args, call.kwargs)
+            return task.function(*context, *args, **kwargs)
+
+        if not task.is_workflow:
+            return Function(function, task.is_async, task.options.own_loop)
+        # At first there can only be events, which the first wait finds.
+        history = await self._histories.read(runtime, attempt) if len(state.worker_ids) > 1 else History()
+        context = (AsyncContext if task.is_async else Context)(attempt, state.enqueued_at, history, task.options.codec)
+        return Function(partial(context._run, function), task.is_async, task.options.own_loop)
+
+    def dump_result(self, call: Call, value: object) -> Any:
+        return self._tasks[call.path]._dump_result(value)

@@ -1,0 +1,330 @@
+"""Run random workflows with a crash or a lost reply at each commit in turn, and compare them with a model.
+
+    python -m tests.tasks.random_workflows --seeds 0..9
+
+A workflow is a list of instructions, which ``Interpreter`` executes and ``expected`` evaluates:
+
+    step N       an effect outside huton, which fails N times first
+    broken       a step that fails until the client has seen the run fail, and has retried it
+    refused      a step that always fails; the workflow catches that, and compensates
+    transact     an increment inside huton
+    enqueue      a call of ``Task.enqueue`` in the workflow's body
+    sleep, event, timeout
+    child LIST   a child workflow
+    doomed       a child that fails; the workflow catches that
+    first        the first of a child and an event that never arrives
+    fork LISTS   concurrent branches; a replay must see them end in the same order
+    abandoned    a slow step, for which an async workflow stops waiting
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import inspect
+import logging
+import time
+from collections import Counter
+from contextlib import nullcontext, suppress
+from functools import partial
+from math import inf
+from random import Random
+from unittest import mock
+
+import attrs
+import trio
+
+import huton
+from huton.runs.records import UNFINISHED
+from huton.tasks import AsyncContext, EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks
+from huton.tasks.connection import Connection
+from huton.tasks.runtimes import complete
+
+FAULTS = ("crash before", "crash after", "lost reply")
+WORKERS = ("threads", "asyncio", "trio")
+SIMPLE = (
+    "step",
+    "step",
+    "step",
+    "broken",
+    "refused",
+    "transact",
+    "transact",
+    "enqueue",
+    "sleep",
+    "timeout",
+    "abandoned",
+)
+OPTIONS = {"tries": 5, "backoff": 0, "lease": 1}
+
+
+def generate(random, size, path="", depth=0, is_root=True):
+    """Return *size* instructions, each as ``[kind, name, argument]``. Only the root receives events."""
+    instructions = []
+    for number in range(size):
+        nested = ("child", "child", "fork", "fork", "fork", "doomed", "first") if depth < 2 else ()
+        kind, name = random.choice(SIMPLE + nested + ("event",) * is_root), f"{path}{number}"
+        argument = random.choice((0, 0, 1, 2))
+        if kind == "child":
+            argument = [random.random() < 0.5, generate(random, random.randint(1, 2), f"{name}.", depth + 1, False)]
+        elif kind == "fork":
+            argument = [generate(random, random.randint(1, 2), f"{name}{arm}", depth + 1, is_root) for arm in "ab"]
+        instructions.append([kind, name, argument])
+    return instructions
+
+
+def expected(instructions):
+    """The model: return the workflow's result."""
+
+    def value(kind, name, argument):
+        if kind == "fork":
+            return list(map(expected, argument))
+        return expected(argument[1]) if kind == "child" else f"{kind} {name}"
+
+    return [value(*each) for each in instructions]
+
+
+def names(instructions, *kinds):
+    """The model: return the names of the instructions of these *kinds*, each of which takes effect once."""
+    found = []
+    for kind, name, argument in instructions:
+        found += [name] * (kind in kinds)
+        for inner in argument if kind == "fork" else argument[1:] if kind == "child" else ():
+            found += names(inner, *kinds)
+    return found
+
+
+@attrs.define
+class World:
+    """What the processes share. It survives their crashes."""
+
+    calls: Counter = attrs.Factory(Counter)
+    effects: Counter = attrs.Factory(Counter)
+    divergences: list = attrs.Factory(list)
+    failures: int = 0
+    is_cancelled: bool = False
+    commits: int = 0
+    must_crash: bool = False
+
+
+async def resolved(value):
+    return await value if inspect.isawaitable(value) else value
+
+
+def increment(transaction, name):
+    transaction.bucket("counts").increment(name)
+
+
+class Interpreter:
+    """The tasks that execute instructions."""
+
+    def __init__(self, world, library):
+        self.world, self.library, self.tasks = world, library, Tasks("unused")
+        self.flows = [
+            self.tasks.workflow(lambda *args: complete(self.run(*args)), name="plain", **OPTIONS),
+            self.tasks.workflow(self.run, **OPTIONS),
+        ]
+        self.fail = self.tasks.task(lambda: 1 / 0, name="fail", tries=1, lease=1)
+
+    def act(self, name, failures):
+        self.world.calls[name] += 1
+        time.sleep(0.01 * (len(name) % 3))
+        if self.world.calls[name] <= failures:
+            raise ConnectionError(name)
+        self.world.effects[name] += 1
+
+    async def run(self, context, instructions):
+        return [await self.execute(context, *each) or f"{each[0]} {each[1]}" for each in instructions]
+
+    async def execute(self, context, kind, name, argument):
+        if kind == "step":
+            await resolved(context.step(name, self.act, name, argument))
+        elif kind == "broken":
+            await resolved(context.step(name, self.act, name, 0 if self.world.failures else inf))
+        elif kind == "refused":
+            try:
+                await resolved(context.step(f"{name} refused", self.act, "refused", inf))
+            except StepFailed:
+                await resolved(context.step(name, self.act, name, 0))
+        elif kind == "abandoned":
+            if isinstance(context, AsyncContext):  # After a crash, the step's saved result may win.
+                await self.remember(context, name, await self.finishes_in_time(context.step(name, time.sleep, 0.5)))
+        elif kind == "transact":
+            await resolved(context.transact(name, increment, name))
+        elif kind == "enqueue":
+            enqueue = self.flows[0].aenqueue if isinstance(context, AsyncContext) else self.flows[0].enqueue
+            await resolved(enqueue([["transact", name, 0]]))
+        elif kind == "sleep":
+            await resolved(context.sleep(name, argument / 4))
+        elif kind == "event":
+            return await resolved(context.event(name, str))
+        elif kind == "timeout":
+            with suppress(EventTimeout):
+                return ["unexpected", await resolved(context.event(name, timeout=argument / 4))]
+        elif kind == "child":
+            return await resolved(
+                context.result(await resolved(context.start(name, self.flows[argument[0]], argument[1])))
+            )
+        elif kind == "doomed":
+            with suppress(TaskFailed):
+                return ["unexpected", await resolved(context.result(await resolved(context.start(name, self.fail))))]
+        elif kind == "first":
+            child = await resolved(context.start(name, self.flows[0], [["transact", name, 0]]))
+            assert await resolved(context.first(f"{name} first", "never", child)) == child
+            await resolved(context.result(child))
+        else:
+            return await self.fork(context, name, argument)
+        return None
+
+    async def finishes_in_time(self, step):
+        with suppress(TimeoutError), trio.move_on_after(0.2) if self.library is trio else nullcontext():
+            await (step if self.library is trio else asyncio.wait_for(step, 0.2))
+            return True
+        return False
+
+    async def remember(self, context, name, observation):
+        """Check that every replay makes the same *observation*."""
+        saved = await context.step(f"{name} seen", lambda: observation)
+        if saved != observation:
+            self.world.divergences.append((name, saved, observation))
+
+    async def fork(self, context, name, arms):
+        if not isinstance(context, AsyncContext):
+            return [await self.run(context, arm) for arm in arms]
+        results = {}
+
+        async def run(index):
+            results[index] = await self.run(context, arms[index])
+
+        if self.library is asyncio:
+            await asyncio.gather(*map(run, range(len(arms))))
+        else:
+            async with trio.open_nursery() as nursery:
+                for index in range(len(arms)):
+                    nursery.start_soon(run, index)
+        await self.remember(context, name, list(results))
+        return [results[index] for index in range(len(arms))]
+
+
+@attrs.frozen
+class Case:
+    """A workflow, its worker, and how long after the start its client cancels it, if at all."""
+
+    instructions: list
+    worker: str
+    cancel_after: float | None
+
+    @classmethod
+    def of(cls, seed, size):
+        random = Random(seed)
+        cancel_after = random.choice((0.02, 0.05, 0.1, 0.3)) if random.random() < 0.4 else None
+        return cls(generate(random, size), WORKERS[seed % len(WORKERS)], cancel_after)
+
+
+def counts(tasks):
+    return {entry.key.decode(): int(entry.value) for entry in tasks.node.bucket("counts").scan()}
+
+
+def unfinished(tasks):
+    return [info for status in UNFINISHED for info in tasks.runs(status)]
+
+
+def client(case, interpreter):
+    """Enqueue the workflow, and see it through. After a crash or a lost reply, this starts again."""
+    tasks, world = interpreter.tasks, interpreter.world
+    run = interpreter.flows[1].using(key="root").enqueue(case.instructions)
+    if case.cancel_after is not None and not world.is_cancelled:
+        time.sleep(case.cancel_after)
+        run.cancel()
+        if run.info().status == "cancelled":
+            assert not [info for info in unfinished(tasks) if info.parent is not None], "a child is still active"
+        world.is_cancelled = True
+    while True:
+        try:
+            result = run.result(timeout=0.3)
+            break
+        except TimeoutError:
+            received = {step.name for step in run.info().steps}
+            for name in names(case.instructions, "event"):
+                if name not in received:
+                    run.send(name, f"event {name}")
+        except TaskCancelled:
+            run.retry()
+        except TaskFailed as error:
+            world.failures += 1
+            # Each broken step fails the run at most once. The client may see one failure twice.
+            assert world.failures <= 2 * len(names(case.instructions, "broken")), error
+            run.retry()
+    while unfinished(tasks) or tasks.node.bucket("tasks").scan("pending/"):
+        time.sleep(0.5)
+    return result, counts(tasks)
+
+
+def check(case, fault=None, target=0):
+    """Run *case* with *fault* at the commit number *target*, and return the number of commits."""
+    world, transact = World(), Connection.transact
+    interpreter = Interpreter(world, trio if case.worker == "trio" else asyncio)
+
+    async def faulty_transact(connection, runtime, *args):
+        world.commits += 1
+        current = fault if world.commits == target else None
+        result = None if current == "crash before" else await transact(connection, runtime, *args)
+        if current == "lost reply":
+            raise huton.OutcomeUnknown("the reply was lost")
+        if current is not None:
+            world.must_crash = True
+            await runtime.sleep(1_000)
+        return result
+
+    with mock.patch.object(Connection, "transact", faulty_transact), huton.testing.open_cluster(nodes=1) as cluster:
+        if case.worker == "threads":
+            cluster.start_main(partial(interpreter.tasks.work, concurrency=2))
+        else:
+            cluster.start_main(partial(interpreter.tasks.awork, concurrency=2), loop=case.worker)
+        caller, deadline = cluster.start_main(client, case, interpreter), cluster.now + 60
+        while not caller.done:
+            assert cluster.now < deadline, "the workflow is stuck"
+            cluster.sleep(0.01 if fault and world.commits < target + 1 else 0.1)
+            if world.must_crash:
+                world.must_crash = False
+                cluster.kill("n1", back_after=0.1)
+        result, increments = caller.wait()["n1"]
+
+    assert not world.divergences
+    assert result == expected(case.instructions)
+    assert increments == dict.fromkeys(names(case.instructions, "transact", "enqueue", "first"), 1)
+    assert sorted(world.effects) == sorted(names(case.instructions, "step", "broken", "refused"))
+    assert bool(world.failures) == bool(names(case.instructions, "broken"))
+    interruptions = (fault in ("crash before", "crash after")) + (case.cancel_after is not None)
+    assert max(world.effects.values(), default=0) <= 1 + interruptions, f"a step was repeated: {world.effects}"
+    return world.commits
+
+
+def check_seed(seed, size=4, faults=FAULTS, stride=1):
+    """Check the case of *seed* without a fault, and with *faults* in turn at every *stride*-th commit."""
+    case, fault, target = Case.of(seed, size), None, 0
+    try:
+        commits = check(case)
+        for target in range(1 + seed % stride, commits + 1, stride):
+            for fault in faults:
+                check(case, fault, target)
+    except BaseException as error:
+        error.add_note(f"To repeat it: check(Case.of({seed}, {size}), {fault!r}, {target}), which is {case}")
+        raise
+    return commits
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--seeds", default="0..9", help="the first and the last seed")
+    parser.add_argument("--size", type=int, default=4, help="the number of instructions at the top level")
+    parser.add_argument("--stride", type=int, default=1, help="aim only at every so many commits")
+    options = parser.parse_args()
+    logging.disable()
+    first, _, last = options.seeds.partition("..")
+    for seed in range(int(first), int(last or first) + 1):
+        print(f"seed {seed}: {check_seed(seed, options.size, stride=options.stride)} commits", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,206 @@
+"""Time limits, queues and schedules of tasks that misbehave or change, on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import runpy
+import time
+from contextlib import suppress
+from functools import wraps
+from itertools import pairwise
+
+import pytest
+
+import huton
+from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun
+from huton.tasks.supervisor import STRAYS_MIN
+from tests.tasks.simulated import simulated, start_worker
+
+
+@simulated
+def test_the_tries_of_a_run_never_overlap_even_in_two_workers(tasks):
+    times = []
+
+    @tasks.task(timeout=1, backoff=0, lease=2)
+    def slow():
+        times.append(time.monotonic())
+        time.sleep(5)
+
+    start_worker(tasks)
+    start_worker(tasks)
+
+    with pytest.raises(TaskFailed, match="TaskTimeout"):
+        slow.enqueue().result()
+    assert [5 <= later - earlier < 8 for earlier, later in pairwise(times)] == [True, True]
+
+
+@simulated
+def test_a_retry_after_a_cancellation_waits_for_the_running_function(tasks):
+    times = []
+
+    @tasks.task
+    def slow():
+        times.append(time.monotonic())
+        time.sleep(5)
+
+    start_worker(tasks, concurrency=2)
+    run = slow.enqueue()
+    time.sleep(1)
+
+    assert (run.cancel(), run.retry(), run.result()) == (True, True, None)
+    assert 5 <= times[1] - times[0] < 8
+
+
+@simulated
+def test_a_worker_with_too_many_hung_threads_raises(tasks):
+    hang = tasks.task(lambda: time.sleep(400), timeout=0.01, tries=1)
+    for _ in range(STRAYS_MIN + 1):
+        hang.enqueue()
+
+    with pytest.raises(TaskError, match="needs a new process"):
+        tasks.work()
+
+
+@pytest.mark.parametrize("own_loop", [False, True])
+@simulated
+def test_an_async_task_that_blocks_costs_others_no_try(tasks, own_loop):
+    @tasks.task(own_loop=own_loop, lease=1)
+    async def block():
+        await asyncio.sleep(0.1)
+        time.sleep(8)  # noqa: ASYNC251  # the mistake under test
+
+    @tasks.task(timeout=2, tries=1, lease=1)
+    async def neighbor():
+        began = time.monotonic()
+        await asyncio.sleep(1)
+        return round(time.monotonic() - began)
+
+    runs = [block.enqueue(), neighbor.enqueue()]
+    start_worker(tasks, concurrency=2)
+
+    assert [run.result() for run in runs] == [None, 1 if own_loop else 8]
+    assert [run.info().errors for run in runs] == [[], []]
+
+
+@simulated
+def test_waiting_for_a_run_that_no_worker_can_take_raises(tasks):
+    inner = tasks.task(lambda: 1, name="inner")
+    outer = tasks.task(lambda: inner.enqueue().result(), name="outer")
+    start_worker(tasks)
+
+    with pytest.raises(TaskFailed, match=r"context\.start and context\.result"):
+        outer.enqueue().result()
+    start_worker(tasks)
+    assert outer.enqueue().result() == 1
+
+
+@simulated
+def test_a_task_that_has_stopped_waiting_causes_no_false_deadlock(tasks):
+    inner = tasks.task(lambda: 1, name="inner", priority=-1)
+
+    @tasks.task
+    async def impatient():
+        with suppress(TimeoutError):
+            await asyncio.wait_for((await inner.aenqueue()).aresult(), 7)
+        await asyncio.sleep(20)
+
+    impatient.enqueue()
+    run = tasks.task(lambda: inner.enqueue().result(), name="patient").enqueue()
+    start_worker(tasks, concurrency=2)
+
+    assert run.result() == 1
+
+
+def test_a_decorated_task_of_a_script_belongs_to_that_script(tmp_path):
+    (script := tmp_path / "jobs.py").write_text("add = tasks.task(wrap(lambda: 1))")
+
+    def wrap(function):
+        return wraps(function)(lambda: function())
+
+    names = runpy.run_path(str(script), {"tasks": Tasks("unused"), "wrap": wrap}, run_name="__main__")
+
+    assert names["add"]._origin == "jobs"
+
+
+@simulated
+def test_a_worker_leaves_a_new_queue_to_newer_workers(tasks):
+    start_worker(declare("carts")[0])
+    time.sleep(1)
+    run = declare("carts", queue="gpu")[1].enqueue()
+    time.sleep(20)
+
+    assert (run.info().status, run.info().queue) == ("ready", "gpu")
+
+
+def declare(module, **options):
+    """Return a new application with a function ``purge`` that is defined in *module*."""
+
+    def purge():
+        return module
+
+    purge.__module__, tasks = module, Tasks("unused")
+    return tasks, tasks.task(purge, **options)
+
+
+@simulated
+def test_a_run_executes_no_namesake_unless_the_function_has_moved(tasks):
+    run = declare("carts")[1].enqueue()
+    declare("drafts")[0].work(burst=True)
+    assert run.info().status == "ready"
+
+    time.sleep(2)
+    declare("shop.baskets", name="purge")[0].work(burst=True)
+    assert run.result(0) == "shop.baskets"
+
+
+@simulated
+def test_a_run_follows_its_task_to_another_queue(tasks):
+    old = declare("carts")[1]
+    runs = [old.enqueue(), old.using(delay=20).enqueue()]
+    time.sleep(1)
+    start_worker(declare("carts", queue="cleanup")[0])
+
+    assert [run.result(timeout=40) for run in runs] == ["carts"] * 2
+
+
+@simulated
+def test_a_purge_fails_the_runs_which_can_then_be_retried(tasks):
+    flow = tasks.workflow(lambda context: context.sleep("pause", 3))
+    sleeping = flow.enqueue()
+    tasks.work(burst=True)
+    ready = flow.enqueue()
+
+    tasks.node.queue("tasks/default").purge()
+
+    assert [(run.info().status, run.retry()) for run in (sleeping, ready)] == [("failed", True)] * 2
+    start_worker(tasks)
+    assert [run.result(timeout=10) for run in (sleeping, ready)] == [None, None]
+
+
+@simulated
+def test_only_a_finished_run_can_be_deleted(tasks):
+    run = tasks.workflow(lambda context: context.step("a", int)).enqueue()
+    assert not run.delete()
+    tasks.work(burst=True)
+
+    assert [run.delete(), run.delete()] == [True, False]
+    assert tasks.node.bucket("tasks").count() == 0
+    with pytest.raises(UnknownRun):
+        run.info()
+
+
+@pytest.mark.parametrize("overlap", [False, True])
+@simulated
+def test_a_slow_schedule_skips_slots_or_warns(tasks, overlap, caplog):
+    tasks.task(lambda: time.sleep(3), every=1, overlap=overlap)
+    start_worker(tasks)
+    time.sleep(15)
+
+    backlog = tasks.node.queue("tasks/default").counts().ready
+    assert backlog > 5 if overlap else backlog <= 1
+    assert ("overlap=False" in caplog.text) == overlap
+
+
+def test_overlap_needs_a_schedule():
+    with pytest.raises(huton.InvalidRequest, match="needs a schedule"):
+        Tasks("unused").task(print, overlap=False)

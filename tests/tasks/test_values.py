@@ -1,0 +1,607 @@
+"""A value arrives equal, or is refused with its path: in tasks, and in the codecs that share their code."""
+
+import asyncio
+import contextvars
+import enum
+import functools
+import json
+import subprocess
+import sys
+import threading
+import zlib
+from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
+from collections.abc import Sequence
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import attrs
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import huton
+from huton.api.codecs import make_coder
+from huton.api.typed_codec import _MARKER, _SPACES
+from huton.runs.records import Exact, State
+from huton.tasks import Tasks
+from huton.tasks.values import dump, load
+from tests.support.releases import released_python
+from tests.tasks.simulated import simulated, start_worker
+
+DAY = date(2030, 1, 2)
+AMBIGUOUS = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Paris"))
+
+
+class Color(enum.IntEnum):
+    """Equal to its JSON."""
+
+    RED = 1
+
+
+@dataclass
+class Box:
+    """Declares nothing about its content."""
+
+    content: Any
+
+
+@dataclass
+class Crate(Box):
+    """Has a field that its base class lacks."""
+
+    weight: int = 0
+
+
+@dataclass
+class Doubled:
+    """Changes its field each time that it is created."""
+
+    number: int
+
+    def __post_init__(self):
+        self.number *= 2
+
+
+@attrs.frozen
+class Tag:
+    """Has slots."""
+
+    label: Any
+
+
+class Pair(NamedTuple):
+    """Equal to a tuple."""
+
+    left: Any
+    right: Any
+
+
+class Cell(msgspec.Struct, frozen=True):
+    """Refuses ``object.__setattr__``."""
+
+    item: Any
+
+
+class Row(TypedDict):
+    """Declares a type for one key."""
+
+    day: date
+    note: Any
+
+
+@dataclass
+class Hooked:
+    """Records the calls of its hook."""
+
+    text: str
+
+    def __post_init__(self):
+        self.length = len(self.text)
+        HOOK_CALLS.append(self.text)
+
+
+HOOK_CALLS = []
+
+
+def through_codec(value, kind, codec):
+    coder = make_coder(codec, kind)
+    return coder.decode(b"key", coder.encode(value))
+
+
+def with_patch(data, text):
+    return data + _MARKER + b"".join(_SPACES[byte] for byte in text)
+
+
+def through_json(value, kind, reader=None, **options):
+    state = State(status="RUNNING").succeeded(dump("it", value, kind, **options), 0)
+    state = State.decode(state.encode())
+    return load("it", Exact.join(state.return_value, state.exact), reader or kind)
+
+
+def describe(value):
+    """Return text that differs if a type, a time zone or a sign does, but not with the order of a set."""
+    if isinstance(value, set | frozenset):
+        return f"{type(value).__name__}{sorted(map(describe, value))}"
+    return repr(value)
+
+
+ZONES = st.sampled_from([None, UTC, timezone(timedelta(hours=-3)), AMBIGUOUS.tzinfo])
+KEYS = st.one_of(st.none(), st.booleans(), st.integers(), st.text(max_size=3), st.dates(), st.tuples(st.integers()))
+SCALARS = {
+    int: st.integers(),
+    float: st.floats(),
+    str: st.text(st.characters(), max_size=4),
+    bytes: st.binary(max_size=4),
+    date: st.dates(),
+    datetime: st.datetimes(datetime(1990, 1, 1), datetime(2100, 1, 1), timezones=ZONES),
+    timedelta: st.timedeltas(),
+    Decimal: st.decimals(allow_nan=False),
+    UUID: st.uuids(),
+    Path: st.sampled_from([Path("a/b"), Path()]),
+    Color: st.just(Color.RED),
+    Doubled: st.builds(Doubled, st.integers()),
+}
+
+
+def nest(inner):
+    """Extend a strategy of pairs of an annotation and a value of that type."""
+    shapes = [
+        lambda kind, value, _: (Any, value),
+        lambda kind, value, _: (kind | None, value),
+        lambda kind, value, _: (str | kind | Box, value),
+        lambda kind, value, _: (list[kind], [value, value]),
+        lambda kind, value, _: (Sequence[kind], (value,)),
+        lambda kind, value, key: (tuple[kind, Any], (value, key)),
+        lambda kind, value, _: (deque[kind], deque([value], 3)),
+        lambda kind, value, _: (dict[str, kind], {"a": value}),
+        lambda kind, value, key: (dict, {key: value, "1": 1}),
+        lambda kind, value, key: (dict, OrderedDict({key: value})),
+        lambda kind, value, key: (Row, {"day": DAY, "note": value}),
+        lambda kind, value, key: (Box, Box(value)),
+        lambda kind, value, key: (Box, Crate(value, 2)),
+        lambda kind, value, key: (Tag, Tag(value)),
+        lambda kind, value, key: (Cell, Cell(value)),
+        lambda kind, value, key: (Pair, Pair(key, value)),
+    ]
+    return st.builds(lambda shape, pair, key: shape(*pair, key), st.sampled_from(shapes), inner, KEYS)
+
+
+LEAVES = st.one_of([st.tuples(st.just(kind), values) for kind, values in SCALARS.items()])
+TYPED_VALUES = st.one_of(LEAVES, st.tuples(st.just(set), st.sets(KEYS, max_size=2)), nest(LEAVES), nest(nest(LEAVES)))
+
+
+@pytest.mark.slow
+@settings(max_examples=150)
+@given(TYPED_VALUES)
+def test_every_value_of_a_supported_type_arrives_the_same(pair):
+    kind, value = pair
+
+    assert describe(through_json(value, kind)) == describe(value)
+    assert describe(through_json(value, Any)) == describe(value)
+    assert describe(through_json(value, type(value), kind, mode="json")) == describe(value)
+
+
+@pytest.mark.slow
+@settings(max_examples=200)
+@given(TYPED_VALUES, st.sampled_from(["json", "msgpack"]))
+def test_a_codec_accepts_what_msgspec_does_and_returns_it_the_same(pair, codec):
+    kind, value = pair
+    module, holder = getattr(msgspec, codec), msgspec.defstruct("Holder", [("it", kind)])
+    try:
+        old = module.decode(module.encode(holder(value)), type=holder)
+    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+        return
+    coder = make_coder(codec, holder)
+    data = coder.encode(holder(value))
+    decoded = coder.decode(b"key", data).it
+
+    assert decoded == value or describe(decoded) == describe(value)
+    assert describe(module.decode(data, type=holder).it) == describe(old.it)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "expected"),
+    [
+        (float, 1, 1.0),
+        (float, 2**53 + 1, 2**53 + 1),
+        (date, "2030-01-02", DAY),
+        (Path, "a", Path("a")),
+        (Box, {"content": 1}, Box(1)),
+        (list[Any], (DAY,), [DAY]),
+        (dict[int, float], {"1": 2}, {1: 2.0}),
+        (str, type("Safe", (str,), {})("<p>"), "<p>"),
+        (Any, Counter("aa"), Counter("aa")),
+    ],
+)
+def test_a_value_that_stands_for_its_declared_type_becomes_that_type(kind, value, expected):
+    assert repr(through_json(value, kind)) == repr(expected)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "message"),
+    [
+        (list[str], ["a", b"b"], r"at \[1\]: expected str, got bytes.*decode"),
+        (dict[str, bytes], {"a": "text"}, r"at \['a'\]: expected bytes, got str.*encode"),
+        (Box, Box([object()]), r"at \.content\[0\]: an instance of object.*pickle"),
+        (Row, {"note": 1}, "needs the key 'day'"),
+        (Box, make_dataclass("Other", ["content", "reason"])([], "a"), "would lose its field 'reason'"),
+        (Annotated[int, msgspec.Meta(gt=0)], 0, ">= 1"),
+        (Literal["a"], "b", "correct the value"),
+        (Any, [make_dataclass("Local", ["a"])(1)], r"at \[0\]: cannot find the class.*top level"),
+    ],
+)
+def test_a_refusal_names_the_path_and_a_remedy(kind, value, message):
+    with pytest.raises(huton.InvalidRequest, match=message):
+        dump("it", value, kind)
+
+
+def test_an_event_of_text_is_not_taken_for_base64():
+    with pytest.raises(huton.InvalidRequest, match="expected bytes, got str"):
+        through_json("text", str, bytes, mode="json")
+
+
+def test_a_value_that_contains_itself_is_refused():
+    loop = []
+    loop.append(loop)
+
+    with pytest.raises(huton.InvalidRequest, match="contains itself"):
+        dump("it", loop, Any)
+
+
+def test_stored_data_names_only_imported_data_classes():
+    for name in ("subprocess:Popen", "this:Zen"):
+        with pytest.raises(huton.InvalidRequest, match="cannot find the class"):
+            load("it", Exact(None, ["json", ["replace", ["record", name, {}]]]), Any)
+    assert "this" not in sys.modules
+
+
+def test_only_a_declared_class_runs_its_hooks():
+    value = Hooked("abc")
+    stored = dump("it", value, Any, mode="json")
+    HOOK_CALLS.clear()
+
+    assert vars(load("it", stored, Any)) == vars(value)
+    assert HOOK_CALLS == []
+    assert vars(load("it", stored, Hooked | Box)) == vars(value)
+    assert HOOK_CALLS == ["abc"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        zlib.compress(b'["replace",1' + b" " * 100_000 + b"]"),
+        b"x",
+        b"[" * 5000,
+        b'["run",1]',
+        b'["fields",[1]]',
+        b'["replace",["Fraction","1e999999999"]]',
+        b'["replace",["bytes",99999999999]]',
+    ],
+    ids=range(7),
+)
+def test_a_damaged_or_expensive_patch_is_refused(text):
+    with pytest.raises(huton.InvalidRequest):
+        make_coder(None, Box).decode(b"key", with_patch(b'{"content":1}', text))
+
+
+def test_a_patch_that_compresses_very_well_stays_readable():
+    value = [Cell((1,) * 20)] * 500
+
+    assert through_codec(value, list[Cell], "json") == value
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_an_encoded_part_stands_for_its_content(codec):
+    assert through_codec(Box(msgspec.Raw(getattr(msgspec, codec).encode([1]))), Box, codec) == Box([1])
+
+
+def test_data_that_looks_like_a_patch_is_data():
+    forged = msgspec.msgpack.decode(make_coder("msgpack", Box).encode(Box(DAY)))
+
+    assert through_codec(forged, dict[str, Any], "msgpack") == forged
+
+
+def test_a_reader_that_lacks_a_class_gets_an_equal_built_in():
+    point, level = namedtuple("Point", "x")(DAY), enum.IntEnum("Level", ["LOW"]).LOW
+
+    assert repr(through_json((point, level), Any)) == repr(((DAY,), 1))
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_hidden_field_that_cannot_be_stored_is_omitted(codec):
+    import pydantic
+
+    class Job(pydantic.BaseModel):
+        client: Any = pydantic.Field(None, exclude=True)
+        token: pydantic.SecretStr | None = pydantic.Field(None, exclude=True)
+        note: str = pydantic.Field("", exclude=True)
+        _counts: Any = pydantic.PrivateAttr(default_factory=lambda: defaultdict(int))
+        _parent: Any = None
+        _owner: str = ""
+
+    class Derived(Job):
+        pass
+
+    for value in (Job(client=threading.Lock(), token="secret", note="kept"), Derived(token="secret", note="kept")):
+        value._parent, value._owner, value._counts["a"] = value, "kept", 1
+        stored = dump("it", value, Job)
+        for copy in (load("it", stored, Job), through_codec(value, Job, codec)):
+            assert type(copy) is type(value)
+            assert (copy.client, copy.token, copy._parent, copy._counts["a"]) == (None, None, None, 0)
+            assert (copy.note, copy._owner, copy.model_fields_set) == ("kept", "kept", {"note"})
+        assert stored.data == {}
+        assert "secret" not in repr(stored)
+
+
+def test_a_model_without_an_annotation_runs_no_validator(monkeypatch):
+    import pydantic
+
+    class Plugin(pydantic.BaseModel):
+        target: pydantic.ImportString = None
+        sizes: Any = None
+        _owner: str = "nobody"
+
+    class Numbers(pydantic.RootModel[list[int]]):
+        pass
+
+    for kind in (Plugin, Numbers):
+        kind.__qualname__ = kind.__name__
+        monkeypatch.setitem(globals(), kind.__name__, kind)
+    value, name = Plugin(sizes=Numbers([1])), f"{__name__}:Plugin"
+
+    assert (through_json(value, Any), through_json(value, Any).model_fields_set) == (value, {"sizes"})
+    for kind in (Any, pydantic.BaseModel):
+        with pytest.raises(huton.InvalidRequest, match="name it in the annotation"):
+            load("it", Exact(None, ["json", ["replace", ["model", name, {"target": "this"}, None]]]), kind)
+    assert "this" not in sys.modules
+
+
+def test_a_patch_survives_a_renamed_class_with_other_fields():
+    before = make_dataclass("Before", [("at", datetime), ("old", Any)])
+    after = make_dataclass("After", [("at", datetime), ("new", int, field(default=1))])
+
+    assert repr(through_json(before(AMBIGUOUS, DAY), before, after)) == repr(after(AMBIGUOUS))
+
+
+def test_models_keep_what_their_json_loses():
+    import pydantic
+
+    class Base(pydantic.BaseModel):
+        name: str = ""
+        raw: bytes = b""
+        hidden: int = pydantic.Field(0, exclude=True)
+        _owner: str = ""
+
+        @pydantic.field_validator("name")
+        @classmethod
+        def shout(cls, name):
+            return name + "!"
+
+    class Derived(Base):
+        link: pydantic.HttpUrl
+
+    class Other(pydantic.BaseModel):
+        secret: pydantic.SecretStr | None = None
+
+    owned = Base(hidden=3)
+    owned._owner = "ada"
+    for value in (Base(), Base(name="a"), owned, Derived(link="https://example.org", name="b")):
+        copies = [through_json([value], kind)[0] for kind in (list[Base], list[Other | Base])]
+        for coder in (make_coder("json", list[Base]), make_coder("msgpack", list[Base])):
+            copies += coder.decode(b"key", coder.encode([value]))
+        assert [(each, each.model_fields_set) for each in copies] == [(value, value.model_fields_set)] * 4
+    assert through_json(Base(raw=b"\xff"), Base) == Base(raw=b"\xff")
+    with pytest.raises(huton.InvalidRequest, match=r"at \.secret: pydantic masks"):
+        dump("it", Other(secret="a"), Other)
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_codec_drops_the_patch_of_a_value_that_another_program_has_changed(codec):
+    coder, untyped = make_coder(codec, Box), make_coder(codec)
+    data = coder.encode(Box(DAY))
+
+    assert coder.decode(b"key", data) == Box(DAY)
+    assert coder.decode(b"key", untyped.encode(untyped.decode(b"key", data) | {"content": 1})) == Box(1)
+
+
+def test_collections_compare_equal_values_as_equal_bytes():
+    coder, summer = make_coder(None, Box), make_coder(None, datetime)
+    moment = AMBIGUOUS.replace(month=7)
+
+    assert summer.encode_element(moment) == summer.encode_member(moment) == msgspec.json.encode(moment)
+    assert summer.decode(b"key", summer.encode(moment)).tzinfo == moment.tzinfo
+    assert coder.decode(b"key", coder.encode_element(Box(DAY))) == Box(DAY)
+    assert coder.element_encodings(Box(DAY))[1] == coder.encode_member(Box(DAY)) == msgspec.json.encode(Box(DAY))
+
+
+@simulated
+def test_arguments_steps_children_events_and_results_arrive_the_same(tasks):
+    value, seen = {1: (AMBIGUOUS, Crate(b"\xff"))}, []
+    echo = tasks.task(lambda it: it, name="echo")
+
+    @tasks.workflow
+    def flow(context, first, *, second):
+        child = context.start("child", echo, first)
+        steps = [context.step("step", lambda: second), context.transact("transact", lambda _: second)]
+        seen.extend([first, *steps, context.result(child), context.event("event")])
+        return second
+
+    start_worker(tasks)
+    run = flow.enqueue(value, second=value)
+    run.send("event", value)
+
+    assert list(map(repr, [run.result(), *seen])) == [repr(value)] * 6
+    assert json.dumps(run.info().args) == json.dumps([run.info().result])
+
+
+def wrapping(call):
+    return lambda function: functools.wraps(function)(lambda *args, **kwargs: call(function, *args, **kwargs))
+
+
+@simulated
+def test_a_decorator_may_change_arguments_and_results(tasks):
+    def first(database: Box, day: date = DAY) -> date:
+        return day
+
+    def last(day: date, database: str) -> date:
+        return day
+
+    def checked(day: date) -> date:
+        return day
+
+    functions = [
+        wrapping(lambda inner, *args: inner(Box(1), *args))(first),
+        wrapping(lambda inner, day: inner(day, database=""))(last),
+        functools.wraps(checked)(lambda box: checked(box)),
+    ]
+    start_worker(tasks)
+    for number, function in enumerate(functions):
+        assert tasks.task(function, name=str(number)).enqueue(date.max).result() == date.max
+    boxed = tasks.task(wrapping(lambda inner, day: Box(inner(day)))(checked))
+
+    assert boxed.enqueue("2030-01-02").result() == Box(DAY)
+    with pytest.raises(huton.InvalidRequest, match="expected date"):
+        boxed.enqueue(1)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda inner: inner(),
+        lambda inner: asyncio.run(inner()),
+        lambda inner: asyncio.get_running_loop().create_task(inner()),
+    ],
+    ids=["returns", "runs", "schedules"],
+)
+@pytest.mark.real_time
+def test_a_plain_decorator_may_wrap_an_async_task(call, tmp_path):
+    async def answer() -> int:
+        return 42
+
+    tasks = Tasks("unused")
+    task = tasks.task(wrapping(call)(answer), tries=1)
+    with huton.sync.open(tmp_path, shared=False) as node, tasks.use(node):
+        run = task.enqueue()
+        tasks.work(burst=True)
+        assert run.result() == 42
+
+
+@pytest.mark.real_time
+def test_an_async_task_sees_the_context_that_its_plain_decorator_sets(tmp_path):
+    tenant = contextvars.ContextVar("tenant")
+
+    async def answer() -> str:
+        return tenant.get()
+
+    tasks = Tasks("unused")
+    task = tasks.task(wrapping(lambda inner: tenant.set("ada") and inner())(answer), tries=1)
+    with huton.sync.open(tmp_path, shared=False) as node, tasks.use(node):
+        run = task.enqueue()
+        tasks.work(burst=True)
+        assert run.result() == "ada"
+
+
+PROGRAM = """
+import dataclasses, datetime, sys, zoneinfo
+from huton.tasks import Tasks
+
+tasks = Tasks("data", shared=False)
+
+@dataclasses.dataclass
+class Meeting:
+    at: datetime.datetime
+
+@tasks.workflow(tries=1)
+def flow(context, meeting: Meeting):
+    return [meeting.at.isoformat(), context.step("pair", lambda: (1, 2)), context.event("go")]
+
+meetings = tasks.node.bucket("meetings", type=Meeting)
+if sys.argv[1] == "new":
+    meetings["a"] = meeting = Meeting(datetime.datetime(2030, 7, 1, tzinfo=zoneinfo.ZoneInfo("Europe/Paris")))
+    run = flow.using(key="k").enqueue(meeting)
+    tasks.work(burst=True)
+    run.send("go", (3,))
+else:
+    tasks.work(burst=True)
+    print(flow.run(key="k").result(), meetings["a"].at)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_the_previous_release_reads_patched_values_as_its_own(tmp_path):
+    (tmp_path / "program.py").write_text(PROGRAM)
+    old = released_python("6e0c706b", tmp_path / "release")
+    subprocess.run([sys.executable, "program.py", "new"], cwd=tmp_path, check=True)
+    output = subprocess.run(
+        [*old, "program.py", "old"], cwd=tmp_path, check=True, capture_output=True, text=True
+    ).stdout
+
+    assert output == "['2030-07-01T00:00:00+02:00', [1, 2], [3]] 2030-07-01 00:00:00+02:00\n"
+
+
+CODECS_PROGRAM = """
+import dataclasses, datetime, sys, threading, typing, zoneinfo
+import huton.sync, pydantic
+
+@dataclasses.dataclass
+class Box:
+    content: typing.Any
+
+class Job(pydantic.BaseModel):
+    name: str = "job"
+    client: typing.Any = pydantic.Field(None, exclude=True)
+    _owner: str = ""
+
+class Closed(pydantic.BaseModel, extra="forbid"):
+    content: typing.Any
+
+owned = Job(client=threading.Lock())
+owned._owner = "ada"
+moment = datetime.datetime(2030, 7, 1, tzinfo=zoneinfo.ZoneInfo("Europe/Paris"))
+CASES = [
+    (Box, Box((1, moment))), (Job, Job()), (Job, owned), (Closed, Closed(content=(1,))), (list[Box], [Box({1})] * 50),
+    (dict[str, typing.Any], {"a": (1, 2)}), (list[typing.Any], [(1, 2)]), (datetime.datetime, moment),
+]
+version, calls = sys.argv[1], []
+with huton.sync.open("data", shared=False) as node:
+    for codec in ("json", "msgpack"):
+        for number, (kind, value) in enumerate(CASES):
+            name, options = f"{codec}{number}", {"type": kind, "codec": codec}
+            bucket = node.bucket(name, **options)
+            bucket[version] = value
+            bucket.memoize(ttl=600, name="f")(lambda it: calls.append(it) or value)(Job(name="a"))
+
+            def search(transaction):
+                bucket = transaction.bucket(name, **options)
+                elements, members = bucket.as_deque("deque"), bucket.as_set("set")
+                assert value in elements and elements.index(value) == 0 and value in members
+                elements.remove(value)
+
+            if version == "old":
+                bucket.as_deque("deque").append(value)
+                bucket.as_set("set").add(value)
+            elif version == "new":
+                node.transact(search)
+                assert not calls
+                assert bucket["new"] == value or value is owned or (codec, kind) == ("msgpack", list[typing.Any])
+            else:
+                assert bucket["new"] == bucket["old"]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_typed_codecs_agree_with_the_previous_release(tmp_path):
+    """Each release accepts the same values, and reads those of the other. The new one finds members and results."""
+    (tmp_path / "program.py").write_text(CODECS_PROGRAM)
+    old = released_python("6e0c706b", tmp_path / "release")
+
+    for python, version in ((old, "old"), ([sys.executable], "new"), (old, "old again")):
+        subprocess.run([*python, "program.py", version], cwd=tmp_path, check=True)
