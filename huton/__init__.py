@@ -82,6 +82,7 @@ if TYPE_CHECKING:
     from huton.config import Address as Address
     from huton.config import Config as Config
     from huton.errors import AdminRequestRefused as AdminRequestRefused
+    from huton.errors import BackupUnavailable as BackupUnavailable
     from huton.errors import CommandFailed as CommandFailed
     from huton.errors import CompareFailed as CompareFailed
     from huton.errors import ConfigError as ConfigError
@@ -138,6 +139,7 @@ _HOMES = {
     "AsyncMemoized": "huton.api.memoize",
     "AutopilotStatus": "huton.backend.monitoring.status",
     "BackupStatus": "huton.backend.monitoring.status",
+    "BackupUnavailable": "huton.errors",
     "Batch": "huton.backend.changes",
     "Bucket": "huton.api.bucket",
     "BucketProtocol": "huton.api.protocols",

@@ -280,7 +280,7 @@ class Config:
         cluster_id: the id of the only cluster to which this node may belong, as in ``NodeStatus.cluster_id``. A new
             node then joins that cluster through ``peers`` or ``join``, and never forms one.
         restore: a backup file from which to bootstrap a new single-member cluster, which other nodes can then join.
-            It may be the URL of a backup in object storage, or of a prefix, which selects the newest backup. If it
+            It may be the URL of a backup in object storage, or of a prefix, which selects the latest backup. If it
             equals ``backup_url`` and there is no backup yet, the node starts without data.
             Ignored once the data directory belongs to a cluster.
         take_over: declare this data directory the authoritative copy of the member. The node then runs in three cases
@@ -317,7 +317,8 @@ class Config:
         backup_url: like ``backup_dir``, but a prefix in object storage, such as ``s3://bucket/prefix``. It needs the
             extra ``s3``, and takes its credentials from the environment; see docs/backup.md.
         backup_interval: seconds between scheduled backups; at least 1.
-        backup_keep: the number of scheduled backups to keep.
+        backup_keep: the number of scheduled backups to keep. Additional ones, such as the backup that a stopping node
+            writes, do not displace the first backup of an interval.
         election_timeout: the time allowed for an election, in seconds; the actual limit is up to twice as long. A
             leader that is silent for half of ``election_timeout`` is replaced.
         heartbeat_interval: seconds between an idle leader's heartbeats. If ``election_timeout`` is shorter than a

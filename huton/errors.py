@@ -2,6 +2,7 @@
 
 HutonError
     ConfigError             the configuration is invalid: correct the setting that the message names
+        BackupUnavailable   the backup to restore cannot be read at the moment: start the node again
     RequestError            one request failed; nothing else is affected
         InvalidRequest      a name, key, value or argument is invalid: correct the call
         NoLeader            there is no leader or no reachable quorum; nothing was written: retry later
@@ -47,6 +48,7 @@ from __future__ import annotations
 
 __all__ = [
     "AdminRequestRefused",
+    "BackupUnavailable",
     "CommandFailed",
     "CompareFailed",
     "ConfigError",
@@ -110,6 +112,10 @@ def _restore_error(kind: type[HutonError], args: tuple[object, ...]) -> HutonErr
 
 class ConfigError(HutonError):
     """The configuration is invalid. The message names the setting."""
+
+
+class BackupUnavailable(ConfigError):
+    """The backup that ``restore`` names cannot be read at the moment. The same settings may work later."""
 
 
 class RequestError(HutonError):

@@ -28,7 +28,7 @@ from huton.node.adoption import check_cluster_id, check_stored_cluster, open_sto
 from huton.node.core import NodeCore
 from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_join
 from huton.node.key_file import load_cluster_keys
-from huton.node.restore import check_restore
+from huton.node.restore import check_restore, read_origin, save_origin
 from huton.node.system import system_env
 from huton.node.transport.listener import listen, wrap_tls
 from huton.peers import AddressBook
@@ -82,7 +82,9 @@ async def open_embedded(
             if isinstance(config.restore, str):
                 from huton.node.backup_objects import fetch_restore
 
-                download = await fetch_restore(config, storage)
+                download = await fetch_restore(config, env, storage)
+            elif config.restore is not None and storage.cluster_info is None:
+                await env.offload.run_sync(partial(save_origin, config.data_dir, config.restore))
             core_config = config if download is None else attrs.evolve(config, restore=download)
             core = NodeCore(core_config, env, storage, address, keys)
             core.credentials = None if credentials_file is None else credentials_file.credentials
@@ -94,8 +96,15 @@ async def open_embedded(
                 core.transport.serve_http_client = partial(serve_key_holder, backend, node)
             is_on_disk = identity.remember(keep_open=False)
             core.check_directory = partial(_check_directory, core.guard, identity)
+            backups = None
+            if config.backup_dir or config.backup_url:
+                from huton.backend.backup_scheduler import NodeBackups
+
+                backups = NodeBackups(
+                    backend, config, await env.offload.run_sync(partial(read_origin, config.data_dir))
+                )
             prepare(core)
-            async with backend.run(wrap_tls(core.tls, listeners)):
+            async with backend.run(wrap_tls(core.tls, listeners), None if backups is None else backups.finish):
                 if is_on_disk:
                     core.start_soon(_watch_directory, core)
                 core.start_soon(serve_inspection_socket, backend, node)
@@ -107,10 +116,8 @@ async def open_embedded(
                     warn_if_clients_can_join(config)
                 if download is not None:
                     core.start_soon(_remove_after_restore, backend, env, download)
-                if config.backup_dir or config.backup_url:
-                    from huton.backend.backup_scheduler import run_scheduled_backups
-
-                    core.start_soon(run_scheduled_backups, backend, config, storage.identity.node_id)
+                if backups is not None:
+                    core.start_soon(backups.run)
                 async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):
                     yield node
         except ExceptionGroup as group:

@@ -3,21 +3,25 @@
 Wall-clock time is divided into intervals that start at multiples of ``backup_interval``, as with cron. A backup is due
 while the current interval has none. Every member derives that from the replicated record of the last backup, so a
 restart or a failover does not shift the schedule. ``huton.kv.backup_schedule`` has the commands.
+
+A node that stops writes a *final backup* of the writes that no backup has yet.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from pathlib import Path
-from typing import Final, NoReturn, Protocol
+from typing import Final, Protocol
 
 import trio
+from msgspec.structs import replace
 
-from huton.backend.local import InProcessBackend
+from huton.backend.local import InProcessBackend, LocalBackend
 from huton.backend.submit import submit
 from huton.base.object_url import ObjectUrl
+from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.config import Config
 from huton.errors import HutonError, NoLeader, NotUpgraded, RequestError, StorageError, ViewExpired
 from huton.kv.backup_schedule import (
@@ -32,8 +36,9 @@ from huton.kv.backup_schedule import (
 from huton.kv.results import ChangeResult
 from huton.node.backup_directory import BackupDirectory, BackupFile
 from huton.node.backup_objects import BackupObjects
+from huton.node.restore import Origin
 
-__all__ = ["BackupScheduler", "BackupTarget", "run_scheduled_backups"]
+__all__ = ["BackupScheduler", "BackupTarget", "NodeBackups"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -63,30 +68,61 @@ class BackupTarget(Protocol):
 
     async def find(self, start_ns: int, stop_ns: int) -> BackupFile | None: ...
 
-    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile: ...
+    async def has(self, revision: int) -> bool: ...
+
+    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[bool]]) -> BackupFile: ...
 
     async def prune(self, newest: BackupFile) -> None: ...
+
+    async def find_conflict(self) -> str | None: ...
 
 
 class _TakenOver(Exception):
     """Another member has taken the claim, or has already written the backup."""
 
 
-async def run_scheduled_backups(backend: InProcessBackend, config: Config, node_id: str) -> None:
-    """Write the backups that *config* schedules, until the node is closed. No failure of a backup ends the node."""
-    with suppress(trio.ClosedResourceError):
-        await backend.wait_ready()
-        cluster_id = backend.status().cluster_id or ""
-        target: BackupTarget = (
-            BackupObjects(config, cluster_id, node_id) if config.backup_url else BackupDirectory(config, cluster_id)
-        )
-        await BackupScheduler(backend, target, round(config.backup_interval * 1e9)).run()
+class NodeBackups:
+    """The backups that *config* schedules for a node. No failure of a backup ends the node."""
+
+    def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None) -> None:
+        self._backend = backend
+        self._config = config
+        self._origin = origin
+        self._scheduler: BackupScheduler | None = None
+
+    async def run(self) -> None:
+        """Run until the node stops."""
+        with suppress(trio.ClosedResourceError):
+            await self._backend.wait_ready()
+            await self._get_scheduler().run()
+
+    async def finish(self) -> None:
+        """Write the final backup, unless another process continues to run the node."""
+        core = self._backend.core
+        if core.driver is not None and core.driver.is_open and not core.is_handing_over:
+            await self._get_scheduler().finish(core.driver.drain_writes)
+
+    def _get_scheduler(self) -> BackupScheduler:
+        if self._scheduler is None:
+            config, origin, cluster_id = self._config, self._origin, self._backend.status().cluster_id or ""
+            target: BackupTarget = (
+                BackupObjects(config, cluster_id, origin) if config.backup_url else BackupDirectory(config, cluster_id)
+            )
+            restored = origin.first_revision if origin is not None and origin.latest_of == str(target.path) else None
+            self._scheduler = BackupScheduler(self._backend, target, round(config.backup_interval * 1e9), restored)
+        return self._scheduler
 
 
 class BackupScheduler:
-    """Writes one backup per *interval_ns* to *target*, unless another member writes it."""
+    """Writes one backup per *interval_ns* to *target*, unless another member writes it.
 
-    def __init__(self, backend: InProcessBackend, target: BackupTarget, interval_ns: int) -> None:
+    Args:
+        restored: the cluster's first revision, if the cluster was restored from the latest backup in *target*.
+    """
+
+    def __init__(
+        self, backend: InProcessBackend, target: BackupTarget, interval_ns: int, restored: int | None = None
+    ) -> None:
         self._backend = backend
         self._clock = backend.clock
         self._target = target
@@ -96,13 +132,75 @@ class BackupScheduler:
         # The start of the last interval in which this process wrote a backup. Without it, two members whose clocks
         # disagree would each find the other's backup outdated, and would never stop writing new ones.
         self._served: int | None = None
+        self._restored = restored
+        # The result of ``_count_writes`` that the target is known to cover.
+        self._saved = restored or 0
+        self._own_commands = 0
+        # Held while a command is in flight, and may or may not have taken its revision.
+        self._submitting = trio.Lock()
+        self._running = trio.Lock()
+        self._scope = trio.CancelScope()
 
-    async def run(self) -> NoReturn:
-        """Run until cancelled.
+    async def run(self) -> None:
+        """Run until cancelled, or until ``finish`` is called.
 
         Raises:
             ClosedResourceError: the node is closed.
         """
+        async with self._running:
+            with self._scope:
+                await self._run()
+
+    async def finish(self, drain_writes: Callable[[], Awaitable[None]]) -> None:
+        """End the schedule, and write the final backup. This cannot be cancelled, and only logs a failure.
+
+        Args:
+            drain_writes: makes the node refuse new writes, and waits for the pending ones.
+        """
+        reason = f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
+        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True):
+            try:
+                status = self._backend.status()
+                is_alone = len(status.members) == 1
+                async with self._submitting if is_alone else nullcontext():
+                    self._scope.cancel()
+                async with self._running:
+                    if is_alone:
+                        await drain_writes()
+                    # A follower leaves this to its leader, so that a rolling restart does not wait for each member.
+                    if status.leader in (None, self._backend.name):
+                        await self._write_final()
+            except Exception as error:
+                reason = self._describe(error)
+            else:
+                return
+        log.error("the final backup failed, so the last writes may be only in the data directory: %s", reason)
+
+    async def _write_final(self) -> None:
+        """Back up the local state. This needs no quorum, so the backup is neither claimed nor recorded.
+
+        It deletes no backup either: a node is often stopped in order to restore an earlier one.
+        """
+        replica = self._backend.replica
+        revision, last = replica.revision, read_schedule(replica.state()).last
+        is_behind = revision <= (0 if last is None else last.revision)
+        if is_behind or self._count_writes() == self._saved or await self._target.has(revision):
+            return
+        await self._target.remove_incomplete(self._backend.name)
+        async with aclosing(self._backend.backup(local=True)) as blocks:
+            file = await self._target.save(blocks, self._is_unchanged)
+        log.info("wrote the final backup %s: %d keys, %d bytes", self._target.path / file.name, file.keys, file.size)
+
+    def _count_writes(self) -> int:
+        """Return a number that grows with each write, but not with this scheduler's commands or the expiry of keys."""
+        return self._backend.replica.revision - self._backend.housekeeping_commands - self._own_commands
+
+    async def _is_unchanged(self) -> bool:
+        """Return whether the cluster has only the data that it has restored from the target."""
+        async with self._submitting:
+            return self._count_writes() == self._restored
+
+    async def _run(self) -> None:
         try:
             await self._target.remove_incomplete(self._backend.name)
         except OSError as error:
@@ -162,10 +260,11 @@ class BackupScheduler:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._renew, claim)
             try:
-                outcome = await self._write(claim)
+                outcome = await self._write(schedule, claim)
             except (OSError, HutonError, _TakenOver) as error:
                 outcome = error
-            nursery.cancel_scope.cancel()
+            async with self._submitting:
+                nursery.cancel_scope.cancel()
         if isinstance(outcome, trio.ClosedResourceError):
             raise outcome
         if isinstance(outcome, _TakenOver | NoLeader):
@@ -176,26 +275,37 @@ class BackupScheduler:
             log.error("the scheduled backup failed: %s", reason)
             await self._submit(RecordBackupFailure(name, reason[-REASON_CHARACTERS_MAX:]))
             return False
-        await self._finish(schedule, outcome, self._clock.now() - started_at)
+        await self._record(schedule, outcome, self._clock.now() - started_at)
+        if problem := await self._maintain(outcome):
+            log.error("%s", problem)
+            # Only the holder of a claim can record a failure.
+            if await self._submit(replace(claim, completed=claim.completed + 1)):
+                await self._submit(RecordBackupFailure(name, problem[-REASON_CHARACTERS_MAX:]))
         return True
 
-    async def _write(self, claim: ClaimBackup) -> BackupFile:
+    async def _write(self, schedule: ScheduleRecord, claim: ClaimBackup) -> BackupFile:
         """Return a verified backup of the current interval. The member holds *claim*."""
 
-        async def confirm() -> None:
+        async def confirm() -> bool:
             if not await self._submit(claim):
                 raise _TakenOver("another member has taken over")
+            return await self._is_unchanged()
 
         await self._target.remove_incomplete()
         # A member may have crashed after it named its file, and before it recorded the backup.
         start = self._interval_start()
-        if found := await self._target.find(start, start + self._interval_ns):
+        found = await self._target.find(start, start + self._interval_ns)
+        # An older backup may carry this interval's time, from when the clock was wrong.
+        if found is not None and (schedule.last is None or found.revision > schedule.last.revision):
             return found
+        async with self._submitting:
+            writes = self._count_writes()
         async with aclosing(self._backend.backup(local=False)) as blocks:
-            return await self._target.save(blocks, confirm)
+            file = await self._target.save(blocks, confirm)
+        self._saved = writes
+        return file
 
-    async def _finish(self, schedule: ScheduleRecord, file: BackupFile, duration_ns: int) -> None:
-        """Record the good backup *file*, and then delete old backups."""
+    async def _record(self, schedule: ScheduleRecord, file: BackupFile, duration_ns: int) -> None:
         self._served = file.written_ns // self._interval_ns * self._interval_ns
         seconds = duration_ns / 1e9
         log.info("wrote %s: %d keys, %d bytes, in %.1f s", self._target.path / file.name, file.keys, file.size, seconds)
@@ -203,10 +313,17 @@ class BackupScheduler:
             log.warning("the backup took %.1f s, which is longer than backup_interval: is its target slow?", seconds)
         details = (file.name, file.written_ns, duration_ns, file.size, file.keys, file.revision)
         await self._submit(RecordBackup(self._backend.name, schedule.completed, *details))
+
+    async def _maintain(self, newest: BackupFile) -> str | None:
+        """Check the target after a good backup, and delete old backups. Return what needs the operator's attention."""
+        conflict = None
         try:
-            await self._target.prune(file)
+            conflict = await self._target.find_conflict()
+            await self._target.prune(newest)
         except OSError as error:
-            log.warning("cannot delete old backups: %s", self._describe(error))
+            if conflict is None:
+                return self._describe(error, "cannot delete old backups: ")
+        return conflict and self._at_target(conflict)
 
     async def _renew(self, claim: ClaimBackup) -> None:
         with suppress(trio.ClosedResourceError):
@@ -223,18 +340,22 @@ class BackupScheduler:
         """
         while True:
             try:
-                return (await submit(self._backend, command, ChangeResult)).changed
+                async with self._submitting:
+                    result = await submit(self._backend, command, ChangeResult)
+                    self._own_commands += 1
             except (NotUpgraded, trio.ClosedResourceError):
                 raise
             except RequestError as error:
                 log.debug("retrying %s: %s", type(command).__name__, error)
+            else:
+                return result.changed
             await self._sleep(self._poll_ns)
 
     async def _sleep(self, duration_ns: int) -> None:
         await self._clock.sleep_until(self._clock.now() + duration_ns)
 
-    def _describe(self, error: Exception) -> str:
-        """Return the reason for a failure, as text that can be encoded in UTF-8."""
+    def _describe(self, error: Exception, context: str = "") -> str:
+        """Return the reason for a failure."""
         if isinstance(error, FileNotFoundError) and error.filename == str(self._target.path):
             reason = "the directory does not exist: create it, or mount its disk"
         elif isinstance(error, ViewExpired):
@@ -243,4 +364,8 @@ class BackupScheduler:
             reason = f"verification failed: {error}"
         else:
             reason = getattr(error, "strerror", None) or str(error)
+        return self._at_target(context + reason)
+
+    def _at_target(self, reason: str) -> str:
+        """Return the target's path and *reason*, as text that can be encoded in UTF-8."""
         return f"{self._target.path}: {reason}".encode(errors="backslashreplace").decode()

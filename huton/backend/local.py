@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -67,14 +67,24 @@ class InProcessBackend(ReplicaBackend, ABC):
         self._core = core
 
     @asynccontextmanager
-    async def run(self, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> AsyncIterator[None]:
-        """Run the node in the background during the block, and release its locks at the end."""
+    async def run(
+        self, listeners: list[trio.abc.Listener[trio.abc.Stream]], finish: Callable[[], Awaitable[None]] | None = None
+    ) -> AsyncIterator[None]:
+        """Run the node in the background during the block. At the end, release its locks, and then call *finish*."""
         async with run_in_background(self._core, listeners):
             try:
                 yield
             finally:
                 if self.guard.is_open:
                     await self.held_leases.release_all(lambda: self.guard.is_open and self.status().leader)
+                if self.guard.is_open and finish is not None:
+                    await finish()
+
+    @property
+    def housekeeping_commands(self) -> int:
+        """How many of the revisions that this replica has applied went to sweeps and to the sessions of clients."""
+        driver = self._core.driver
+        return 0 if driver is None else driver.replica.sessions.housekeeping_commands
 
     @property
     def address(self) -> Address:

@@ -13,7 +13,15 @@ from typing import Final
 
 import attrs
 
-__all__ = ["BACKUP_INTERVAL_S_MAX", "MAP_SIZE_BYTES_MIN", "SETTINGS", "Kind", "Setting", "settings_of_kind"]
+__all__ = [
+    "BACKUP_INTERVAL_S_MAX",
+    "FINAL_BACKUP_TIMEOUT_S",
+    "MAP_SIZE_BYTES_MIN",
+    "SETTINGS",
+    "Kind",
+    "Setting",
+    "settings_of_kind",
+]
 
 MAP_SIZE_BYTES_MIN: Final = 1 << 20
 """The smallest LMDB map size with which a data directory can be created."""
@@ -22,6 +30,9 @@ MAP_SIZE_BYTES_MAX: Final = 1 << 47
 """The size of a process's address space on current 64-bit machines."""
 
 BACKUP_INTERVAL_S_MAX: Final = 366 * 86_400
+
+FINAL_BACKUP_TIMEOUT_S: Final = 20.0
+"""How long a stopping node may take to back up its last writes. Kubernetes kills a pod after 30 s."""
 
 
 class Kind(Enum):
@@ -117,7 +128,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "restore": Setting(
         Kind.BACKUP,
         "Bootstrap a single-node cluster from this backup; other nodes then --join it. FILE may be "
-        "gzip-compressed or a pipe; '-' is standard input. A URL such as s3://bucket/prefix selects its newest backup.",
+        "gzip-compressed or a pipe; '-' is standard input. A URL such as s3://bucket/prefix selects its latest backup.",
         per_process=True,
     ),
     "take_over": Setting(

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import errno
 import logging
+import math
 import os
 import re
 import stat
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -30,7 +31,7 @@ from huton.kv.backup import BackupReader
 from huton.system import files
 from huton.system.fsync import sync_directory, sync_file
 
-__all__ = ["BackupDirectory", "BackupFile", "backup_name"]
+__all__ = ["BackupDirectory", "BackupFile", "backup_name", "expired_backups"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -85,6 +86,22 @@ def backup_name(cluster_id: str, written_s: int, revision: int) -> str:
     return f"huton-{cluster_id[:8]}-{strftime('%Y%m%dT%H%M%SZ', gmtime(written_s))}-{revision}.backup"
 
 
+def expired_backups(backups: Sequence[tuple[str, int]], newest: BackupFile, config: Config) -> list[str]:
+    """Return the names to delete, given the name and time in seconds of a cluster's *backups*, highest revision first.
+
+    The last ``backup_keep`` backups stay, *newest* among them. So does the first backup of each of that many intervals.
+    Otherwise, a node that is stopped often would push the whole history out with its final backups.
+    """
+    others = [backup for backup in backups if backup[0] != newest.name]
+    # A name has whole seconds, so a backup may appear up to a second before the start of its interval.
+    first_of_interval = {
+        math.ceil((written_s + 1) / config.backup_interval): name
+        for name, written_s in [(newest.name, newest.written_ns // 10**9), *others]
+    }
+    kept = list(first_of_interval.values())[: config.backup_keep]
+    return [name for name, _ in others[config.backup_keep - 1 :] if name not in kept]
+
+
 class BackupDirectory:
     """The scheduled backups of the cluster *cluster_id* in *path*, by default ``config.backup_dir``.
 
@@ -130,8 +147,12 @@ class BackupDirectory:
                     return found
         return None
 
+    async def has(self, revision: int) -> bool:
+        """Return whether there is a backup at *revision*."""
+        return any(header.revision == revision for header in await self._run(self._list))
+
     async def save(
-        self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint
     ) -> BackupFile:
         """Write *blocks* to a new file, and verify it. Give the file its name unless *confirm* raises.
 
@@ -158,12 +179,19 @@ class BackupDirectory:
                 await run_sync(file.close, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
 
     async def prune(self, newest: BackupFile) -> None:
-        """Delete the oldest backups beyond ``backup_keep``, but never *newest*."""
+        """Delete the ``expired_backups``."""
         # Revisions order the backups even if the wall clock has jumped.
-        older = [header for header in await self._run(self._list) if header.name != newest.name]
-        for header in older[self._config.backup_keep - 1 :]:
-            await self._run(partial(files.remove_file, self.path / header.name))
-            log.info("deleted the old backup %s", self.path / header.name)
+        backups = [(header.name, header.written_ns // 10**9) for header in await self._run(self._list)]
+        for name in expired_backups(backups, newest, self._config):
+            await self._run(partial(files.remove_file, self.path / name))
+            log.info("deleted the old backup %s", self.path / name)
+
+    async def find_conflict(self) -> str | None:
+        """Return why a restore could not choose this cluster's last backup, or None.
+
+        A restore from a directory always names its file.
+        """
+        return None
 
     def _list(self) -> list[_Header]:
         """Return the headers of this cluster's scheduled backups, newest first."""

@@ -1,61 +1,60 @@
 """Backups under a prefix in object storage: upload and prune scheduled ones, and fetch one for a restore.
 
-A node that restores from its own ``backup_url`` becomes the *owner* of that prefix: it writes its id to the object
-``OWNER``. Two such nodes have diverged, so only the later one may add backups.
+Every node uploads its backups, whoever else uses the prefix. ``huton.node.backup_lineage`` decides which is the latest.
+A node that restores from its own ``backup_url`` also writes its id to the object ``OWNER``. That lets only one of two
+simultaneous restores succeed, and ends the backups of a replaced node of huton 0.4.
 """
 
 from __future__ import annotations
 
-import errno
 import logging
-import re
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import aclosing, suppress
-from datetime import datetime  # noqa: TID251  # only parses a given time
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-import attrs
-
-from huton.base.object_url import BACKUP_SUFFIXES, ObjectUrl, parse_object_url
+from huton.base.object_url import BACKUP_SUFFIXES, parse_object_url
+from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
-from huton.errors import ConfigError, StorageError
-from huton.node.backup_directory import BackupDirectory, BackupFile
+from huton.errors import BackupUnavailable, ConfigError, StorageError
+from huton.eventloop.env import Env
+from huton.node.backup_directory import BackupDirectory, BackupFile, expired_backups
+from huton.node.backup_lineage import (
+    Lineage,
+    ListedBackup,
+    list_backups,
+    replaces_marker,
+    select_backup,
+    unchanged_marker,
+)
 from huton.node.object_store import ObjectStore
+from huton.node.restore import Origin, restore_error, save_origin
 from huton.storage.directory import SNAPSHOTS_DIRECTORY
 from huton.storage.interface import Storage
 
-__all__ = ["BackupObjects", "fetch_restore", "select_backup"]
+__all__ = ["BackupObjects", "fetch_restore"]
 
 log: Final = logging.getLogger("huton.backup")
 
 OWNER: Final = "huton-owner"
 
-NAME: Final = re.compile(r"huton-([0-9a-f]{8})-([0-9]{8}T[0-9]{6}Z)-([0-9]+)\.backup")
-
-
-@attrs.frozen(order=True)
-class _Listed:
-    """What the name of a backup says. Within one cluster, the order holds even if the wall clock has jumped."""
-
-    revision: int
-    written_s: int
-    cluster: str
-    name: str
-
 
 class BackupObjects:
-    """The scheduled backups of the cluster *cluster_id* under ``config.backup_url``, as written by the node *node_id*.
+    """The scheduled backups of the cluster *cluster_id* under ``config.backup_url``.
 
     ``BackupDirectory`` documents the methods.
+
+    Args:
+        origin: the backup from which this member's data directory was restored, if it was.
     """
 
-    def __init__(self, config: Config, cluster_id: str, node_id: str) -> None:
+    def __init__(self, config: Config, cluster_id: str, origin: Origin | None = None) -> None:
         assert config.backup_url is not None, "backups are scheduled"
         self.path: Final = parse_object_url(config.backup_url)
         self._config = config
         self._cluster = cluster_id[:8]
-        self._node_id = node_id.encode()
+        self._origin = origin
         self._store = ObjectStore(self.path)
         self._staging = _staging_directory(config)
 
@@ -63,7 +62,6 @@ class BackupObjects:
         """Do nothing: an incomplete upload is not an object."""
 
     async def find(self, start_ns: int, stop_ns: int) -> BackupFile | None:
-        await self._check_owner()
         for listed in await self._list():
             if start_ns // 10**9 <= listed.written_s <= stop_ns // 10**9:
                 with suppress(StorageError):
@@ -75,41 +73,67 @@ class BackupObjects:
                             return backup
         return None
 
-    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile:
+    async def has(self, revision: int) -> bool:
+        return any(listed.revision == revision for listed in await self._list())
+
+    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[bool]]) -> BackupFile:
+        """*confirm* returns whether the cluster has only the data that it has restored from this prefix."""
         # With a local file in between, a slow upload does not keep the node's snapshot open.
         async with self._staging.stage(blocks) as (file, backup):
-            await confirm()
-            await self._check_owner()
+            is_unchanged = await confirm()
+            # The markers come first. They have no effect without a backup, whereas a backup without them is a head.
+            await self._mark_origin(backup.revision)
+            if is_unchanged:
+                await self._store.create_empty(unchanged_marker(self._cluster, backup.revision))
             await self._store.upload(backup.name, backup.size, file.read)
             return backup
 
     async def prune(self, newest: BackupFile) -> None:
-        older = [listed.name for listed in await self._list() if listed.name != newest.name]
-        for name in older[self._config.backup_keep - 1 :]:
+        names = await self._store.names()
+        backups = [(each.name, each.written_s) for each in list_backups(names) if each.cluster == self._cluster]
+        for name in expired_backups(backups, newest, self._config):
             await self._store.delete(name)
             log.info("deleted the old backup %s", self.path / name)
+        for revision in sorted(Lineage(names).unchanged.get(self._cluster, []))[:-1]:
+            await self._store.delete(unchanged_marker(self._cluster, revision))
 
-    async def _list(self) -> list[_Listed]:
-        return [listed for listed in _parse_names(await self._store.names()) if listed.cluster == self._cluster]
-
-    async def _check_owner(self) -> None:
-        if not _restores_own_backups(self._config):
-            return
-        owner, condition = await self._store.read_for_update(OWNER)
-        if owner == self._node_id or (owner is None and await self._store.update(OWNER, self._node_id, condition)):
-            return
-        raise OSError(
-            errno.EBUSY,
-            "another node has restored from this prefix, so their data has diverged: stop one of them. "
-            f"To keep this one, also delete the object {OWNER}",
+    async def find_conflict(self) -> str | None:
+        heads = Lineage(await self._store.names()).heads(self._cluster)
+        others = [head.cluster for head in heads if head.cluster != self._cluster]
+        if not others:
+            return None
+        return (
+            f"cluster {others[0]} has backups here that this cluster does not continue, so a restore cannot choose. "
+            f"Restore its last backup by name, or stop it and move huton-{others[0]}-*.backup away"
         )
 
+    async def _list(self) -> list[ListedBackup]:
+        return [listed for listed in list_backups(await self._store.names()) if listed.cluster == self._cluster]
 
-async def fetch_restore(config: Config, storage: Storage) -> Path | None:
+    async def _mark_origin(self, revision: int) -> None:
+        """Write the markers that say what this cluster replaces, unless they exist. The cluster is at *revision*."""
+        origin = self._origin
+        if origin is None or not 0 <= revision - origin.first_revision < REVISION_BUMP:
+            return
+        lineage = Lineage(await self._store.names())
+        if origin.cluster in lineage.replaced.get(self._cluster, {}):
+            return
+        replaced = {origin.cluster: origin.revision}
+        if not origin.latest_of and origin.cluster in lineage.last:
+            # The operator has preferred one of this prefix's backups to all the others.
+            replaced |= {head.cluster: head.revision for head in (*lineage.heads(), lineage.last[origin.cluster])}
+            replaced.pop(self._cluster, None)
+        # The origin's marker is the last one, because it shows that all exist.
+        for cluster, last in reversed(replaced.items()):
+            await self._store.create_empty(replaces_marker(self._cluster, cluster, last))
+
+
+async def fetch_restore(config: Config, env: Env, storage: Storage) -> Path | None:
     """Download and verify the backup at the URL ``config.restore``. Return its file, or None if none is needed.
 
     Raises:
-        ConfigError: the backup is missing, corrupt or unreadable, or another node has restored it meanwhile.
+        ConfigError: the backup is missing, corrupt or forbidden, or the prefix has several heads.
+        BackupUnavailable: the storage is down, or another node has restored the backup meanwhile.
     """
     url = parse_object_url(str(config.restore))
     is_own = _restores_own_backups(config)
@@ -125,54 +149,35 @@ async def fetch_restore(config: Config, storage: Storage) -> Path | None:
         if is_automatic and not any(name.endswith(BACKUP_SUFFIXES) for name in names):
             log.warning("%s has no backup yet: starting without data", url)
         else:
-            path = await _download(config, store, names)
+            name, latest_of = url.name or select_backup(url, names), str(url) if url == url / "" else ""
+            path = await _download(config, store, name, names)
+            await env.offload.run_sync(partial(save_origin, config.data_dir, path, name, latest_of))
         if condition is not None and not await store.update(OWNER, storage.identity.node_id.encode(), condition):
-            raise ConfigError(f"restore: another node has just started from {url}: run only one, and join the others")
+            raise BackupUnavailable(
+                f"restore: another node has just started from {url}: run only one, and join the others"
+            )
     except OSError as error:
-        raise ConfigError(f"restore: {url}: {error.strerror or error}") from error
+        raise restore_error(str(url), error) from error
     return path
 
 
-def select_backup(url: ObjectUrl, names: Iterable[str]) -> str:
-    """Return the name of the newest backup that *url* accepts, given the *names* under its prefix.
-
-    Raises:
-        FileNotFoundError: there is none.
-    """
-    backups = [listed for listed in _parse_names(names) if url.before is None or listed.written_s < url.before]
-    if not backups:
-        which = "named huton-CLUSTER-TIME-REVISION.backup" if url.before is None else "from before the given time"
-        raise FileNotFoundError(errno.ENOENT, f"the prefix has no backup {which}")
-    # Each restore creates a new cluster, and only the time can order the backups of different clusters.
-    cluster = max(backups, key=lambda listed: listed.written_s).cluster
-    return next(listed.name for listed in backups if listed.cluster == cluster)
-
-
-async def _download(config: Config, store: ObjectStore, names: list[str]) -> Path:
+async def _download(config: Config, store: ObjectStore, name: str, names: list[str]) -> Path:
     url, staging = store.url, _staging_directory(config)
-    name = url.name or select_backup(url, names)
     log.info("downloading %s", url / name)
     try:
         async with aclosing(store.download(name)) as parts:
             return staging.path / (await staging.save(parts)).name
+    except FileNotFoundError as error:
+        if url.name:
+            raise
+        raise BackupUnavailable(f"restore: {url / name} was deleted during the restore") from error
     except StorageError as error:
         # An older backup lacks writes, so the operator decides whether to use it.
         advice = ""
-        with suppress(FileNotFoundError):
+        with suppress(OSError):
             previous = select_backup(url, [other for other in names if other != name])
             advice = f". To restore the previous backup, add /{previous} to the prefix"
         raise ConfigError(f"restore: {url / name}: {error}{advice}") from error
-
-
-def _parse_names(names: Iterable[str]) -> list[_Listed]:
-    """Return the backups among *names*, highest revision first."""
-    backups = []
-    for name in names:
-        if match := NAME.fullmatch(name):
-            with suppress(ValueError):
-                written_s = int(datetime.fromisoformat(match[2]).timestamp())
-                backups.append(_Listed(int(match[3]), written_s, match[1], name))
-    return sorted(backups, reverse=True)
 
 
 def _restores_own_backups(config: Config) -> bool:

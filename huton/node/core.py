@@ -92,6 +92,7 @@ class NodeCore:
         credentials: the clients' named credentials, if the node has a credentials file.
         serve_rpc_client: serves a remote client that connects to the peer port.
         check_directory: raises ``StorageError`` if the data directory is no longer at its path. Set it before ``run``.
+        is_handing_over: whether the node closes only so that another process can open it at once.
     """
 
     def __init__(
@@ -109,6 +110,7 @@ class NodeCore:
         self.credentials: Credentials | None = None
         self.serve_rpc_client: ServeRpcClient | None = None
         self.check_directory: Callable[[], None] = lambda: None
+        self.is_handing_over = False
         self._holds_data_version = False
         self._storage_lock = trio.Lock()
         # Whether a removal has replaced the storage that the caller opened.

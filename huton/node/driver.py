@@ -66,6 +66,8 @@ __all__ = ["ReplicaDriver"]
 
 log = logging.getLogger("huton.node")
 
+DRAIN_POLL_NS: Final = 5_000_000
+
 
 class ReplicaDriver:
     """Passes client requests, peer messages and disk events to one Raft replica, in batches.
@@ -205,6 +207,13 @@ class ReplicaDriver:
             except Overtaken:
                 # A task has only one write pending, so a retry cannot reorder its writes.
                 continue
+
+    async def drain_writes(self) -> None:
+        """Refuse all further requests, because the node is stopping, and wait until the pending writes have ended."""
+        self.refusal = "this node is stopping; nothing was written"
+        clock = self._env.clock
+        while self._write_waiters.queued or self._write_waiters.submitted:
+            await clock.sleep_until(clock.now() + DRAIN_POLL_NS)
 
     async def confirm_read(self) -> None:
         """Wait until ``replica.state`` includes every write that was committed before this call.

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import re
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import suppress
 from datetime import timedelta  # noqa: TID251  # only a duration
-from functools import cached_property, partial
+from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
+from trio import current_time  # noqa: TID251  # the command line has no Env
 from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abandon a thread
 
 from huton.base.object_url import ObjectUrl
@@ -22,15 +24,36 @@ from huton.errors import ConfigError
 if TYPE_CHECKING:
     import obstore.store
 
-__all__ = ["ObjectStore", "require_obstore"]
+__all__ = ["ObjectStore", "is_temporary", "require_obstore"]
+
+log: Final = logging.getLogger("huton.backup")
 
 T = TypeVar("T")
 
 REQUEST_TIMEOUT_S: float = 30.0
 """The time allowed for one request, which transfers at most one part of an object."""
 
+SLOWDOWN_MAX: int = 16
+"""A transfer that times out starts again with twice the time for each request, up to this many times the usual.
+
+obstore does not report the progress of a request, so a slow link looks like a stalled one.
+"""
+
 RETRIES_MAX: int = 5
-"""How often a request is repeated after a lost connection or a server error, within ``REQUEST_TIMEOUT_S``."""
+"""How often obstore repeats one request, such as one part of an upload. Its pauses add up to a few seconds."""
+
+RETRY_PERIOD_S: float = 60.0
+"""For how long an operation is started again after obstore has given up."""
+
+RETRY_DELAY_S: float = 1.0
+RETRY_DELAY_S_MAX: Final = 8.0
+
+SIGNATURE_AGE_S_MAX: Final = 240.0
+"""obstore repeats a request with its first signature, which S3 accepts for at least 5 minutes."""
+
+TEMPORARY_REPLY: Final = re.compile(
+    r"replied (408|429|5(?!01))|\((RequestTime|ExpiredToken|OperationAborted|NoSuchUpload)"
+)
 
 PART_BYTES: Final = 5 << 20
 PARTS_MAX: Final = 10_000
@@ -53,22 +76,34 @@ def require_obstore() -> None:
         )
 
 
+def is_temporary(error: OSError) -> bool:
+    """Return whether *error*, from object storage or from a disk, may end without a change of the settings."""
+    return error.errno in (errno.EAGAIN, errno.ETIMEDOUT, errno.EIO, errno.ENOSPC, errno.ESTALE)
+
+
 class ObjectStore:
     """The objects directly under the prefix of *url*. Each method runs in a thread, which a cancellation abandons.
 
     Raises (any method):
-        OSError: the request failed. The message contains no credentials.
+        OSError: the request failed, even after retries if it ``is_temporary``. The message contains no credentials.
     """
 
     def __init__(self, url: ObjectUrl) -> None:
         require_obstore()
         self.url: Final = url
-        # An abandoned thread keeps its token, so a hung server cannot accumulate threads.
-        self._one_thread = trio.CapacityLimiter(1)
+        # An abandoned thread keeps its token, so a hung server cannot accumulate threads. The second token lets the
+        # backup at a shutdown start while the upload that was cancelled for it is still ending.
+        self._threads = trio.CapacityLimiter(2)
+        self._clients: dict[int, obstore.store.ObjectStore] = {}
+        # The factor by which the link has turned out to be slower than ``REQUEST_TIMEOUT_S`` allows.
+        self._slowdown = 1
 
     async def names(self) -> list[str]:
-        listing = await self._run(lambda: self._store.list_with_delimiter(self.url.prefix or None))
+        listing = await self._run(lambda store: store.list_with_delimiter(self.url.prefix or None))
         return [item["path"].rpartition("/")[2] for item in listing["objects"]]
+
+    async def create_empty(self, name: str) -> None:
+        await self._run(lambda store: store.put(self.url.prefix + name, b""))
 
     async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
         """Store *size* bytes, which ``read(count, offset)`` returns. The object appears only when it is complete."""
@@ -78,29 +113,33 @@ class ObjectStore:
             for offset in range(0, size, part_bytes):
                 yield read(part_bytes, offset)
 
-        def put() -> None:
+        def put(store: obstore.store.ObjectStore) -> None:
             source = read_parts() if size > part_bytes else read(size, 0)
-            self._store.put(self.url.prefix + name, source, chunk_size=part_bytes, max_concurrency=2)
+            # Concurrent parts would share a slow link, and time out together.
+            store.put(self.url.prefix + name, source, chunk_size=part_bytes, max_concurrency=1)
 
         await self._run(put, 1 + size // part_bytes)
 
     async def download(self, name: str) -> AsyncGenerator[bytes, None]:
         """Yield the object's content in parts."""
         path = self.url.prefix + name
-        size = (await self._run(lambda: self._store.head(path)))["size"]
+        size = (await self._run(lambda store: store.head(path)))["size"]
+
+        def get(start: int, store: obstore.store.ObjectStore) -> bytes:
+            return bytes(store.get_range(path, start=start, end=min(size, start + PART_BYTES)))
+
         for start in range(0, size, PART_BYTES):
-            end = min(size, start + PART_BYTES)
-            yield bytes(await self._run(partial(self._store.get_range, path, start=start, end=end)))
+            yield await self._run(partial(get, start), 1)
 
     async def delete(self, name: str) -> None:
         with suppress(FileNotFoundError):
-            await self._run(lambda: self._store.delete(self.url.prefix + name))
+            await self._run(lambda store: store.delete(self.url.prefix + name))
 
     async def read_for_update(self, name: str) -> tuple[bytes | None, obstore.PutMode]:
         """Return the content of a small object, or None if it is missing, and the condition for ``update``."""
 
-        def get() -> tuple[bytes, obstore.PutMode]:
-            result = self._store.get(self.url.prefix + name)
+        def get(store: obstore.store.ObjectStore) -> tuple[bytes, obstore.PutMode]:
+            result = store.get(self.url.prefix + name)
             condition: obstore.UpdateVersion = {"e_tag": result.meta["e_tag"]}
             if version := result.meta["version"]:  # obstore rejects None.
                 condition["version"] = version
@@ -114,14 +153,50 @@ class ObjectStore:
     async def update(self, name: str, content: bytes, condition: obstore.PutMode) -> bool:
         """Write an object unless it has changed since ``read_for_update``. Return whether it now has *content*."""
         try:
-            await self._run(lambda: self._store.put(self.url.prefix + name, content, mode=condition))
+            await self._run(lambda store: store.put(self.url.prefix + name, content, mode=condition))
         except FileExistsError:
             # A repeated request conflicts with its own first attempt.
             return (await self.read_for_update(name))[0] == content
         return True
 
-    @cached_property
-    def _store(self) -> obstore.store.ObjectStore:
+    async def _run(self, operation: Callable[[obstore.store.ObjectStore], T], parts: int = 0) -> T:
+        """Run *operation*, which transfers this many *parts* of a backup, and repeat it after temporary failures."""
+        delay, give_up_at = RETRY_DELAY_S, None
+        while True:
+            started_at = current_time()
+            try:
+                result = await self._attempt(operation, parts)
+            except OSError as error:
+                if parts and error.errno == errno.ETIMEDOUT and self._slowdown < SLOWDOWN_MAX:
+                    self._slowdown *= 2
+                else:
+                    give_up_at = give_up_at or current_time() + RETRY_PERIOD_S
+                    if not is_temporary(error) or current_time() >= give_up_at:
+                        self._slowdown = 1
+                        raise
+                log.warning("%s: %s; trying again", self.url, error.strerror)
+            else:
+                if current_time() - started_at < parts * REQUEST_TIMEOUT_S / 4:
+                    self._slowdown = 1  # The link is fast again.
+                return result
+            await trio.sleep(delay)
+            delay = min(2 * delay, RETRY_DELAY_S_MAX)
+
+    async def _attempt(self, operation: Callable[[obstore.store.ObjectStore], T], parts: int) -> T:
+        slowdown = self._slowdown if parts else 1
+
+        def run() -> T:
+            if slowdown not in self._clients:
+                self._clients[slowdown] = self._connect(REQUEST_TIMEOUT_S * slowdown)
+            return operation(self._clients[slowdown])
+
+        # obstore limits each request. This deadline also ends an operation that is stuck elsewhere.
+        seconds = 3 * REQUEST_TIMEOUT_S * slowdown * (parts + 2)
+        with trio.move_on_after(seconds):
+            return await run_sync(_call, run, abandon_on_cancel=True, limiter=self._threads)
+        raise TimeoutError(errno.ETIMEDOUT, f"the storage did not respond within {seconds:g} seconds")
+
+    def _connect(self, timeout_s: float) -> obstore.store.ObjectStore:
         from obstore.store import from_url
 
         if self.url.endpoint not in (None, os.environ.get("AWS_ENDPOINT_URL_S3", self.url.endpoint)):
@@ -131,21 +206,17 @@ class ObjectStore:
             if not os.environ.get(name, "").isprintable():
                 raise ValueError(f"{name} contains a line break or another control character")
         _used_by_pids.add(os.getpid())
-        timeout = timedelta(seconds=REQUEST_TIMEOUT_S)
+        # A request that stalls is repeated once, so that it does not end a long upload.
+        retry_timeout = timedelta(seconds=min(1.5 * timeout_s, SIGNATURE_AGE_S_MAX))
         options: dict[str, Any] = {
             # Plain HTTP is used only if the user's endpoint begins with "http://".
-            "client_options": {"timeout": timeout, "allow_http": True},
-            "retry_config": {"max_retries": RETRIES_MAX, "retry_timeout": timeout},
+            "client_options": {"timeout": timedelta(seconds=timeout_s), "allow_http": True},
+            "retry_config": {"max_retries": RETRIES_MAX, "retry_timeout": retry_timeout},
         }
         options |= {name: value for name in ("endpoint", "region") if (value := getattr(self.url, name))}
+        if self.url.bucket.startswith("s3:"):
+            options["disable_bulk_delete"] = True  # Not every compatible server has DeleteObjects.
         return from_url(self.url.bucket, **options)
-
-    async def _run(self, operation: Callable[[], T], parts: int = 1) -> T:
-        # obstore limits each request. This deadline also ends an operation that is stuck elsewhere.
-        seconds = 2 * REQUEST_TIMEOUT_S * (parts + 1)
-        with trio.move_on_after(seconds):
-            return await run_sync(_call, operation, abandon_on_cancel=True, limiter=self._one_thread)
-        raise TimeoutError(errno.ETIMEDOUT, f"the storage did not respond within {seconds:g} seconds")
 
 
 def _call(operation: Callable[[], T]) -> T:
@@ -159,16 +230,20 @@ def _call(operation: Callable[[], T]) -> T:
 
 def _convert_error(error: BaseException) -> OSError:
     """Keep only the cause of *error*. obstore quotes whole responses, in which servers repeat keys and tokens."""
-    text = str(error)
+    text, number = str(error), errno.EAGAIN
     if status := re.search(r"status code: (\d{3}[A-Za-z ]*)", text):
         code = re.search(r"<Code>(\w+)</Code>", text)
         reason = f"the storage replied {status[1]}" + (f" ({code[1]})" if code else "")
+        number = errno.EAGAIN if TEMPORARY_REPLY.search(reason) else errno.EINVAL
     elif re.search(r"TimedOut|kind: Timeout", text):
-        reason = "the storage did not respond in time"
+        reason, number = "the storage did not respond in time", errno.ETIMEDOUT
     elif cause := re.search(r'(?:message|error): "([^"]+)"', text):
         reason = f"cannot reach the storage: {cause[1]}"
     else:
         reason = re.sub(r"\?\S+|(?<=//)\S+@", "", text.partition("\n")[0])
+        # A generic error is about a request, such as a reply that was cut off. The others are about the settings.
+        is_request = type(error).__name__ == "GenericError" and re.search(r"(?i)request|response|body|http", reason)
+        number = errno.EAGAIN if is_request else errno.EINVAL
     for name, value in os.environ.items():
         if len(value) >= 8 and re.match(r"(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
             reason = reason.replace(value, f"${name}")
@@ -179,5 +254,5 @@ def _convert_error(error: BaseException) -> OSError:
         "NotFoundError": errno.ENOENT,
         "AlreadyExistsError": errno.EEXIST,
         "PreconditionError": errno.EEXIST,
-    }.get(type(error).__name__, errno.EIO)
+    }.get(type(error).__name__, number)
     return OSError(number, escape_controls(reason[:REASON_CHARACTERS_MAX]))

@@ -1,31 +1,101 @@
-"""Read the initial state of a restored cluster from a backup file."""
+"""Read the initial state of a restored cluster from a backup file, and remember which backup that was."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from io import BufferedIOBase
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from huton.base.text import open_decompressed
-from huton.bootstrap.force_new_cluster import initial_state_records
-from huton.config import Config
-from huton.errors import ConfigError, StorageError
-from huton.kv.backup import BackupReader
-from huton.node.object_store import require_obstore
-from huton.storage.directory import is_data_directory
-from huton.system.files import is_stream, open_from_start
+import msgspec
 
-__all__ = ["check_restore", "observe_restores", "restored_state"]
+from huton.base.text import open_decompressed
+from huton.bootstrap.force_new_cluster import REVISION_BUMP, initial_state_records
+from huton.config import Config
+from huton.errors import BackupUnavailable, ConfigError, StorageError
+from huton.kv.backup import BackupReader
+from huton.node.backup_lineage import list_backups
+from huton.node.object_store import is_temporary, require_obstore
+from huton.storage.directory import is_data_directory
+from huton.system.files import is_stream, open_file, open_from_start
+from huton.system.fsync import sync_directory, sync_file
+
+__all__ = [
+    "Origin",
+    "check_restore",
+    "observe_restores",
+    "read_origin",
+    "restore_error",
+    "restored_state",
+    "save_origin",
+]
 
 log = logging.getLogger("huton.node")
+
+ORIGIN_FILE: Final = "restored"
 
 RestoreObserver = Callable[[str, BufferedIOBase], AbstractContextManager[BufferedIOBase]]
 """Takes the name of a step, "verify" or "restore", and the backup file. Yields the file that the step reads."""
 
 _observer: Final[list[RestoreObserver]] = [lambda _step, file: nullcontext(file)]
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The backup from which a data directory was created. ``huton.node.backup_objects`` turns it into markers.
+
+    Attributes:
+        cluster, revision: as in the backup's generated name.
+        first_revision: the revision at which the restored cluster starts.
+        latest_of: the prefix whose latest backup this was, or "" if the operator chose the backup.
+    """
+
+    cluster: str
+    revision: int
+    first_revision: int
+    latest_of: str
+
+
+def save_origin(data_dir: Path, backup: Path, name: str = "", latest_of: str = "") -> None:
+    """Record that the new *data_dir* is about to restore *backup*, unless that is a pipe, which can be read only once.
+
+    Args:
+        name: the backup's name in object storage. Lineage relates names, so a generated one overrides the header.
+
+    Raises:
+        ConfigError: the backup is corrupt or unreadable.
+        StorageError: the disk failed.
+    """
+    content = b""
+    if not is_stream(backup):
+        with _open_backup(backup, None) as source:
+            header = BackupReader(source)
+        cluster, revision = header.cluster_id.hex()[:8], header.revision
+        if listed := list_backups([name]):
+            cluster, revision = listed[0].cluster, listed[0].revision
+        content = msgspec.json.encode(Origin(cluster, revision, header.revision + REVISION_BUMP, latest_of))
+    try:
+        with open(data_dir / ORIGIN_FILE, "wb", opener=open_file) as file:
+            file.write(content)
+            file.flush()
+            sync_file(file.fileno())
+        sync_directory(data_dir)
+    except OSError as error:
+        raise StorageError(f"{data_dir / ORIGIN_FILE}: {error.strerror or error}") from error
+
+
+def read_origin(data_dir: Path) -> Origin | None:
+    """Return what ``save_origin`` has recorded. That restore may have been interrupted, and never repeated."""
+    with suppress(OSError, msgspec.DecodeError):
+        return msgspec.json.decode((data_dir / ORIGIN_FILE).read_bytes(), type=Origin)
+    return None
+
+
+def restore_error(subject: str, error: OSError) -> ConfigError:
+    """Return the error of a restore that *error* has ended. Its type says whether a restart can help."""
+    kind = BackupUnavailable if is_temporary(error) else ConfigError
+    return kind(f"restore: {subject}: {error.strerror or error}")
 
 
 def observe_restores(observer: RestoreObserver) -> None:
@@ -62,11 +132,11 @@ def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:
 
 
 @contextmanager
-def _open_backup(path: Path, step: str) -> Iterator[BinaryIO]:
+def _open_backup(path: Path, step: str | None) -> Iterator[BinaryIO]:
     try:
-        with open_from_start(path) as file, _observer[0](step, file) as observed:
+        with open_from_start(path) as file, _observer[0](step, file) if step else nullcontext(file) as observed:
             yield open_decompressed(observed)
     except StorageError as error:
         raise ConfigError(f"restore: {path}: {error}") from error
     except OSError as error:
-        raise ConfigError(f"restore: cannot read {path}: {error.strerror or error}") from error
+        raise restore_error(f"cannot read {path}", error) from error

@@ -206,6 +206,8 @@ class _SharedNodeProcess:
                         # Later clients start a new process, which waits for this one to exit.
                         self._accepting.cancel()
                         self._unlock_standby()
+                    elif self._core is not None:
+                        self._core.is_handing_over = True
             except Exception as error:
                 if not _is_transient(error) or trio.current_time() >= retry_until:
                     raise

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
 import pytest
+import trio
 
 import huton
+from huton.backend import backup_scheduler
 from huton.node import backup_directory
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -45,7 +48,8 @@ def test_missing_directory_is_reported_until_a_restorable_backup_exists(
     ) as db:
         db.bucket("b").set("k", b"v")
         wait_until(lambda: db.metrics().backups.failures > 0)
-        assert b"huton_backup_age_seconds +Inf\n" in urlopen(f"http://{http}/metrics").read()
+        lines = urlopen(f"http://{http}/metrics").read().splitlines()
+        assert {b"huton_backup_age_seconds +Inf", b"huton_backup_failing 1"} <= set(lines)
         overview = json.load(urlopen(f"http://{http}/v1/overview"))
         assert f"main: {target}: the directory does not exist" in overview["advice"][0]["what"]
         assert "the directory does not exist" in caplog.text
@@ -62,7 +66,10 @@ def test_missing_directory_is_reported_until_a_restorable_backup_exists(
         assert (db.bucket("b").get("k"), db.metrics().backups) == (b"v", None)
 
 
-def test_hung_backup_disk_delays_neither_writes_nor_closing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_backup_disk_delays_no_write_and_closing_gives_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", 0.1)
     hangs, responds, waits = threading.Event(), threading.Event(), list[bool]()
     monkeypatch.setattr(backup_directory, "sync_file", lambda _: hangs.set() or waits.append(responds.wait(DEADLINE_S)))
     monkeypatch.setattr(backup_directory, "STALL_S", 10 * DEADLINE_S)
@@ -73,9 +80,48 @@ def test_hung_backup_disk_delays_neither_writes_nor_closing(tmp_path: Path, monk
         assert hangs.wait(DEADLINE_S)
         db.bucket("b").set("k", b"v")
     assert not waits, "the disk still hangs"
+    assert "the final backup failed" in caplog.text
     responds.set()
 
     wait_until(lambda: not list(target.iterdir()))
+
+
+@pytest.mark.slow
+def test_shared_node_backs_up_its_last_write_when_it_closes(tmp_path: Path) -> None:
+    (target := tmp_path / "backups").mkdir()
+    settings = {"backup_dir": target, "backup_interval": 300 * 86_400, "request_timeout": DEADLINE_S}
+    with huton.sync.open(tmp_path / "data", **settings) as db:
+        first = target / wait_until(lambda: db.metrics().backups.file)
+        db.bucket("b").set("k", b"v")
+
+    (final,) = wait_until(lambda: set(target.glob("*.backup")) - {first})
+    with huton.sync.open(tmp_path / "restored", shared=False, restore=final, request_timeout=DEADLINE_S) as db:
+        assert db.bucket("b").get("k") == b"v"
+
+
+@pytest.mark.slow
+def test_final_backup_has_every_write_that_a_remote_client_saw_succeed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (target := tmp_path / "backups").mkdir()
+    (address,), save, outcomes = free_addresses(1), backup_directory.BackupDirectory.save, list[object]()
+
+    async def save_then_write(*args: Any) -> backup_directory.BackupFile:
+        file = await save(*args)
+        with trio.move_on_after(0.5), suppress(huton.HutonError):
+            async with huton.connect(address) as client:
+                outcomes.append(await client.bucket("b").set("k", b"too late"))
+        outcomes.append(file.keys)
+        return file
+
+    monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
+    settings = {"backup_dir": target, "backup_interval": 300 * 86_400, "request_timeout": DEADLINE_S}
+    with huton.sync.open(tmp_path / "data", shared=False, bind=address, **settings) as db:
+        wait_until(lambda: db.metrics().backups.file)
+        db.bucket("b").set("k", b"v")
+        monkeypatch.setattr(backup_directory.BackupDirectory, "save", save_then_write)
+
+    assert outcomes == [1]
 
 
 def status_of(agent: Agent) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""URLs of object storage, and the choice of a backup. tests/node/s3_check.py uses a real server."""
+"""URLs of object storage. tests/node/s3_check.py uses a real server."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 import huton
 from huton.base.object_url import ObjectUrl, parse_object_url
 from huton.node import object_store
-from huton.node.backup_objects import select_backup
 from tests.support.agents import free_addresses
 
 
@@ -49,20 +48,6 @@ def test_invalid_settings_are_named_without_their_secrets(settings: dict[str, An
     with pytest.raises(huton.ConfigError, match=message) as caught:
         huton.Config(name="a", data_dir="data", **settings)
     assert "SECRET" not in str(caught.value)
-
-
-def test_time_orders_clusters_and_revision_orders_their_backups() -> None:
-    old, before_clock_jump, newest, invalid = names = [
-        "huton-ffffffff-20260101T000000Z-900.backup",
-        "huton-00000000-20260103T000000Z-9.backup",
-        "huton-00000000-20260102T000000Z-10.backup",
-        "huton-00000000-20269999T000000Z-11.backup",
-    ]
-
-    assert select_backup(parse_object_url("s3://b"), names) == newest
-    assert select_backup(parse_object_url("s3://b?before=2026-01-02"), names) == old
-    with pytest.raises(FileNotFoundError):
-        select_backup(parse_object_url("s3://b?before=2026-01-03"), [before_clock_jump, invalid])
 
 
 @pytest.mark.real_time

@@ -19,7 +19,9 @@ import pytest
 import trio
 
 import huton
+from huton.backend import backup_scheduler
 from huton.node import object_store
+from huton.node.backup_lineage import list_backups
 from huton.node.backup_objects import OWNER, BackupObjects
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
@@ -37,9 +39,10 @@ LATER_NAME: Final = "huton-00000000-20210101T000000Z-2.backup"
 PATIENT_HUTON: Final = f"""
 import runpy, huton.node.object_store
 huton.node.object_store.REQUEST_TIMEOUT_S = {10 * DEADLINE_S}
+huton.node.object_store.RETRY_PERIOD_S = huton.node.object_store.RETRIES_MAX = 0
 runpy.run_module("huton", run_name="__main__")
 """
-"""The ``huton`` command, with S3 requests that do not time out during a test."""
+"""The ``huton`` command, with S3 requests that do not time out during a test, and are not repeated."""
 
 
 class Prefix:
@@ -75,6 +78,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def s3(endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Prefix]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(object_store, "REQUEST_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
     with FaultyProxy(endpoint) as proxy:
         yield Prefix(endpoint, proxy)
 
@@ -133,7 +137,7 @@ def test_django_settings_restore_and_back_up(s3: Prefix, backup: bytes) -> None:
         "while not select.select([0], [], [], 0.1)[0]: cache.get('k')"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE):
-        wait_until(lambda: s3.names() - {OLD_NAME, OWNER})
+        wait_until(lambda: list_backups(s3.names() - {OLD_NAME}))
 
     assert has_the_data("copy", restore=s3.url)
 
@@ -150,6 +154,8 @@ def test_commands_restore_back_up_and_verify(s3: Prefix, backup: bytes) -> None:
 
 
 def test_retention_deletes_only_this_clusters_backups(s3: Prefix) -> None:
+    """The server need not support bulk deletion."""
+    s3.proxy.fault = lambda request: "?delete" in request
     with open_node("data", backup_url=s3.url, backup_interval=1, backup_keep=2) as db:
         wait_until(lambda: db.metrics().backups.file is not None)
         first = db.metrics().backups.file
@@ -168,7 +174,7 @@ def test_unrecorded_upload_is_found_unless_it_is_damaged(s3: Prefix) -> None:
     with open_node("data", backup_url=s3.url, backup_interval=300 * 86_400) as db:
         wait_until(lambda: db.metrics().backups.file is not None)
         name, cluster_id = db.metrics().backups.file, db.status().cluster_id
-    target = BackupObjects(huton.Config(name="b", data_dir="data", backup_url=s3.url), cluster_id, "b")
+    target = BackupObjects(huton.Config(name="b", data_dir="data", backup_url=s3.url), cluster_id)
 
     assert trio.run(target.find, 0, 2**63).name == name
     s3.objects.put(name, b"damaged")
@@ -183,7 +189,7 @@ def test_failed_upload_leaves_no_object_and_reveals_no_key(
     s3.proxy.fault = lambda request: "partNumber=2" in request
     with open_node("data", restore="file", backup_url=s3.url, backup_interval=2) as db:
         wait_for_error(db, "403 Forbidden (AccessDenied)")
-        assert (s3.names(), db.metrics().backups.file) == (set(), None)
+        assert (list_backups(s3.names()), db.metrics().backups.file) == ([], None)
         assert "dummy" not in caplog.text + repr(db.metrics())
 
         s3.proxy.fault = lambda _: False
@@ -193,6 +199,7 @@ def test_failed_upload_leaves_no_object_and_reveals_no_key(
 @pytest.mark.parametrize("reason", ["AccessDenied", "did not respond", "Connection refused", "NoSuchBucket"])
 def test_failed_listing_is_not_an_empty_prefix(s3: Prefix, reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(object_store, "RETRIES_MAX", 0)
+    monkeypatch.setattr(object_store, "RETRY_PERIOD_S", 0)
     url = s3.url
     if reason == "AccessDenied":
         s3.proxy.fault = lambda request: "list-type" in request
@@ -206,6 +213,7 @@ def test_failed_listing_is_not_an_empty_prefix(s3: Prefix, reason: str, monkeypa
 
     with pytest.raises(huton.ConfigError, match=reason) as caught:
         open_node("data", restore=url, backup_url=url)
+    assert isinstance(caught.value, huton.BackupUnavailable) == (reason in ("did not respond", "Connection refused"))
     assert "dummy" not in "".join(traceback.format_exception(caught.value))
 
 
@@ -248,13 +256,38 @@ def test_only_one_of_two_simultaneous_restores_starts(s3: Prefix, backup: bytes)
             slower.result()
 
 
-def test_replaced_node_adds_no_backup_until_the_owner_is_deleted(s3: Prefix) -> None:
-    with open_node("old", backup_interval=1, **s3.automatic) as old:
-        open_node("new", **s3.automatic).close()
-        wait_for_error(old, "has diverged")
+def test_short_lived_process_leaves_the_prefix_to_the_service(s3: Prefix) -> None:
+    with open_node("service", **s3.automatic) as service:
+        wait_until(lambda: service.metrics().backups.file)
+        with open_node("job", shared=True, **s3.automatic) as job:
+            assert job.bucket("b").get("k") is None
+            wait_until(lambda: job.metrics().backups.file)
+        service.bucket("b").set("k", LARGE)
 
-        s3.objects.delete(OWNER)
-        wait_until(lambda: old.metrics().backups.error is None)
+    assert has_the_data("replacement", **s3.automatic)
+
+
+def test_restore_outlasts_error_replies_and_a_stalled_request(
+    s3: Prefix, backup: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_store, "RETRIES_MAX", 0)
+    monkeypatch.setattr(object_store, "RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr(object_store, "RETRY_PERIOD_S", DEADLINE_S)
+    monkeypatch.setattr(object_store, "REQUEST_TIMEOUT_S", 1)
+    s3.objects.put(OLD_NAME, backup)
+    faults = [s3.proxy.released.wait, lambda: True, lambda: True]
+    s3.proxy.status = 503
+    s3.proxy.fault = lambda request: request.startswith("GET") and OLD_NAME in request and faults and faults.pop()()
+
+    assert has_the_data("data", restore=s3.url)
+    assert not faults
+
+
+@pytest.mark.parametrize(("status", "code"), [(503, 1), pytest.param(403, 2, marks=pytest.mark.long)])
+def test_exit_code_says_whether_a_restart_can_help(s3: Prefix, status: int, code: int) -> None:
+    s3.proxy.status, s3.proxy.fault = status, lambda _: True
+    with run_agent("--restore", s3.url) as agent:
+        assert agent.wait(DEADLINE_S) == code
 
 
 @pytest.mark.parametrize(("option", "hung"), [("--backup-url", "PUT"), ("--restore", "list-type")])

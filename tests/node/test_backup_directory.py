@@ -91,7 +91,7 @@ async def test_unconfirmed_file_gets_no_name(path: Path) -> None:
 
 async def test_prune_deletes_only_old_backups_of_this_cluster(path: Path) -> None:
     """The order is by revision, because the clock may have jumped."""
-    directory = open_directory(path)
+    directory = open_directory(path, backup_interval=1)
     oldest, older = await save(directory, 1, 50), await save(directory, 2, 20)
     await save(open_directory(path, bytes(16)), 1, 1, bytes(16))
     (path / oldest.name.replace("-1.", "-0.")).write_bytes((path / oldest.name).read_bytes())
@@ -107,9 +107,9 @@ async def test_prune_deletes_only_old_backups_of_this_cluster(path: Path) -> Non
 
 async def test_prune_keeps_the_backup_that_was_just_written(path: Path) -> None:
     """A data directory from an old disk image has lower revisions than the existing backups."""
-    directory = open_directory(path, backup_keep=1)
+    directory = open_directory(path, backup_keep=1, backup_interval=1)
     await save(directory, 9)
-    await directory.prune(newest := await save(directory, 1))
+    await directory.prune(newest := await save(directory, 1, 1))
 
     assert names(path) == [newest.name]
 

@@ -66,6 +66,7 @@ class FaultyProxy(ThreadingHTTPServer):
     Attributes:
         fault: takes the request line, and may block. If it returns true, the request is refused with an error that
             quotes its headers, as S3 does for a wrong signature.
+        status: the status of such an error.
     """
 
     def __init__(self, upstream: str) -> None:
@@ -73,6 +74,7 @@ class FaultyProxy(ThreadingHTTPServer):
         self.upstream = upstream.removeprefix("http://")
         self.endpoint = f"http://127.0.0.1:{self.server_port}"
         self.fault: Callable[[str], object] = lambda _: False
+        self.status = 403
         self.hanging, self.released = threading.Event(), threading.Event()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
@@ -97,7 +99,7 @@ class _Forwarder(BaseHTTPRequestHandler):
         with suppress(OSError), closing(HTTPConnection(self.server.upstream)) as upstream:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             if self.server.fault(self.requestline):
-                status, headers = 403, []
+                status, headers = self.server.status, []
                 body = f"<Error><Code>AccessDenied</Code>{self.headers.items()}</Error>".encode()
             else:
                 upstream.request(self.command, self.path, body, dict(self.headers))

@@ -14,6 +14,7 @@ import trio
 
 import huton
 from huton.backend.backup_scheduler import BackupScheduler
+from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.kv.backup import BackupReader
 from huton.kv.backup_schedule import ClaimBackup, ScheduleRecord, read_schedule
 from huton.kv.commands import COMMAND_SINCE
@@ -33,6 +34,7 @@ class Directory:
     full: bool = False
     files: list[BackupFile] = attrs.Factory(list)
     started: int = 0
+    forbids_deletion: bool = False
     on_publish: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
     path: Path = Path("/backups")
 
@@ -42,7 +44,10 @@ class Directory:
     async def find(self, start_ns: int, stop_ns: int) -> BackupFile | None:
         return next((file for file in self.files if start_ns <= file.written_ns < stop_ns), None)
 
-    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile:
+    async def has(self, revision: int) -> bool:
+        return any(file.revision == revision for file in self.files)
+
+    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[bool]]) -> BackupFile:
         self.started += 1
         reader = BackupReader(BytesIO(b"".join([block async for block in blocks])))
         await trio.sleep(self.seconds)
@@ -54,7 +59,11 @@ class Directory:
         return file
 
     async def prune(self, newest: BackupFile) -> None:
-        pass
+        if self.forbids_deletion:
+            raise OSError(errno.EACCES, "Permission denied")
+
+    async def find_conflict(self) -> None:
+        return None
 
 
 async def schedule(node: huton.Node, directories: dict[str, Directory]) -> None:
@@ -165,6 +174,67 @@ async def test_member_with_a_full_directory_reports_it_and_leaves_the_backup_to_
     await cluster.sleep(5)
     assert per_interval(*directories.values()) == [1, 1]
     assert {(record.failure, record.failures) for record in await records(cluster)} == {(None, 1)}
+
+
+@simulate(seeds=1, nodes=1)
+async def test_failed_deletion_counts_as_a_failure_but_keeps_the_backup(cluster: Cluster) -> None:
+    (directory,) = start(cluster, forbids_deletion=True).values()
+    await cluster.sleep(5)
+
+    (record,) = await records(cluster)
+    assert (record.completed, record.failures, directory.started) == (1, 1, 1)
+    assert record.failure.reason == "/backups: cannot delete old backups: Permission denied"
+
+
+@simulate(seeds=1, nodes=1)
+async def test_backup_from_when_the_clock_was_ahead_is_not_adopted_later(cluster: Cluster) -> None:
+    (directory,) = start(cluster).values()
+    await cluster.sleep(5)
+    (first,) = directory.files
+    directory.files.append(attrs.evolve(first, written_ns=first.written_ns + INTERVAL_NS, revision=0))
+    await cluster.sleep(INTERVAL_S)
+
+    assert directory.started == 2
+
+
+@pytest.mark.parametrize(
+    ("stop_at", "writes", "seconds", "keys"),
+    [(5, True, 1, [0, 1]), (5, False, 1, [0]), (0.5, True, 1, [1]), (5, True, 1000, [0])],
+    ids=["after a write", "idle", "during a backup", "too slow"],
+)
+def test_final_backup(stop_at: float, writes: bool, seconds: float, keys: list[int]) -> None:
+    """The expiry of a key that the last backup has needs no final backup."""
+
+    async def stop(node: huton.Node) -> None:
+        directory = Directory()
+        scheduler = BackupScheduler(node._backend, directory, 1000 * INTERVAL_NS)
+        await node.bucket("b").set("expires", b"", ttl=2 if stop_at > 2 else 0.1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(scheduler.run)
+            await trio.sleep(stop_at)
+            if writes:
+                await node.bucket("b").set_many({"k": b"v", "other": b"v"})
+            directory.seconds = seconds
+            with trio.fail_after(FINAL_BACKUP_TIMEOUT_S + 1):
+                await scheduler.finish(trio.lowlevel.checkpoint)
+        assert [file.keys // 2 for file in directory.files] == keys
+
+    @simulate(seeds=1, nodes=1)
+    async def run(cluster: Cluster) -> None:
+        await cluster.start(stop)
+
+    run()
+
+
+@simulate(seeds=1)
+async def test_only_the_leader_writes_a_final_backup(cluster: Cluster) -> None:
+    async def stop(node: huton.Node) -> tuple[bool, int]:
+        directory = Directory()
+        await node.bucket("b").set(node.name, b"")
+        await BackupScheduler(node._backend, directory, INTERVAL_NS).finish(trio.sleep_forever)
+        return node.status().leader == node.name, len(directory.files)
+
+    assert sorted((await cluster.start(stop)).values()) == [(False, 0), (False, 0), (True, 1)]
 
 
 def test_member_with_a_wrong_clock_causes_no_gap_and_no_flood(monkeypatch: pytest.MonkeyPatch) -> None:

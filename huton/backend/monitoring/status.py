@@ -154,8 +154,9 @@ class BackupStatus:
         member, file: the member that wrote that backup, and the file's name in its directory or prefix.
         size, keys, revision: the backup's length in bytes, its number of keys, and the revision of its last write.
         duration: how long it took to write and verify the backup.
-        failures: the number of failed attempts since the cluster was created.
-        error: the member and the reason of the last failed attempt; None if a backup has succeeded since then.
+        failures: the number of failed attempts since the cluster was created. A good backup counts too if old backups
+            could not be deleted after it, or if its prefix has another cluster's backups.
+        error: the member and the reason of the last failure; None if a backup has succeeded since then.
     """
 
     enabled: bool

@@ -12,6 +12,7 @@ import trio
 from huton.backend.remote.backend import RpcBackend
 from huton.backend.remote.connection import RpcConnection
 from huton.backend.remote.deployment import offer_deployment
+from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.config import Config, DirectoryConfig
 from huton.errors import HutonError, NoLeader
 from huton.eventloop.thread_guard import DirectoryGone, check_trio
@@ -87,7 +88,8 @@ async def release_directory(config: Config) -> None:
 
     If other clients still use that process, return at once.
     """
-    with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True), suppress(HutonError, OSError):
+    seconds = RELEASE_TIMEOUT_S + (FINAL_BACKUP_TIMEOUT_S if config.backup_dir or config.backup_url else 0)
+    with trio.move_on_after(seconds, shield=True), suppress(HutonError, OSError):
         connection = SharedDirectory(config.data_dir).connect(RELEASE_FILE)
         if connection is not None:
             with trio.socket.from_stdlib_socket(connection) as request:

@@ -22,7 +22,7 @@ from huton.base.cli_output import exit_with_error, set_status_line
 from huton.base.object_url import ObjectUrl, parse_object_url
 from huton.base.text import escape_controls, open_chunks, open_decompressed
 from huton.cli.client.http_client import NodeClient
-from huton.cli.options import EXIT_USAGE, BackupType
+from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType
 from huton.cli.output import json_option, print_result
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options
@@ -52,11 +52,12 @@ file is replaced only once the new backup is complete. FILE may also be a pipe.
 
 \b
 A URL that ends in .backup or .gz names one object. Any other URL is a prefix: a new
-backup gets a generated name there, and --verify checks the newest one.
+backup gets a generated name there, and --verify checks the latest one.
 
 \b
 Exit code 2: the backup is corrupt, or the file cannot be written.
-Exit code 3: the agent did not respond, or the transfer was interrupted.""",
+Exit code 3: the agent or the object storage did not respond, or the transfer was
+interrupted.""",
 )
 @click.argument("file", type=BackupType())
 @click.option("--verify", is_flag=True, help="Check that FILE is a complete backup; needs no agent.")
@@ -66,13 +67,16 @@ Exit code 3: the agent did not respond, or the transfer was interrupted.""",
 def backup(client: NodeClient, *, file: Path | str, verify: bool, local: bool, as_json: bool) -> None:
     """Back up the cluster's data to FILE, which may be a URL in object storage; '-' is standard output."""
     if isinstance(file, str):
+        from huton.node.object_store import is_temporary  # slow to import
+
         url = parse_object_url(file)
         try:
             with TemporaryFile() as copy:
                 summary = _verify_object(url, copy) if verify else _upload(client, local, url, copy)
         except (OSError, ConfigError, StorageError) as error:
             reason = getattr(error, "strerror", None) or error
-            exit_with_error(EXIT_USAGE, escape_controls(f"cannot {'verify' if verify else 'write'} {url}: {reason}"))
+            code = EXIT_UNAVAILABLE if isinstance(error, OSError) and is_temporary(error) else EXIT_USAGE
+            exit_with_error(code, escape_controls(f"cannot {'verify' if verify else 'write'} {url}: {reason}"))
         _print_summary(as_json, summary)
     elif verify:
         _print_summary(as_json, _verify_and_summarize(file))
@@ -126,7 +130,7 @@ def _verify_object(url: ObjectUrl, copy: BufferedRandom) -> dict[str, Any]:
     """Download the backup that *url* selects to the empty file *copy*, verify it, and return its summary."""
     import trio  # slow to import
 
-    from huton.node.backup_objects import select_backup
+    from huton.node.backup_lineage import select_backup
     from huton.node.object_store import ObjectStore
 
     async def download() -> None:

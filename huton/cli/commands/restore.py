@@ -9,12 +9,12 @@ import click
 
 from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
-from huton.cli.options import EXIT_USAGE, BackupType, PathType, env_option
+from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option
 from huton.cli.output import json_option, print_result
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, make_directory_config
-from huton.errors import ConfigError, HutonError
+from huton.errors import BackupUnavailable, ConfigError, HutonError
 from huton.system.files import STDIN_PATH
 
 __all__ = ["restore"]
@@ -36,8 +36,9 @@ The directory becomes a new single-node cluster, which an agent or a program can
 open. If the restore is interrupted, run the same command again.
 
 \b
-Exit code 2: the backup is missing, unreadable or corrupt, or the directory already
-belongs to a cluster.""",
+Exit code 2: the backup is missing, unreadable or corrupt, the prefix has unrelated
+backups to choose from, or the directory already belongs to a cluster.
+Exit code 3: the storage is unavailable; try again later.""",
 )
 @click.argument("source", type=BackupType())
 @env_option("--data-dir", required=True, type=PathType(directory=True), help="The new data directory.")
@@ -45,7 +46,7 @@ belongs to a cluster.""",
 @setting_options(NODE_SETTINGS)
 @json_option
 def restore(*, source: Path | str, data_dir: Path, name: str | None, as_json: bool, **_settings: object) -> None:
-    """Restore SOURCE: a file, '-' for standard input, or the URL of a backup. A prefix selects its newest backup."""
+    """Restore SOURCE: a file, '-' for standard input, or the URL of a backup. A prefix selects its latest backup."""
     import trio  # slow to import
 
     from huton.node.restore import observe_restores
@@ -55,7 +56,9 @@ def restore(*, source: Path | str, data_dir: Path, name: str | None, as_json: bo
     try:
         cluster_id = trio.run(_restore, make_directory_config(data_dir, settings | read_settings(NODE_SETTINGS)))
     except HutonError as error:
-        exit_with_error(EXIT_USAGE, escape_controls(str(error)))
+        exit_with_error(
+            EXIT_UNAVAILABLE if isinstance(error, BackupUnavailable) else EXIT_USAGE, escape_controls(str(error))
+        )
     text = escape_controls(f"restored {data_dir} as cluster {cluster_id}")
     print_result(as_json, text, data_dir=str(data_dir), cluster_id=cluster_id)
 

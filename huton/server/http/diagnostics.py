@@ -246,8 +246,8 @@ def _diagnose_backups(metrics: Metrics) -> Iterator[Diagnosis]:
     if backups.error is not None:
         yield Diagnosis(
             False,
-            f"The last scheduled backup failed on {backups.error}.",
-            "Fix the backup directory or URL of that member. The member tries again within a minute.",
+            f"Scheduled backups have a problem on {backups.error}.",
+            "Fix the backup directory or URL of that member. The next backup without a problem ends this notice.",
         )
     if backups.age is not None and backups.age > 2 * backups.interval:
         yield Diagnosis(

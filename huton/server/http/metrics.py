@@ -353,8 +353,14 @@ def _backup_metrics(backups: BackupStatus | None) -> Iterator[MetricFamily]:
     yield MetricFamily(
         "huton_backup_failures_total",
         "counter",
-        "Failed attempts at a scheduled backup, on any member, since the cluster was created.",
+        "Scheduled backups that failed, could not delete old ones or found another cluster's, on any member.",
         [({}, backups.failures)],
+    )
+    yield MetricFamily(
+        "huton_backup_failing",
+        "gauge",
+        "1 if the last scheduled backup counted as a failure.",
+        [({}, int(backups.error is not None))],
     )
 
 

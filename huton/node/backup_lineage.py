@@ -1,0 +1,147 @@
+"""Which of the backups under one prefix is the latest. The names of the objects are the only input.
+
+Each restore creates a new cluster, so a prefix collects the backups of several. Revisions order the backups of one
+cluster. Two kinds of empty objects, the *markers*, relate the clusters:
+
+    huton-NEW-replaces-OLD-REVISION.lineage    NEW supersedes the backups of OLD up to REVISION
+    huton-NEW-unchanged-REVISION.lineage       up to REVISION, NEW has only the data that it restored
+
+A *head* is the last backup of a cluster that nothing supersedes. If a prefix has several heads, each may hold writes
+that the others lack, and only the operator can choose.
+"""
+
+from __future__ import annotations
+
+import errno
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import datetime  # noqa: TID251  # only parses a given time
+from typing import Final
+
+import attrs
+
+from huton.base.object_url import ObjectUrl
+from huton.bootstrap.force_new_cluster import REVISION_BUMP
+
+__all__ = ["Lineage", "ListedBackup", "list_backups", "replaces_marker", "select_backup", "unchanged_marker"]
+
+BACKUP: Final = re.compile(r"huton-([0-9a-f]{8})-([0-9]{8}T[0-9]{6}Z)-([0-9]+)\.backup")
+REPLACES: Final = re.compile(r"huton-([0-9a-f]{8})-replaces-([0-9a-f]{8})-([0-9]+)\.lineage")
+UNCHANGED: Final = re.compile(r"huton-([0-9a-f]{8})-unchanged-([0-9]+)\.lineage")
+
+CHOICES_MAX: Final = 10
+"""How many heads an error lists."""
+
+
+def replaces_marker(new: str, old: str, revision: int) -> str:
+    return f"huton-{new}-replaces-{old}-{revision}.lineage"
+
+
+def unchanged_marker(cluster: str, revision: int) -> str:
+    return f"huton-{cluster}-unchanged-{revision}.lineage"
+
+
+@attrs.frozen(order=True)
+class ListedBackup:
+    """What the name of a backup says. Within one cluster, the order holds even if the wall clock has jumped."""
+
+    revision: int
+    written_s: int
+    cluster: str
+    name: str
+
+
+def list_backups(names: Iterable[str]) -> list[ListedBackup]:
+    """Return the backups among *names*, highest revision first."""
+    backups = []
+    for name in names:
+        if match := BACKUP.fullmatch(name):
+            with suppress(ValueError):
+                written_s = int(datetime.fromisoformat(match[2]).timestamp())
+                backups.append(ListedBackup(int(match[3]), written_s, match[1], name))
+    return sorted(backups, reverse=True)
+
+
+def select_backup(url: ObjectUrl, names: Iterable[str]) -> str:
+    """Return the name of the latest backup that *url* accepts, given the *names* under its prefix.
+
+    Raises:
+        OSError: there is no backup, or there are several heads.
+    """
+    heads = Lineage(names, url.before).heads()
+    if not heads:
+        which = "named huton-CLUSTER-TIME-REVISION.backup" if url.before is None else "from before the given time"
+        raise FileNotFoundError(errno.ENOENT, f"the prefix has no backup {which}")
+    if len(heads) > 1:
+        choices = ", ".join([head.name for head in heads[:CHOICES_MAX]])
+        raise OSError(
+            errno.EINVAL,
+            f"the prefix has the backups of {len(heads)} clusters, and none continues all the others. "
+            f"Choose one, and add its name to the URL: {choices}{', ...' if len(heads) > CHOICES_MAX else ''}",
+        )
+    return heads[0].name
+
+
+class Lineage:
+    """The relations between the clusters that wrote *names*. Backups from the time *before* on do not count.
+
+    Attributes:
+        last: each cluster's backup with the highest revision.
+        replaced: for each cluster with such markers, the clusters that it supersedes, and up to which revision.
+        unchanged: the revisions in each cluster's markers of that kind.
+    """
+
+    def __init__(self, names: Iterable[str], before: float | None = None) -> None:
+        names = list(names)
+        backups = [backup for backup in list_backups(names) if before is None or backup.written_s < before]
+        self._first = {backup.cluster: backup for backup in backups}
+        self.last: Final = {backup.cluster: backup for backup in reversed(backups)}
+        self.replaced: Final[dict[str, dict[str, int]]] = {}
+        self.unchanged: Final[dict[str, list[int]]] = {}
+        for name in names:
+            if match := REPLACES.fullmatch(name):
+                revisions = self.replaced.setdefault(match[1], {})
+                revisions[match[2]] = max(int(match[3]), revisions.get(match[2], 0))
+            elif match := UNCHANGED.fullmatch(name):
+                self.unchanged.setdefault(match[1], []).append(int(match[2]))
+
+    def heads(self, writer: str | None = None) -> list[ListedBackup]:
+        """Return the heads, highest revision first. The cluster *writer* counts even if it is unchanged."""
+        changed = [cluster for cluster in self.last if cluster == writer or not self._is_unchanged(cluster)]
+        # An unchanged cluster counts only if its data is nowhere else.
+        present = self.last.keys() | self._superseded(changed).keys()
+        clusters = [each for each in self.last if each in changed or present.isdisjoint(self.replaced.get(each, {}))]
+        superseded = self._superseded(clusters)
+        unmarked = [cluster for cluster in clusters if cluster not in self.replaced]
+        heads = [
+            old
+            for old in clusters
+            if self.last[old].revision > superseded.get(old, -1)
+            and not any(self._seems_to_replace(new, old) for new in unmarked)
+        ]
+        # Markers that contradict each other decide nothing.
+        return sorted([self.last[cluster] for cluster in heads or self.last], reverse=True)
+
+    def _is_unchanged(self, cluster: str) -> bool:
+        return self.last[cluster].revision <= max(self.unchanged.get(cluster, [-1]))
+
+    def _superseded(self, clusters: list[str]) -> dict[str, int]:
+        """Return up to which revision *clusters* supersede each other one, also through clusters without backups."""
+        superseded: dict[str, int] = {}
+        pending = list(clusters)
+        while pending:
+            for old, revision in self.replaced.get(pending.pop(), {}).items():
+                if old not in superseded:
+                    pending.append(old)
+                superseded[old] = max(revision, superseded.get(old, 0))
+        return superseded
+
+    def _seems_to_replace(self, new: str, old: str) -> bool:
+        """Return whether *new*, which has no markers, came after *old*. huton 0.4 wrote no markers.
+
+        A cluster's revisions tell how many restores led to it. They do not tell what was restored, so the times must
+        agree. A wrong clock can thus prevent a choice, but cannot select an ancestor.
+        """
+        first, last = self._first[new], self.last[old]
+        return first.revision // REVISION_BUMP > last.revision // REVISION_BUMP and first.written_s >= last.written_s
