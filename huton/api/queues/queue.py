@@ -19,7 +19,6 @@ from huton.backend.blocking import on_discard
 from huton.backend.fencing import fencing_condition
 from huton.backend.interface import Backend, NodeBackend
 from huton.backend.leases.job_ledger import Lease
-from huton.backend.runs.changes import purge_queue
 from huton.backend.submit import submit, submit_transaction
 from huton.base.public import public
 from huton.base.text import quote_bytes
@@ -226,6 +225,8 @@ class Queue(Generic[V]):
         """
         if check_flag("dead_only", dead_only):
             return await self._change_dead_jobs(DeleteDeadJobs)
+        from huton.backend.runs.changes import purge_queue  # slow to import
+
         return await purge_queue(self._backend, self._options.name, self._backend.clock.utc() / 1e9)
 
     # ------------------------------------------------------------------ in the caller's thread
