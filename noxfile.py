@@ -401,7 +401,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
         gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 21.5),
-        release=Form("-m long", 15),
+        release=Form("-m long", 12),
     ),
     "timing": Check(
         timing_tests,
@@ -595,7 +595,7 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     "cluster": Check(compiled(PYTEST), gate=Form(CLUSTER, 0.3), release=Form(CLUSTER, 0.3, OLDEST_AND_NEWEST)),
     "arguments": Check(compiled(PYTEST), gate=Form(ARGUMENTS, 0.3), release=Form(ARGUMENTS, 0.3, OLDEST_AND_NEWEST)),
     "read-cost": Check(compiled(read_cost), nightly=Form("300000", 25), default="300000"),
-    "search": Check(compiled(f"{SIM} exhaust"), release=Form("slow-disks snapshots transfer reads", 1, PYTHONS[:1])),
+    "search": Check(compiled(f"{SIM} exhaust"), release=Form("slow-disks snapshots transfer reads", 0.2, PYTHONS[:1])),
     "soak": Check(
         compiled("python -m tests.soak"),
         release=Form("--minutes 3", 3.5, PYTHONS[:1]),

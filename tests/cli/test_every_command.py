@@ -62,6 +62,7 @@ STEPS: Final[list[tuple[str, str, dict[str, Any]]]] = [
     ("tasks retry --all", "retried 1 run\n", {"retried": 1}),
     (f"tasks show {1:032}", "  ready\n", {"status": "ready"}),
     (f"tasks cancel {1:032}", "cancelled 1 run\n", {"cancelled": 1}),
+    (f"tasks delete {1:032}", "deleted 1 run\n", {"deleted": 1}),
     ("members add {b} --learner", "added b as a learner\n", {"added": "b", "learner": True}),
     ("members add {c} --learner", "added c as a learner\n", {"added": "c"}),
     ("members promote b", "b becomes a voter", {"promoted": "b"}),

@@ -6,6 +6,7 @@ import errno
 import os
 import threading
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
@@ -56,7 +57,8 @@ async def blocks(revision: int, second: int = 0, cluster: bytes = CLUSTER) -> As
 
 
 async def save(directory: BackupDirectory, revision: int, second: int = 0, cluster: bytes = CLUSTER) -> BackupFile:
-    return await directory.save(blocks(revision, second, cluster), trio.lowlevel.checkpoint)
+    async with aclosing(blocks(revision, second, cluster)) as parts:
+        return await directory.save(parts, trio.lowlevel.checkpoint)
 
 
 def names(path: Path) -> list[str]:

@@ -226,7 +226,7 @@ def problem_of(block: Block, before: Block | None) -> str | None:
 def pattern_of(expected: str) -> re.Pattern[str]:
     """Return a regular expression for the *expected* output, in which ``…`` is a wildcard."""
     pattern = re.escape(expected.strip()).replace("\\\n", "\n")
-    pattern = re.sub(r"(?m)^…$", "(?:.*\n?)*?.*", pattern)
+    pattern = re.sub(r"(?m)^…$", "(?s:.*)", pattern)
     return re.compile(pattern.replace("…", ".*"))
 
 
@@ -386,6 +386,7 @@ def run_session(shell: Shell, block: Block) -> None:
 
 def check_command(shell: Shell, block: Block, command: str, expected: str) -> bool:
     out, err, _ = shell.run(command)
+    err = re.sub(r"\n.* seeds passed, about \d+ s left", "", err)  # Only a slow machine reports its progress.
     assert pattern_of(expected).fullmatch((out + err).strip()), f"{block}: $ {command}\nprinted\n{out}{err}"
     return True
 

@@ -98,7 +98,9 @@ def test_a_session_survives_the_autoreloader(tmp_path: Path) -> None:
         def has_reloaded() -> bool:
             log = (tmp_path / "server.log").read_text()
             if log.count("Performing system checks") == 1:
-                urls.write_text(source)  # Repeatedly, because the reloader misses a change before its first scan.
+                # Repeatedly, because the reloader misses a change before its first scan. It must not read half a file.
+                (new := tmp_path / "urls.new").write_text(source)
+                new.replace(urls)
             return log.count("development server at") > 1
 
         wait_until(has_reloaded)
