@@ -69,6 +69,9 @@ def generate(random, size, path="", depth=0, is_root=True):
             argument = [random.random() < 0.5, generate(random, random.randint(1, 2), f"{name}.", depth + 1, False)]
         elif kind == "fork":
             argument = [generate(random, random.randint(1, 2), f"{name}{arm}", depth + 1, is_root) for arm in "ab"]
+            if random.random() < 0.6:  # Steps that run at the same time are otherwise rare.
+                for arm, label in zip(argument, "AB", strict=True):
+                    arm.insert(0, ["step", name + label, random.choice((0, 1))])
         instructions.append([kind, name, argument])
     return instructions
 
@@ -128,7 +131,7 @@ class Interpreter:
 
     def act(self, name, failures):
         self.world.calls[name] += 1
-        time.sleep(0.01 * (len(name) % 3))
+        time.sleep(Random(name).choice((0, 0.01, 0.1, 0.4)))
         if self.world.calls[name] <= failures:
             raise ConnectionError(name)
         self.world.effects[name] += 1
