@@ -120,8 +120,12 @@ def fixed_reply_server(reply: bytes) -> Iterator[tuple[str, list[bytes]]]:
                     return
                 threading.Thread(target=serve, args=(connection,), daemon=True).start()
 
-        threading.Thread(target=accept, daemon=True).start()
-        yield f"127.0.0.1:{server.getsockname()[1]}", asked
+        (accepting := threading.Thread(target=accept, daemon=True)).start()
+        try:
+            yield f"127.0.0.1:{server.getsockname()[1]}", asked
+        finally:  # A late thread would accept on the next server, which gets the same file descriptor.
+            server.shutdown(socket.SHUT_RDWR)
+            accepting.join(DEADLINE_S)
 
 
 @pytest.mark.long
@@ -204,7 +208,8 @@ def test_with_option_rejects_missing_program(text: str) -> None:
 def bench(*arguments: str) -> str:
     """Run the benchmark as a user would, and return what it prints."""
     command = [sys.executable, "-m", "huton.bench", *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    # Some benchmarks take a minute of CPU time.
+    done = subprocess.run(command, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
