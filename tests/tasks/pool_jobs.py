@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import fcntl
 import os
-import time
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
 
 from huton.tasks import Tasks
 from huton.tasks.runtimes import current_runtime
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.tasks.pool_options import LEASE_S, TIME_LIMITS, TRIES
 
 IS_DJANGO = "POOL_DATA" not in os.environ
@@ -46,8 +45,7 @@ def holding(directory):
 @task
 def overrun(directory):
     with holding(directory):
-        while not Path(directory, "go").exists():
-            time.sleep(0.02)
+        wait_until(Path(directory, "go").exists)
 
 
 @task
@@ -64,7 +62,7 @@ async def overrun_in_loop(directory):
 
 @task
 def hang(_directory):
-    time.sleep(10 * DEADLINE_S)
+    sleep_at_least(10 * DEADLINE_S)
 
 
 @task

@@ -26,10 +26,10 @@ from huton.errors import StorageFull
 from huton.kv.commands import TransactionCommand
 from huton.kv.limits import INTEGER_MAX, check_integer
 from huton.kv.queries import DeadJobsQuery, JobQuery, QueueCountsQuery, QueuesQuery
-from huton.kv.queues.commands import DeleteDeadJobs, DeleteJobs, PutJobs, ReviveDeadJobs, ReviveJobs
+from huton.kv.queues.commands import DeleteDeadJobs, DeleteJobs, PurgeQueue, PutJobs, ReviveDeadJobs, ReviveJobs
 from huton.kv.queues.fields import BATCH_JOBS_MAX
 from huton.kv.queues.reads import QueueCounts
-from huton.kv.results import JobsResult, PutResult
+from huton.kv.results import DeleteResult, JobsResult, PutResult
 
 __all__ = ["JobIterator", "Queue", "list_queues"]
 
@@ -225,6 +225,8 @@ class Queue(Generic[V]):
         """
         if check_flag("dead_only", dead_only):
             return await self._change_dead_jobs(DeleteDeadJobs)
+        if b"/" not in self._options.name:  # The queues of tasks are named BUCKET/QUEUE.
+            return (await submit(self._backend, PurgeQueue(self._options.name), DeleteResult)).count
         from huton.backend.runs.changes import purge_queue  # slow to import
 
         return await purge_queue(self._backend, self._options.name, self._backend.clock.utc() / 1e9)
