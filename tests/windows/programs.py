@@ -160,10 +160,11 @@ def django_caches_values_and_sessions() -> None:
     assert SessionStore(session.session_key)["user"] == "ada"
 
 
+# The workers import a copy of this module under another name, so the tasks need names of their own.
 tasks = Tasks("data", request_timeout=DEADLINE_S)
 
 
-@tasks.task(backoff=(0.1, 0.1))
+@tasks.task(name="crash_once", backoff=(0.1, 0.1))
 def crash_once() -> tuple[int, int]:
     """Return the ids of this process, and of a program that the task leaves running."""
     if not Path("crashed").exists():
@@ -183,19 +184,19 @@ def worker_survives_a_crash_and_reloads() -> None:
     wait_until(lambda: all(map(has_exited, second)))
 
 
-@tasks.task
+@tasks.task(name="double")
 async def double(number: int) -> int:
     return 2 * number
 
 
-@tasks.task
+@tasks.task(name="interrupt_worker")
 def interrupt_worker(name: str) -> str:
     """Wine has no console here from which to send Ctrl-C or Ctrl-Break."""
     signal.raise_signal(signal.Signals[name])
     return name
 
 
-@tasks.task(timeout=0.5, tries=1)
+@tasks.task(name="hang", timeout=0.5, tries=1)
 def hang() -> None:
     sleep_at_least(600)
 
