@@ -1,6 +1,6 @@
 """Backups under a prefix in object storage: upload and prune scheduled ones, and fetch one for a restore.
 
-Every node uploads its backups, whoever else uses the prefix. ``huton.node.backup_lineage`` decides which is the latest.
+Every node uploads its backups, even to a shared prefix. ``huton.node.backup_lineage`` decides which is the latest.
 A node that restores from its own ``backup_url`` also writes its id to the object ``OWNER``. That lets only one of two
 simultaneous restores succeed, and ends the backups of a replaced node of huton 0.4.
 """

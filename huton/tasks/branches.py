@@ -2,8 +2,8 @@
 
 A replay must take the same path as the try that has saved its steps. So every outcome has a place in one ``Order``, and
 its caller is parked until its turn. Whenever no branch moves any more, the first parked caller continues. New steps
-come last, so a step that lost a race before is cancelled again before it starts. If nobody can continue and no step is
-running, the workflow is suspended.
+come last, so a step that lost a race before is cancelled again before it starts. If no caller can continue and no step
+is running, the workflow is suspended.
 
 Each step runs in a task of its own, so that it is saved even if its caller has gone.
 """
@@ -235,6 +235,6 @@ class Branches:
 
 
 def _retrieve(task: asyncio.Task[Any]) -> None:
-    """Keep asyncio from logging that nobody has seen the ``Suspended`` of a branch."""
+    """Retrieve the ``Suspended`` of a branch, which asyncio would otherwise log."""
     if not task.cancelled():
         task.exception()
