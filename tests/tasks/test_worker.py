@@ -20,7 +20,7 @@ RUNTIMES = ("threads", "asyncio", "trio")
 
 @pytest.fixture
 def tasks(tmp_path):
-    with huton.sync.open(tmp_path / "data", shared=False, request_timeout=DEADLINE_S) as node:
+    with huton.sync.open(tmp_path / "data", shared=False, bind="127.0.0.1:0", request_timeout=DEADLINE_S) as node:
         yield Tasks(node)
 
 
@@ -98,3 +98,12 @@ def test_cancelling_the_worker_releases_its_runs(tasks, library):
 
     assert run.info().status == "ready"
     wait_until(lambda: tasks.node.queue("tasks/default").counts().ready == 1)
+
+
+def test_a_remote_client_in_the_process_of_its_node_purges_runs(tasks):
+    run = tasks.task(lambda: None).enqueue()
+
+    with huton.sync.connect(tasks.node.address, request_timeout=DEADLINE_S) as client:
+        assert client.queue("tasks/default").purge() == 1
+
+    assert run.info().status == "failed"

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 import attrs
 import msgspec
+from trio.to_thread import run_sync  # noqa: TID251  # a remote client has no Env, and is never simulated
 
 from huton.backend.interface import TransactionBackend
 from huton.backend.replica_backend import LocalReplica, ReplicaBackend
@@ -81,7 +82,10 @@ class _Runs:
     async def _transact_once(self, change: Callable[[RunStore], T]) -> T:
         buffer = TransactionBuffer(self._backend, None)
         await buffer.begin()
-        result = self._apply(change, buffer)
+        if isinstance(self._backend, ReplicaBackend):
+            result = self._apply(change, buffer)
+        else:  # Remote reads block, and the event loop may have to renew leases or even run the node meanwhile.
+            result = await run_sync(self._apply, change, buffer, abandon_on_cancel=True)
         await buffer.commit()
         return result
 
