@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from huton.errors import CommandFailed, OutcomeUnknown, StorageFull
@@ -119,12 +120,14 @@ class JobBackend(EncodingBackend):
 
     Attributes:
         results: the results of its queries on queues, in order.
+        clock: has only ``utc``, with which a purge dates the runs that it fails.
     """
 
     def __init__(self, process: JobProcess) -> None:
         super().__init__(process)
         self.process: Final = process
         self.results: Final[list[Any]] = []
+        self.clock: Final = SimpleNamespace(utc=lambda: process.cluster_time)
 
     def query_local(self, query: Query[R]) -> R:
         result, process = super().query_local(query), self.process
