@@ -280,8 +280,8 @@ class Config:
         cluster_id: the id of the only cluster to which this node may belong, as in ``NodeStatus.cluster_id``. A new
             node then joins that cluster through ``peers`` or ``join``, and never forms one.
         restore: a backup file from which to bootstrap a new single-member cluster, which other nodes can then join.
-            It may be the URL of a backup in object storage, or of a prefix, which selects the latest backup. If it
-            equals ``backup_url`` and there is no backup yet, the node starts without data.
+            It may be the URL of a backup in object storage. A prefix or a directory selects the latest state that it
+            has. If it equals ``backup_url`` and there is no backup yet, the node starts without data.
             Ignored once the data directory belongs to a cluster.
         take_over: declare this data directory the authoritative copy of the member. The node then runs in three cases
             in which it would otherwise refuse to: another copy is running, the other members know that this directory
@@ -319,6 +319,8 @@ class Config:
         backup_interval: seconds between scheduled backups; at least 1.
         backup_keep: the number of scheduled backups to keep. Additional ones, such as the backup that a stopping node
             writes, do not displace the first backup of an interval.
+        backup_log_interval: also back up continuously: each write reaches ``backup_dir`` or ``backup_url`` after this
+            many seconds, and ``huton restore --at`` can restore any moment of the last ``backup_keep`` intervals.
         election_timeout: the time allowed for an election, in seconds; the actual limit is up to twice as long. A
             leader that is silent for half of ``election_timeout`` is replaced.
         heartbeat_interval: seconds between an idle leader's heartbeats. If ``election_timeout`` is shorter than a
@@ -376,6 +378,7 @@ class Config:
     backup_url: str | None = None
     backup_interval: float = attrs.field(default=3600.0, converter=to_seconds)
     backup_keep: int = 24
+    backup_log_interval: float | None = attrs.field(default=None, converter=attrs.converters.optional(to_seconds))
     election_timeout: float = attrs.field(default=1.0, converter=to_seconds)
     heartbeat_interval: float = attrs.field(default=0.25, converter=to_seconds)
     request_timeout: float = attrs.field(default=5.0, converter=to_seconds)
@@ -509,7 +512,7 @@ class Config:
             if self.backup_dir is not None:
                 raise ConfigError("backup_dir, backup_url: set only one of them")
         elif self.backup_dir is None:
-            for name in ("backup_interval", "backup_keep"):
+            for name in ("backup_interval", "backup_keep", "backup_log_interval"):
                 if getattr(self, name) != getattr(attrs.fields(Config), name).default:
                     raise ConfigError(f"{name}: no backups are scheduled: set backup_dir too, or backup_url")
         # Resolving the paths would access the backup disk, which may hang.
@@ -554,6 +557,7 @@ class Settings(TypedDict, total=False):
     backup_url: str | None
     backup_interval: Seconds
     backup_keep: int
+    backup_log_interval: Seconds | None
     election_timeout: Seconds
     heartbeat_interval: Seconds
     request_timeout: Seconds

@@ -47,15 +47,18 @@ DIRECTORY_CHECK_INTERVAL_NS: Final = 250_000_000
 
 @asynccontextmanager
 async def open_embedded(
-    config: Config, env: Env | None, prepare: Callable[[NodeCore], object] = lambda _: None
+    config: Config,
+    env: Env | None,
+    prepare: Callable[[NodeCore], object] = lambda _: None,
+    restore_time_ms: int | None = None,
 ) -> AsyncIterator[Node]:
     """Run the node that *config* describes for the duration of the block. See ``open_node``.
 
-    *prepare* is called before the node starts.
+    *prepare* is called before the node starts. With *restore_time_ms*, a restore takes that moment from an archive.
     """
     if env is None:
         env = system_env(config)
-    await env.offload.run_sync(partial(check_restore, config))
+    must_fetch = await env.offload.run_sync(partial(check_restore, config))
     ports = None
     if config.http is not None or config.resp is not None:
         ports = await env.offload.run_sync(lambda: import_module(PORTS_MODULE).EmbeddedPorts(config))
@@ -79,11 +82,11 @@ async def open_embedded(
         identity = DirectoryIdentity(config.data_dir)
         try:
             download = None
-            if isinstance(config.restore, str):
-                from huton.node.backup_objects import fetch_restore
+            if must_fetch:
+                from huton.node.restore_source import fetch_restore
 
-                download = await fetch_restore(config, env, storage)
-            elif config.restore is not None and storage.cluster_info is None:
+                download = await fetch_restore(config, env, storage, restore_time_ms)
+            elif isinstance(config.restore, Path) and storage.cluster_info is None:
                 await env.offload.run_sync(partial(save_origin, config.data_dir, config.restore))
             core_config = config if download is None else attrs.evolve(config, restore=download)
             core = NodeCore(core_config, env, storage, address, keys)
@@ -98,7 +101,7 @@ async def open_embedded(
             core.check_directory = partial(_check_directory, core.guard, identity)
             backups = None
             if config.backup_dir or config.backup_url:
-                from huton.backend.backup_scheduler import NodeBackups
+                from huton.backend.node_backups import NodeBackups
 
                 backups = NodeBackups(
                     backend, config, await env.offload.run_sync(partial(read_origin, config.data_dir))

@@ -18,11 +18,10 @@ from typing import Final, Protocol
 import trio
 from msgspec.structs import replace
 
-from huton.backend.local import InProcessBackend, LocalBackend
+from huton.backend.local import InProcessBackend
 from huton.backend.submit import submit
 from huton.base.object_url import ObjectUrl
 from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
-from huton.config import Config
 from huton.errors import HutonError, NoLeader, NotUpgraded, RequestError, StorageError, ViewExpired
 from huton.kv.backup_schedule import (
     REASON_CHARACTERS_MAX,
@@ -34,11 +33,9 @@ from huton.kv.backup_schedule import (
     read_schedule,
 )
 from huton.kv.results import ChangeResult
-from huton.node.backup_directory import BackupDirectory, BackupFile
-from huton.node.backup_objects import BackupObjects
-from huton.node.restore import Origin
+from huton.node.backup_directory import BackupFile
 
-__all__ = ["BackupScheduler", "BackupTarget", "NodeBackups"]
+__all__ = ["BackupScheduler", "BackupTarget"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -76,41 +73,11 @@ class BackupTarget(Protocol):
 
     async def find_conflict(self) -> str | None: ...
 
+    async def mark_origin(self, revision: int) -> None: ...
+
 
 class _TakenOver(Exception):
     """Another member has taken the claim, or has already written the backup."""
-
-
-class NodeBackups:
-    """The backups that *config* schedules for a node. No failure of a backup ends the node."""
-
-    def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None) -> None:
-        self._backend = backend
-        self._config = config
-        self._origin = origin
-        self._scheduler: BackupScheduler | None = None
-
-    async def run(self) -> None:
-        """Run until the node stops."""
-        with suppress(trio.ClosedResourceError):
-            await self._backend.wait_ready()
-            await self._get_scheduler().run()
-
-    async def finish(self) -> None:
-        """Write the final backup, unless another process continues to run the node."""
-        core = self._backend.core
-        if core.driver is not None and core.driver.is_open and not core.is_handing_over:
-            await self._get_scheduler().finish(core.driver.drain_writes)
-
-    def _get_scheduler(self) -> BackupScheduler:
-        if self._scheduler is None:
-            config, origin, cluster_id = self._config, self._origin, self._backend.status().cluster_id or ""
-            target: BackupTarget = (
-                BackupObjects(config, cluster_id, origin) if config.backup_url else BackupDirectory(config, cluster_id)
-            )
-            restored = origin.first_revision if origin is not None and origin.latest_of == str(target.path) else None
-            self._scheduler = BackupScheduler(self._backend, target, round(config.backup_interval * 1e9), restored)
-        return self._scheduler
 
 
 class BackupScheduler:
@@ -151,11 +118,19 @@ class BackupScheduler:
             with self._scope:
                 await self._run()
 
-    async def finish(self, drain_writes: Callable[[], Awaitable[None]]) -> None:
+    @property
+    def own_commands(self) -> int | None:
+        """How many revisions this scheduler's commands have taken, or None while one is in flight."""
+        return None if self._submitting.locked() else self._own_commands
+
+    async def finish(
+        self, drain_writes: Callable[[], Awaitable[None]], ship_log: Callable[[], Awaitable[bool]] | None = None
+    ) -> None:
         """End the schedule, and write the final backup. This cannot be cancelled, and only logs a failure.
 
         Args:
             drain_writes: makes the node refuse new writes, and waits for the pending ones.
+            ship_log: completes the continuous backup. If it returns True, no final backup is needed.
         """
         reason = f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
         with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True):
@@ -168,7 +143,7 @@ class BackupScheduler:
                     if is_alone:
                         await drain_writes()
                     # A follower leaves this to its leader, so that a rolling restart does not wait for each member.
-                    if status.leader in (None, self._backend.name):
+                    if status.leader in (None, self._backend.name) and not (ship_log and await ship_log()):
                         await self._write_final()
             except Exception as error:
                 reason = self._describe(error)

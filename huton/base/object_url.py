@@ -11,13 +11,20 @@ import attrs
 
 from huton.base.text import clean_setting
 
-__all__ = ["ObjectUrl", "is_url", "parse_object_url"]
+__all__ = ["ARCHIVE_NAME", "ObjectUrl", "archive_name", "is_url", "parse_object_url", "parse_time"]
 
 OPTIONS: Final = {"s3": ("endpoint", "region", "before"), "gs": ("before",), "az": ("before",)}
 """The supported schemes, and the query options of each."""
 
 BACKUP_SUFFIXES: Final = (".backup", ".gz")
 """A URL with one of these endings names one object. Any other URL names a prefix."""
+
+ARCHIVE_NAME: Final = re.compile(r"huton-([0-9a-f]{8})\.archive")
+"""The folder with one cluster's continuous backup. A URL names it like an object."""
+
+
+def archive_name(cluster_id: str) -> str:
+    return f"huton-{cluster_id[:8]}.archive"
 
 
 @attrs.frozen
@@ -67,7 +74,7 @@ def parse_object_url(text: str) -> ObjectUrl:
     parts = path.removesuffix("/").split("/") if path else []
     if any(part in ("", ".", "..") for part in parts):
         raise ValueError("the URL's path must not contain '//', '.' or '..'")
-    name = parts.pop() if path.endswith(BACKUP_SUFFIXES) else ""
+    name = parts.pop() if path.endswith(BACKUP_SUFFIXES) or (parts and ARCHIVE_NAME.fullmatch(parts[-1])) else ""
     options = _parse_options(query, OPTIONS[scheme])
     endpoint, region, before = map(options.get, ("endpoint", "region", "before"))
     if endpoint is not None and not re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", endpoint, re.ASCII):
@@ -77,7 +84,9 @@ def parse_object_url(text: str) -> ObjectUrl:
     if name and before is not None:
         raise ValueError("'before' selects among the backups under a prefix, but the URL names one backup")
     prefix = "".join(f"{part}/" for part in parts)
-    return ObjectUrl(f"{scheme}://{bucket}", prefix, name, endpoint, region, _parse_time(before))
+    return ObjectUrl(
+        f"{scheme}://{bucket}", prefix, name, endpoint, region, None if before is None else parse_time(before)
+    )
 
 
 def _parse_options(query: str, known: tuple[str, ...]) -> dict[str, str]:
@@ -93,11 +102,10 @@ def _parse_options(query: str, known: tuple[str, ...]) -> dict[str, str]:
     return options
 
 
-def _parse_time(text: str | None) -> float | None:
-    if text is None:
-        return None
+def parse_time(text: str, example: str = "before=2026-01-31T04:00Z") -> float:
+    """Return the Unix time that the ISO 8601 *text* names; without an offset, it is in UTC. Raises ``ValueError``."""
     try:
         time = datetime.fromisoformat(text)
     except ValueError:
-        raise ValueError("expected a time such as before=2026-01-31T04:00Z") from None
+        raise ValueError(f"expected a time such as {example}") from None
     return time.replace(tzinfo=time.tzinfo or UTC).timestamp()

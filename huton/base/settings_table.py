@@ -128,7 +128,8 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "restore": Setting(
         Kind.BACKUP,
         "Bootstrap a single-node cluster from this backup; other nodes then --join it. FILE may be "
-        "gzip-compressed or a pipe; '-' is standard input. A URL such as s3://bucket/prefix selects its latest backup.",
+        "gzip-compressed or a pipe; '-' is standard input. A directory or a URL such as s3://bucket/prefix selects "
+        "its latest backup.",
         per_process=True,
     ),
     "take_over": Setting(
@@ -221,6 +222,12 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         Kind.SECONDS, "Time between scheduled backups, such as 15m or 1d.", minimum=1, maximum=BACKUP_INTERVAL_S_MAX
     ),
     "backup_keep": Setting(Kind.COUNT, "Number of scheduled backups to keep.", minimum=1),
+    "backup_log_interval": Setting(
+        Kind.SECONDS,
+        "Also back up continuously: ship each write to the directory or URL after this time, such as 5s.",
+        minimum=0.1,
+        maximum=3600,
+    ),
     # Timeouts
     "election_timeout": Setting(
         Kind.SECONDS,

@@ -35,6 +35,7 @@ from huton.storage.invariants import entry_configuration
 __all__ = [
     "REVISION_BUMP",
     "apply_all_entries",
+    "apply_entry",
     "has_replaced",
     "inherited_state_records",
     "initial_state_records",
@@ -115,12 +116,18 @@ def apply_all_entries(
     )
     applied = AppliedState(config, recovered, base, KeyValueMachine())
     applied.revisions.restore(base, checkpoint.index, checkpoint.configuration.version)
-    for index, entry in enumerate(entries, start=checkpoint.index + 1):
-        applied.apply(Index(index), entry)
-        configuration = entry_configuration(entry)
-        if configuration is not None:
-            applied.revisions.change_version(index, configuration.version)
+    for entry in entries:
+        apply_entry(applied, entry)
     return applied
+
+
+def apply_entry(applied: AppliedState, entry: Entry) -> None:
+    """Apply the next *entry* to a state that belongs to no replica."""
+    index = Index(applied.index + 1)
+    applied.apply(index, entry)
+    configuration = entry_configuration(entry)
+    if configuration is not None:
+        applied.revisions.change_version(index, configuration.version)
 
 
 def inherited_state_records(applied: AppliedState) -> Iterator[tuple[bytes, bytes]]:

@@ -132,7 +132,15 @@ class PathType(click.Path):
 
 
 class BackupType(PathType):
-    """A path to a backup, or a valid URL in object storage, which stays a string."""
+    """A path to a backup, or a valid URL in object storage, which stays a string.
+
+    Args:
+        directory: whether to accept a directory of backups too.
+    """
+
+    def __init__(self, *, directory: bool = False) -> None:
+        super().__init__()
+        self.dir_okay = directory
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if not is_url(os.fspath(value)):

@@ -156,7 +156,7 @@ def _click_arguments(setting: Setting) -> dict[str, Any]:
         Kind.ADDRESS: {"type": AddressType(allow_off=setting.client_port)},
         Kind.ADDRESSES: {"multiple": True, "metavar": "HOST:PORT,...", "callback": _split_addresses},
         Kind.FILE: {"type": PathType()},
-        Kind.BACKUP: {"type": BackupType()},
+        Kind.BACKUP: {"type": BackupType(directory=True)},
         Kind.DIRECTORY: {"type": PathType(directory=True)},
         Kind.COUNT: {"type": _integer_range(setting, 1), "metavar": "N"},
         Kind.BYTES: {"type": QuantityType(setting)},

@@ -31,7 +31,7 @@ from huton.kv.backup import BackupReader
 from huton.system import files
 from huton.system.fsync import sync_directory, sync_file
 
-__all__ = ["BackupDirectory", "BackupFile", "backup_name", "expired_backups"]
+__all__ = ["BackupDirectory", "BackupFile", "NewFile", "backup_name", "expired_backups", "run_on_disk"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -165,18 +165,16 @@ class BackupDirectory:
             return backup
 
     @asynccontextmanager
-    async def stage(self, blocks: AsyncIterable[bytes]) -> AsyncIterator[tuple[_NewFile, BackupFile]]:
+    async def stage(self, blocks: AsyncIterable[bytes]) -> AsyncIterator[tuple[NewFile, BackupFile]]:
         """Write and verify a file as ``save`` does. Remove it after the block, unless the block publishes it."""
-        file = _NewFile(self._config, self.path / f".{self._prefix}{self._config.name}.incomplete")
+        file = NewFile(self._config, self.path / f".{self._prefix}{self._config.name}.incomplete")
         try:
             await self._run(file.create)
             async for block in blocks:
                 await self._run(partial(file.write, block))
             yield file, await self._run(file.verify, file.size)
         finally:
-            with trio.move_on_after(CLEANUP_WAIT_S) as cleanup:
-                cleanup.shield = True
-                await run_sync(file.close, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
+            await file.aclose()
 
     async def prune(self, newest: BackupFile) -> None:
         """Delete the ``expired_backups``."""
@@ -189,9 +187,12 @@ class BackupDirectory:
     async def find_conflict(self) -> str | None:
         """Return why a restore could not choose this cluster's last backup, or None.
 
-        A restore from a directory always names its file.
+        A directory has no markers, so a restore from it names a file whenever the choice is unclear.
         """
         return None
+
+    async def mark_origin(self, revision: int) -> None:
+        """Record which backups this cluster replaces, before its first one counts. It is at *revision*."""
 
     def _list(self) -> list[_Header]:
         """Return the headers of this cluster's scheduled backups, newest first."""
@@ -206,15 +207,19 @@ class BackupDirectory:
         return sorted(headers, reverse=True)
 
     async def _run(self, operation: Callable[[], T], verified_bytes: int = 0) -> T:
-        """Run the blocking *operation*, and abandon it if it stalls or if the caller is cancelled."""
-        seconds = STALL_S + verified_bytes // VERIFY_BYTES_PER_S_MIN
-        with trio.move_on_after(seconds):
-            return await run_sync(operation, abandon_on_cancel=True, limiter=self._one_thread)
-        raise TimeoutError(errno.ETIMEDOUT, f"the disk did not respond within {seconds:g} seconds")
+        return await run_on_disk(operation, self._one_thread, verified_bytes)
 
 
-class _NewFile:
-    """A backup that is being written. All methods block.
+async def run_on_disk(operation: Callable[[], T], threads: trio.CapacityLimiter, verified_bytes: int = 0) -> T:
+    """Run the blocking *operation*, and abandon it if it stalls or if the caller is cancelled."""
+    seconds = STALL_S + verified_bytes // VERIFY_BYTES_PER_S_MIN
+    with trio.move_on_after(seconds):
+        return await run_sync(operation, abandon_on_cancel=True, limiter=threads)
+    raise TimeoutError(errno.ETIMEDOUT, f"the disk did not respond within {seconds:g} seconds")
+
+
+class NewFile:
+    """A file that is being written to a backup directory. All methods but ``aclose`` block.
 
     On Linux, most file systems let the file exist without a name, so a crash leaves nothing behind. Otherwise, the file
     has the name *temporary*.
@@ -267,6 +272,8 @@ class _NewFile:
 
     def publish(self, path: Path) -> None:
         with self._lock:
+            if self._synced < self.size:
+                self._sync()
             if self._named is not None:
                 self._close_descriptor()
                 files.replace(self._temporary, path)
@@ -284,6 +291,10 @@ class _NewFile:
             with suppress(OSError):
                 if self._named is not None and os.path.samestat(self._named, self._temporary.stat()):
                     files.remove_file(self._temporary)
+
+    async def aclose(self) -> None:
+        with trio.move_on_after(CLEANUP_WAIT_S, shield=True):
+            await run_sync(self.close, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
 
     def _close_descriptor(self) -> None:
         fd, self._fd = self._fd, -1

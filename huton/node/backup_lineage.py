@@ -8,6 +8,8 @@ cluster. Two kinds of empty objects, the *markers*, relate the clusters:
 
 A *head* is the last backup of a cluster that nothing supersedes. If a prefix has several heads, each may hold writes
 that the others lack, and only the operator can choose.
+
+The end of an archive counts as a backup. The caller passes it as the name of one, but with the suffix ``.archive``.
 """
 
 from __future__ import annotations
@@ -21,12 +23,12 @@ from typing import Final
 
 import attrs
 
-from huton.base.object_url import ObjectUrl
+from huton.base.object_url import archive_name
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 
 __all__ = ["Lineage", "ListedBackup", "list_backups", "replaces_marker", "select_backup", "unchanged_marker"]
 
-BACKUP: Final = re.compile(r"huton-([0-9a-f]{8})-([0-9]{8}T[0-9]{6}Z)-([0-9]+)\.backup")
+BACKUP: Final = re.compile(r"huton-([0-9a-f]{8})-([0-9]{8}T[0-9]{6}Z)-([0-9]+)\.(backup|archive)")
 REPLACES: Final = re.compile(r"huton-([0-9a-f]{8})-replaces-([0-9a-f]{8})-([0-9]+)\.lineage")
 UNCHANGED: Final = re.compile(r"huton-([0-9a-f]{8})-unchanged-([0-9]+)\.lineage")
 
@@ -59,28 +61,29 @@ def list_backups(names: Iterable[str]) -> list[ListedBackup]:
         if match := BACKUP.fullmatch(name):
             with suppress(ValueError):
                 written_s = int(datetime.fromisoformat(match[2]).timestamp())
-                backups.append(ListedBackup(int(match[3]), written_s, match[1], name))
+                stored_as = name if match[4] == "backup" else archive_name(match[1])
+                backups.append(ListedBackup(int(match[3]), written_s, match[1], stored_as))
     return sorted(backups, reverse=True)
 
 
-def select_backup(url: ObjectUrl, names: Iterable[str]) -> str:
-    """Return the name of the latest backup that *url* accepts, given the *names* under its prefix.
+def select_backup(names: Iterable[str], before: float | None = None) -> ListedBackup:
+    """Return the latest backup among *names*, or the latest one from *before* that time.
 
     Raises:
         OSError: there is no backup, or there are several heads.
     """
-    heads = Lineage(names, url.before).heads()
+    heads = Lineage(names, before).heads()
     if not heads:
-        which = "named huton-CLUSTER-TIME-REVISION.backup" if url.before is None else "from before the given time"
-        raise FileNotFoundError(errno.ENOENT, f"the prefix has no backup {which}")
+        which = "named huton-CLUSTER-TIME-REVISION.backup" if before is None else "from before the given time"
+        raise FileNotFoundError(errno.ENOENT, f"there is no backup {which}")
     if len(heads) > 1:
         choices = ", ".join([head.name for head in heads[:CHOICES_MAX]])
         raise OSError(
             errno.EINVAL,
-            f"the prefix has the backups of {len(heads)} clusters, and none continues all the others. "
-            f"Choose one, and add its name to the URL: {choices}{', ...' if len(heads) > CHOICES_MAX else ''}",
+            f"there are backups of {len(heads)} clusters, and none continues all the others. "
+            f"Choose one, and add its name to the URL or path: {choices}{', ...' if len(heads) > CHOICES_MAX else ''}",
         )
-    return heads[0].name
+    return heads[0]
 
 
 class Lineage:

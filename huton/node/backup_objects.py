@@ -1,4 +1,4 @@
-"""Backups under a prefix in object storage: upload and prune scheduled ones, and fetch one for a restore.
+"""Backups under a prefix in object storage: upload and prune scheduled ones.
 
 Every node uploads its backups, even to a shared prefix. ``huton.node.backup_lineage`` decides which is the latest.
 A node that restores from its own ``backup_url`` also writes its id to the object ``OWNER``. That lets only one of two
@@ -10,30 +10,26 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import aclosing, suppress
-from functools import partial
-from pathlib import Path
 from typing import Final
 
-from huton.base.object_url import BACKUP_SUFFIXES, parse_object_url
+from huton.base.object_url import parse_object_url
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
-from huton.errors import BackupUnavailable, ConfigError, StorageError
-from huton.eventloop.env import Env
+from huton.errors import StorageError
+from huton.node.archive_store import archive_positions, read_catalogs
 from huton.node.backup_directory import BackupDirectory, BackupFile, expired_backups
 from huton.node.backup_lineage import (
     Lineage,
     ListedBackup,
     list_backups,
     replaces_marker,
-    select_backup,
     unchanged_marker,
 )
 from huton.node.object_store import ObjectStore
-from huton.node.restore import Origin, restore_error, save_origin
+from huton.node.restore import Origin
 from huton.storage.directory import SNAPSHOTS_DIRECTORY
-from huton.storage.interface import Storage
 
-__all__ = ["BackupObjects", "fetch_restore"]
+__all__ = ["BackupObjects", "staging_directory"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -56,7 +52,7 @@ class BackupObjects:
         self._cluster = cluster_id[:8]
         self._origin = origin
         self._store = ObjectStore(self.path)
-        self._staging = _staging_directory(config)
+        self._staging = staging_directory(config)
 
     async def remove_incomplete(self, member: str | None = None) -> None:
         """Do nothing: an incomplete upload is not an object."""
@@ -82,7 +78,7 @@ class BackupObjects:
         async with self._staging.stage(blocks) as (file, backup):
             is_unchanged = await confirm()
             # The markers come first. They have no effect without a backup, whereas a backup without them is a head.
-            await self._mark_origin(backup.revision)
+            await self.mark_origin(backup.revision)
             if is_unchanged:
                 await self._store.create_empty(unchanged_marker(self._cluster, backup.revision))
             await self._store.upload(backup.name, backup.size, file.read)
@@ -98,26 +94,29 @@ class BackupObjects:
             await self._store.delete(unchanged_marker(self._cluster, revision))
 
     async def find_conflict(self) -> str | None:
-        heads = Lineage(await self._store.names()).heads(self._cluster)
+        heads = Lineage(await self._with_archives(await self._store.names())).heads(self._cluster)
         others = [head.cluster for head in heads if head.cluster != self._cluster]
         if not others:
             return None
         return (
             f"cluster {others[0]} has backups here that this cluster does not continue, so a restore cannot choose. "
-            f"Restore its last backup by name, or stop it and move huton-{others[0]}-*.backup away"
+            f"Restore its last backup by name, or stop it and move its backups and its archive away"
         )
 
     async def _list(self) -> list[ListedBackup]:
         return [listed for listed in list_backups(await self._store.names()) if listed.cluster == self._cluster]
 
-    async def _mark_origin(self, revision: int) -> None:
-        """Write the markers that say what this cluster replaces, unless they exist. The cluster is at *revision*."""
+    async def _with_archives(self, names: list[str]) -> list[str]:
+        return names + archive_positions(await read_catalogs(self._store, names))
+
+    async def mark_origin(self, revision: int) -> None:
         origin = self._origin
         if origin is None or not 0 <= revision - origin.first_revision < REVISION_BUMP:
             return
-        lineage = Lineage(await self._store.names())
-        if origin.cluster in lineage.replaced.get(self._cluster, {}):
+        names = await self._store.names()
+        if origin.cluster in Lineage(names).replaced.get(self._cluster, {}):
             return
+        lineage = Lineage(await self._with_archives(names))
         replaced = {origin.cluster: origin.revision}
         if not origin.latest_of and origin.cluster in lineage.last:
             # The operator has preferred one of this prefix's backups to all the others.
@@ -128,64 +127,6 @@ class BackupObjects:
             await self._store.create_empty(replaces_marker(self._cluster, cluster, last))
 
 
-async def fetch_restore(config: Config, env: Env, storage: Storage) -> Path | None:
-    """Download and verify the backup at the URL ``config.restore``. Return its file, or None if none is needed.
-
-    Raises:
-        ConfigError: the backup is missing, corrupt or forbidden, or the prefix has several heads.
-        BackupUnavailable: the storage is down, or another node has restored the backup meanwhile.
-    """
-    url = parse_object_url(str(config.restore))
-    is_own = _restores_own_backups(config)
-    is_automatic = is_own and url == url / ""
-    if storage.cluster_info is not None:
-        if not is_automatic:
-            log.warning("%s is not restored, because the data directory already belongs to a cluster", url)
-        return None
-    store, path = ObjectStore(url), None
-    try:
-        condition = (await store.read_for_update(OWNER))[1] if is_own else None
-        names = [] if url.name else await store.names()
-        if is_automatic and not any(name.endswith(BACKUP_SUFFIXES) for name in names):
-            log.warning("%s has no backup yet: starting without data", url)
-        else:
-            name, latest_of = url.name or select_backup(url, names), str(url) if url == url / "" else ""
-            path = await _download(config, store, name, names)
-            await env.offload.run_sync(partial(save_origin, config.data_dir, path, name, latest_of))
-        if condition is not None and not await store.update(OWNER, storage.identity.node_id.encode(), condition):
-            raise BackupUnavailable(
-                f"restore: another node has just started from {url}: run only one, and join the others"
-            )
-    except OSError as error:
-        raise restore_error(str(url), error) from error
-    return path
-
-
-async def _download(config: Config, store: ObjectStore, name: str, names: list[str]) -> Path:
-    url, staging = store.url, _staging_directory(config)
-    log.info("downloading %s", url / name)
-    try:
-        async with aclosing(store.download(name)) as parts:
-            return staging.path / (await staging.save(parts)).name
-    except FileNotFoundError as error:
-        if url.name:
-            raise
-        raise BackupUnavailable(f"restore: {url / name} was deleted during the restore") from error
-    except StorageError as error:
-        # An older backup lacks writes, so the operator decides whether to use it.
-        advice = ""
-        with suppress(OSError):
-            previous = select_backup(url, [other for other in names if other != name])
-            advice = f". To restore the previous backup, add /{previous} to the prefix"
-        raise ConfigError(f"restore: {url / name}: {error}{advice}") from error
-
-
-def _restores_own_backups(config: Config) -> bool:
-    if config.backup_url is None or not isinstance(config.restore, str):
-        return False
-    return parse_object_url(config.restore) / "" == parse_object_url(config.backup_url)
-
-
-def _staging_directory(config: Config) -> BackupDirectory:
+def staging_directory(config: Config) -> BackupDirectory:
     """Return the place for local copies. The node empties it at each start."""
     return BackupDirectory(config, "staged", config.data_dir.absolute() / SNAPSHOTS_DIRECTORY)

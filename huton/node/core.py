@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from threading import get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
-from typing import Final, NoReturn, cast
+from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 import trio
 
@@ -56,6 +56,9 @@ from huton.storage.interface import FreeSpace, LiveState, Storage
 from huton.storage.quarantine import QUARANTINE_DIRECTORY
 from huton.wire import Frame, FrameReader, ProcessId
 
+if TYPE_CHECKING:
+    from huton.archive.shipper import Shipper
+
 __all__ = ["NodeCore"]
 
 log = logging.getLogger("huton.node")
@@ -93,6 +96,8 @@ class NodeCore:
         serve_rpc_client: serves a remote client that connects to the peer port.
         check_directory: raises ``StorageError`` if the data directory is no longer at its path. Set it before ``run``.
         is_handing_over: whether the node closes only so that another process can open it at once.
+        ship_log: runs beside each replica, and ends before its storage is closed. Set it before ``run``.
+        shipper: the continuous backup that ``ship_log`` runs, if any.
     """
 
     def __init__(
@@ -111,6 +116,8 @@ class NodeCore:
         self.serve_rpc_client: ServeRpcClient | None = None
         self.check_directory: Callable[[], None] = lambda: None
         self.is_handing_over = False
+        self.ship_log: Callable[[ReplicaDriver, Storage], Awaitable[None]] | None = None
+        self.shipper: Shipper | None = None
         self._holds_data_version = False
         self._storage_lock = trio.Lock()
         # Whether a removal has replaced the storage that the caller opened.
@@ -537,6 +544,8 @@ class NodeCore:
         nursery.start_soon(OutageLogger(self.env.clock, replica.raft, self.peers.is_reachable).run)
         nursery.start_soon(clock_store.run)
         nursery.start_soon(scrub, self.env.clock, driver.disk)
+        if self.ship_log is not None:
+            nursery.start_soon(self.ship_log, driver, self._storage)
         self.transport.redial_all()
         self.bootstrapped.set()
 

@@ -487,6 +487,11 @@ class ReplicaDriver:
         self.check_open()
 
     @property
+    def is_running(self) -> bool:
+        """Whether the replica handles events."""
+        return self._running and not self._stopped
+
+    @property
     def is_open(self) -> bool:
         """Whether the driver accepts requests."""
         return not self._stopped and self.refusal is None

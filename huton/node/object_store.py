@@ -13,6 +13,7 @@ from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+import attrs
 import trio
 from trio import current_time  # noqa: TID251  # the command line has no Env
 from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abandon a thread
@@ -59,6 +60,9 @@ PART_BYTES: Final = 5 << 20
 PARTS_MAX: Final = 10_000
 """S3's limits for an upload: the smallest size of a part, and the largest number of parts."""
 
+PAGE_OBJECTS: int = 1_000
+"""How many objects S3 lists in one reply."""
+
 REASON_CHARACTERS_MAX: Final = 200
 
 _used_by_pids: Final[set[int]] = set()
@@ -98,9 +102,35 @@ class ObjectStore:
         # The factor by which the link has turned out to be slower than ``REQUEST_TIMEOUT_S`` allows.
         self._slowdown = 1
 
+    def folder(self, name: str) -> ObjectStore:
+        """Return the store for the objects under ``name/``."""
+        store = ObjectStore(attrs.evolve(self.url, prefix=f"{self.url.prefix}{name}/"))
+        store._clients = self._clients
+        return store
+
     async def names(self) -> list[str]:
+        """Return the names of the objects, and those of the folders with a slash at the end."""
         listing = await self._run(lambda store: store.list_with_delimiter(self.url.prefix or None))
-        return [item["path"].rpartition("/")[2] for item in listing["objects"]]
+        paths = [item["path"] for item in listing["objects"]]
+        return [path.rpartition("/")[2] for path in paths] + [
+            f"{path.rpartition('/')[2]}/" for path in listing["common_prefixes"]
+        ]
+
+    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
+        """Implement ``huton.archive.catalog.Listing``."""
+        prefix = self.url.prefix + folder
+
+        def read(after: str, store: obstore.store.ObjectStore) -> dict[str, int]:
+            page = next(store.list(prefix, offset=prefix + after, chunk_size=PAGE_OBJECTS), [])
+            return {item["path"].rpartition("/")[2]: item["size"] for item in page}
+
+        sizes: dict[str, int] = {}
+        while True:
+            page = await self._run(partial(read, start))
+            sizes |= {name: size for name, size in page.items() if start < name < stop}
+            if len(page) < PAGE_OBJECTS or not start < max(page) < stop:
+                return sizes
+            start = max(page)
 
     async def create_empty(self, name: str) -> None:
         await self._run(lambda store: store.put(self.url.prefix + name, b""))
@@ -120,15 +150,15 @@ class ObjectStore:
 
         await self._run(put, 1 + size // part_bytes)
 
-    async def download(self, name: str) -> AsyncGenerator[bytes, None]:
-        """Yield the object's content in parts."""
+    async def download(self, name: str, size: int | None = None) -> AsyncGenerator[bytes, None]:
+        """Yield the object's content in parts. A known *size* saves a request."""
         path = self.url.prefix + name
-        size = (await self._run(lambda store: store.head(path)))["size"]
+        stop = (await self._run(lambda store: store.head(path)))["size"] if size is None else size
 
         def get(start: int, store: obstore.store.ObjectStore) -> bytes:
-            return bytes(store.get_range(path, start=start, end=min(size, start + PART_BYTES)))
+            return bytes(store.get_range(path, start=start, end=min(stop, start + PART_BYTES)))
 
-        for start in range(0, size, PART_BYTES):
+        for start in range(0, stop, PART_BYTES):
             yield await self._run(partial(get, start), 1)
 
     async def delete(self, name: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from io import BufferedIOBase
@@ -16,7 +17,7 @@ from huton.bootstrap.force_new_cluster import REVISION_BUMP, initial_state_recor
 from huton.config import Config
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 from huton.kv.backup import BackupReader
-from huton.node.backup_lineage import list_backups
+from huton.node.backup_lineage import ListedBackup
 from huton.node.object_store import is_temporary, require_obstore
 from huton.storage.directory import is_data_directory
 from huton.system.files import is_stream, open_file, open_from_start
@@ -57,11 +58,11 @@ class Origin(msgspec.Struct, frozen=True):
     latest_of: str
 
 
-def save_origin(data_dir: Path, backup: Path, name: str = "", latest_of: str = "") -> None:
+def save_origin(data_dir: Path, backup: Path, listed: ListedBackup | None = None, latest_of: str = "") -> None:
     """Record that the new *data_dir* is about to restore *backup*, unless that is a pipe, which can be read only once.
 
     Args:
-        name: the backup's name in object storage. Lineage relates names, so a generated one overrides the header.
+        listed: what the backup's generated name says. Lineage relates names, so that overrides the header.
 
     Raises:
         ConfigError: the backup is corrupt or unreadable.
@@ -72,8 +73,8 @@ def save_origin(data_dir: Path, backup: Path, name: str = "", latest_of: str = "
         with _open_backup(backup, None) as source:
             header = BackupReader(source)
         cluster, revision = header.cluster_id.hex()[:8], header.revision
-        if listed := list_backups([name]):
-            cluster, revision = listed[0].cluster, listed[0].revision
+        if listed is not None:
+            cluster, revision = listed.cluster, listed.revision
         content = msgspec.json.encode(Origin(cluster, revision, header.revision + REVISION_BUMP, latest_of))
     try:
         with open(data_dir / ORIGIN_FILE, "wb", opener=open_file) as file:
@@ -103,20 +104,25 @@ def observe_restores(observer: RestoreObserver) -> None:
     _observer[0] = observer
 
 
-def check_restore(config: Config) -> None:
-    """Validate the whole backup before a new data directory is created for it.
+def check_restore(config: Config) -> bool:
+    """Validate the whole backup before a new data directory is created for it. Return whether it must be fetched.
 
     A backup that comes from a pipe can be read only once. It is skipped here, and ``restored_state`` validates it
-    during the restore. ``fetch_restore`` validates a backup in object storage.
+    during the restore. ``fetch_restore`` validates what it takes from object storage or a directory.
 
     Raises:
         ConfigError: the backup is corrupt or unreadable, or a URL in *config* needs a package that is missing.
     """
     if config.backup_url is not None or isinstance(config.restore, str):
         require_obstore()
-    if isinstance(config.restore, Path) and not is_data_directory(config.data_dir) and not is_stream(config.restore):
+    if config.restore is None:
+        return False
+    if isinstance(config.restore, str) or os.path.isdir(config.restore):  # noqa: PTH112  # hides all errors
+        return True
+    if not is_data_directory(config.data_dir) and not is_stream(config.restore):
         with _open_backup(config.restore, "verify") as file:
             BackupReader(file).check()
+    return False
 
 
 def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:

@@ -98,6 +98,7 @@ class LimitOptions:
     cached_keys: int = _limit("CACHED_KEYS_MAX", "storage.overlay")
     snapshot_block_bytes: int = _limit("BLOCK_BYTES", "storage.snapshots")
     backup_block_bytes: int = _limit("BLOCK_BYTES", "kv.backup")
+    replay_overlay_bytes: int = _limit("OVERLAY_BYTES_MAX", "archive.replay")
     # Connections, in tier "wire"
     peer_queue_bytes: int = _limit("QUEUE_BYTES_MAX", "peers.connection")
     connection_sessions: int = _limit("SESSIONS_MAX", "rpc.server_protocol")

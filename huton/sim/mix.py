@@ -54,6 +54,7 @@ ROTATIONS: Final = (
     *_short_runs("core", {
         "apps": 10, "jobs": 7, "leases": 6, "sessions": 10, "collections": 4, "caches": 6, "messages": 5, "floods": 3,
         "limiters": 5, "scripts": 4, "backups": 4, "pops": 5, "long-commands": 5, "all-features": 20, "deployments": 3,
+        "archives": 6,
     }),
     *_short_runs("wire", {"reconnects": 14, "remote-clients": 7, "full-disks": 4, "moments": 3, "failover": 2}),
     # The production node, with its threads and files: 4,000 events per run.

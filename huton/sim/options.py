@@ -150,6 +150,7 @@ class WorkloadOptions:
         messengers: the number of clients that publish messages and subscribe to them.
         scripters: the number of clients that run Lua scripts.
         backup_writers: the number of clients that compete for scheduled backups.
+        archive: whether the members ship their logs to an archive, from which states are restored.
         tenants: the number of remote clients whose credentials are limited to one bucket.
         watchers: the number of clients that watch keys.
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
@@ -179,6 +180,7 @@ class WorkloadOptions:
     backup_writers: int = count_field(0)
     tenants: int = count_field(0)
     watchers: int = count_field(0)
+    archive: bool = False
     silent: bool = False
     plain: bool = False
     failing: bool = False

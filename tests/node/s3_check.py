@@ -6,12 +6,15 @@ import gzip
 import json
 import logging
 import os
+import re
+import shutil
 import subprocess
 import sys
+import time
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +23,8 @@ import trio
 
 import huton
 from huton.backend import backup_scheduler
+from huton.base.object_url import parse_object_url
+from huton.cli.client.http_client import HttpClient
 from huton.node import object_store
 from huton.node.backup_lineage import list_backups
 from huton.node.backup_objects import OWNER, BackupObjects
@@ -218,10 +223,10 @@ def test_failed_listing_is_not_an_empty_prefix(s3: Prefix, reason: str, monkeypa
 
 
 def test_only_an_own_prefix_without_any_backup_starts_empty(s3: Prefix) -> None:
-    with pytest.raises(huton.ConfigError, match="has no backup"):
+    with pytest.raises(huton.ConfigError, match="is no backup"):
         open_node("data", restore=s3.url)
     s3.objects.put("manual.backup", b"data")
-    with pytest.raises(huton.ConfigError, match="has no backup named"):
+    with pytest.raises(huton.ConfigError, match="is no backup named"):
         open_node("data", **s3.automatic)
 
 
@@ -309,6 +314,50 @@ def test_killed_restore_is_repeated(s3: Prefix, backup: bytes, hung: str) -> Non
     s3.proxy.fault = lambda _: False
 
     assert has_the_data("data", **s3.automatic)
+
+
+@pytest.mark.parametrize("losses", [1, pytest.param(10, marks=pytest.mark.long)])
+def test_node_under_load_loses_only_unshipped_writes_with_its_disk(s3: Prefix, losses: int) -> None:
+    """The node is killed whenever it reports a lag below two intervals."""
+    (address,) = free_addresses(1)
+    client, options = HttpClient(address, timeout=DEADLINE_S), ("--restore", s3.url, "--backup-url", s3.url)
+    acknowledged: dict[bytes, float] = {}
+    shipped: set[bytes] = set()
+
+    def write() -> None:
+        with suppress(huton.HutonError):
+            while True:
+                client.set("b", key := os.urandom(8).hex().encode(), b"")
+                acknowledged[key] = time.monotonic()
+
+    def has_shipped_more() -> bool:
+        asked_at, known = time.monotonic(), len(shipped)
+        lag = float(re.search(r"^huton_backup_log_lag_seconds (.*)", client.metrics(), re.MULTILINE)[1])
+        shipped.update([key for key, at in acknowledged.copy().items() if at < asked_at - 2 * 0.5 < asked_at - lag])
+        return len(shipped) > known
+
+    for _ in range(losses + 1):
+        acknowledged.clear()
+        with (
+            ThreadPoolExecutor() as pool,
+            run_agent(*options, f"--http={address}", "--backup-log-interval=0.5", f"--request-timeout={DEADLINE_S}"),
+        ):
+            wait_until(client.is_ready, ignoring=huton.HutonError)
+            assert shipped <= {pair.key for pair in client.scan("b")}
+            pool.submit(write)
+            wait_until(has_shipped_more)
+        shutil.rmtree("data")
+
+
+def test_listing_of_an_archive_has_pages_and_bounds(s3: Prefix, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(object_store, "PAGE_OBJECTS", 2)
+    for name in ("a/segments/1", "a/segments/2", "a/segments/3", "a/segments/4", "a/segments/5", "a/segments2/3"):
+        s3.objects.put(name, b"x")
+    store = object_store.ObjectStore(parse_object_url(s3.url))
+
+    assert trio.run(store.names) == ["a/"]
+    assert trio.run(store.folder("a").sizes, "segments/") == dict.fromkeys("12345", 1)
+    assert trio.run(store.folder("a").sizes, "segments/", "1", "5") == dict.fromkeys("234", 1)
 
 
 def test_environment_never_replaces_the_endpoint_in_the_url(s3: Prefix, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from huton.base.object_url import parse_object_url
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
 from huton.node.backup_directory import BackupFile, backup_name, expired_backups
@@ -59,15 +58,15 @@ def test_heads(case: str) -> None:
 
 def test_several_heads_are_listed_instead_of_chosen() -> None:
     with pytest.raises(OSError, match=f"2 clusters.*: {A_LAST}, {backup(C, 5, 1)}$"):
-        select_backup(parse_object_url("s3://b"), [*A_ALL, backup(C, 5, 1)])
+        select_backup([*A_ALL, backup(C, 5, 1)])
 
 
 def test_before_hides_later_backups_and_their_markers() -> None:
     names = [*A_ALL, *B_FROM_A]
 
-    assert select_backup(parse_object_url("s3://b?before=1970-01-04"), names) == A_LAST
+    assert select_backup(names, 3 * 86_400).name == A_LAST
     with pytest.raises(FileNotFoundError):
-        select_backup(parse_object_url("s3://b?before=1970-01-02"), names)
+        select_backup(names, 86_400)
 
 
 def test_frequent_stops_do_not_displace_the_first_backups_of_intervals() -> None:

@@ -3,63 +3,24 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import AsyncGenerator, Callable
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import pytest
 
 import huton
-from huton.backend import backup_scheduler
-from huton.base.object_url import ObjectUrl
-from huton.node import backup_directory, backup_objects, restore
 from huton.node.backup_directory import backup_name
 from huton.node.backup_lineage import list_backups
+from tests.support.memory_store import URL, MemoryStore, use_memory_store
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
-
-URL = "s3://bucket/prefix"
-
-
-class MemoryStore:
-    """Stands in for ``ObjectStore``."""
-
-    objects: ClassVar[dict[str, bytes]] = {}
-
-    def __init__(self, url: ObjectUrl) -> None:
-        self.url = url
-
-    async def names(self) -> list[str]:
-        return list(self.objects)
-
-    async def create_empty(self, name: str) -> None:
-        self.objects[name] = b""
-
-    async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
-        self.objects[name] = read(size, 0)
-
-    async def download(self, name: str) -> AsyncGenerator[bytes, None]:
-        yield self.objects[name]
-
-    async def delete(self, name: str) -> None:
-        del self.objects[name]
-
-    async def read_for_update(self, name: str) -> tuple[None, str]:
-        return None, "create"
-
-    async def update(self, *_: object) -> bool:
-        return True
 
 
 @pytest.fixture(autouse=True)
 def _memory_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(MemoryStore, "objects", {})
-    monkeypatch.setattr(backup_objects, "ObjectStore", MemoryStore)
-    monkeypatch.setattr(restore, "require_obstore", lambda: None)
-    monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
-    monkeypatch.setattr(backup_directory, "STALL_S", DEADLINE_S)
+    use_memory_store(monkeypatch)
 
 
 def start(path: str, **settings: Any) -> huton.sync.Node:

@@ -235,6 +235,15 @@ def _backup_status(core: NodeCore, state: StateReader) -> BackupStatus | None:
         failures=schedule.failures,
         error=None if failure is None else f"{failure.member}: {failure.reason}",
     )
+    if (shipper := core.shipper) is not None:
+        reason = getattr(shipper.error, "strerror", None) or shipper.error
+        error = f"{core.config.backup_url or core.config.backup_dir}: {reason}".encode(errors="backslashreplace")
+        status = attrs.evolve(
+            status,
+            log_interval=core.config.backup_log_interval,
+            log_lag=shipper.lag_ns() / 1e9,
+            log_error=None if reason is None else error.decode(),
+        )
     if last is None:
         return status
     return attrs.evolve(

@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 import click
 
 from huton.base.cli_output import exit_with_error, set_status_line
-from huton.base.object_url import ObjectUrl, parse_object_url
+from huton.base.object_url import ARCHIVE_NAME, ObjectUrl, parse_object_url
 from huton.base.text import escape_controls, open_chunks, open_decompressed
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType
@@ -70,6 +70,8 @@ def backup(client: NodeClient, *, file: Path | str, verify: bool, local: bool, a
         from huton.node.object_store import is_temporary  # slow to import
 
         url = parse_object_url(file)
+        if ARCHIVE_NAME.fullmatch(url.name):
+            raise click.UsageError("the URL names a continuous backup: check it with 'huton restore'")
         try:
             with TemporaryFile() as copy:
                 summary = _verify_object(url, copy) if verify else _upload(client, local, url, copy)
@@ -139,7 +141,7 @@ def _verify_object(url: ObjectUrl, copy: BufferedRandom) -> dict[str, Any]:
                 copy.write(part)
 
     store = ObjectStore(url)
-    name = url.name or select_backup(url, trio.run(store.names))
+    name = url.name or select_backup(trio.run(store.names), url.before).name
     trio.run(download)
     copy.seek(0)
     try:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from typing import Final
 
 import click
 
 from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls
+from huton.base.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, archive_name, parse_object_url, parse_time
+from huton.base.text import clean_setting, escape_controls, open_decompressed
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option
-from huton.cli.output import json_option, print_result
+from huton.cli.output import format_table, json_option, print_json, print_result
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, make_directory_config
@@ -22,6 +24,24 @@ __all__ = ["restore"]
 NODE_SETTINGS: Final = ("map_size_bytes",)
 """The agent's settings that a restore needs too."""
 
+CLOCK_SKEW_S_MAX: Final = 60
+"""``--at`` may be this far ahead of this machine's clock. A later time probably lacks its offset."""
+
+
+def _parse_moment(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int | None:
+    """Return the value of ``--at`` in milliseconds since 1970."""
+    if text is None:
+        return None
+    try:
+        seconds = parse_time(clean_setting(text), "2026-01-31T04:00:00Z or 2026-01-31T05:00+01:00")
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+    if seconds > time.time() + CLOCK_SKEW_S_MAX:
+        raise click.BadParameter(f"{escape_controls(text)} is in the future. A time without an offset is in UTC")
+    if seconds < 0:
+        raise click.BadParameter("expected a time after 1970")
+    return round(seconds * 10**6) // 1000
+
 
 @click.command(
     short_help="Create a data directory from a backup.",
@@ -29,7 +49,8 @@ NODE_SETTINGS: Final = ("map_size_bytes",)
 Examples:
   huton restore cluster.backup --data-dir data
   huton restore s3://bucket/prefix --data-dir data/a --name a
-  huton restore 's3://bucket/prefix?before=2026-01-31T04:00Z' --data-dir data
+  huton restore s3://bucket/prefix --list
+  huton restore s3://bucket/prefix --at 2026-01-31T04:00Z --data-dir data
 
 \b
 The directory becomes a new single-node cluster, which an agent or a program can
@@ -40,38 +61,112 @@ Exit code 2: the backup is missing, unreadable or corrupt, the prefix has unrela
 backups to choose from, or the directory already belongs to a cluster.
 Exit code 3: the storage is unavailable; try again later.""",
 )
-@click.argument("source", type=BackupType())
-@env_option("--data-dir", required=True, type=PathType(directory=True), help="The new data directory.")
+@click.argument("source", type=BackupType(directory=True))
+@env_option("--data-dir", type=PathType(directory=True), help="The new data directory. Required without --list.")
 @env_option("--name", help="The name of its node. Default: main, as in huton.open.")
+@click.option(
+    "--at",
+    metavar="TIME",
+    callback=_parse_moment,
+    help="Restore this moment from a continuous backup. Without an offset, TIME is in UTC.",
+)
+@click.option("--list", "list_only", is_flag=True, help="Only list the backups and the times that can be restored.")
 @setting_options(NODE_SETTINGS)
 @json_option
-def restore(*, source: Path | str, data_dir: Path, name: str | None, as_json: bool, **_settings: object) -> None:
-    """Restore SOURCE: a file, '-' for standard input, or the URL of a backup. A prefix selects its latest backup."""
+def restore(
+    *,
+    source: Path | str,
+    data_dir: Path | None,
+    name: str | None,
+    at: int | None,
+    list_only: bool,
+    as_json: bool,
+    **_settings: object,
+) -> None:
+    """Restore SOURCE: a file, '-' for standard input, or a URL. A directory or a prefix selects its latest state."""
     import trio  # slow to import
 
     from huton.node.restore import observe_restores
 
+    if at is not None and list_only:
+        raise click.UsageError("--at cannot be used with --list")
+    if at is not None or list_only:
+        _check_is_folder(source, "--list" if list_only else "--at")
     observe_restores(show_file_progress)
     settings = {"name": name, "shared": False, "restore": STDIN_PATH if source == Path("-") else source}
     try:
-        cluster_id = trio.run(_restore, make_directory_config(data_dir, settings | read_settings(NODE_SETTINGS)))
+        if list_only:
+            _print_listing(as_json, trio.run(_list, source))
+            return
+        if data_dir is None:
+            raise click.UsageError("Missing option '--data-dir'.")
+        config = make_directory_config(data_dir, settings | read_settings(NODE_SETTINGS))
+        cluster_id, until = trio.run(_restore, config, at)
     except HutonError as error:
         exit_with_error(
             EXIT_UNAVAILABLE if isinstance(error, BackupUnavailable) else EXIT_USAGE, escape_controls(str(error))
         )
-    text = escape_controls(f"restored {data_dir} as cluster {cluster_id}")
-    print_result(as_json, text, data_dir=str(data_dir), cluster_id=cluster_id)
+    text = f"restored {data_dir} as cluster {cluster_id}" + (f", with the writes up to {until}" if until else "")
+    print_result(as_json, text, data_dir=str(data_dir), cluster_id=cluster_id, until=until)
 
 
-async def _restore(config: Config) -> str | None:
-    """Restore the backup, and return the id of the new cluster."""
+def _check_is_folder(source: Path | str, option: str) -> None:
+    if isinstance(source, str):
+        url = parse_object_url(source)
+        is_folder = url.before is None and not url.name.endswith(BACKUP_SUFFIXES)
+    else:
+        is_folder = source.is_dir()
+    if not is_folder:
+        raise click.UsageError(f"{option} needs an existing directory of backups, or a prefix without 'before'")
+
+
+async def _restore(config: Config, time_ms: int | None) -> tuple[str | None, str | None]:
+    """Restore the backup. Return the id of the new cluster, and the time of the backup if huton has chosen it."""
     from huton.api.embedded import open_embedded
+    from huton.archive.catalog import format_time
+    from huton.kv.backup import BackupReader
     from huton.node.core import NodeCore
 
+    until = None
+
     def check_is_new(core: NodeCore) -> None:
+        nonlocal until
         if core.cluster_id is not None:
             raise ConfigError(f"{config.data_dir} already belongs to a cluster: restore into a new directory")
+        if isinstance(fetched := core.config.restore, Path) and fetched != config.restore:
+            with fetched.open("rb") as file:
+                until = format_time(BackupReader(open_decompressed(file)).written_ns // 10**6)
 
-    async with open_embedded(config, None, check_is_new) as node:
+    async with open_embedded(config, None, check_is_new, time_ms) as node:
         await node.wait_ready()
-        return node.status().cluster_id
+        return node.status().cluster_id, until
+
+
+async def _list(source: Path | str) -> list[dict[str, str]]:
+    """Return each backup in *source* and each range of an archive, oldest first."""
+    from huton.archive.catalog import format_time
+    from huton.node.archive_store import open_store, read_catalogs
+    from huton.node.backup_lineage import list_backups
+    from huton.node.restore import restore_error
+
+    store, name = open_store(source)
+    try:
+        names = [f"{name}/"] if name else await store.names()
+        catalogs = await read_catalogs(store, names, whole=True)
+    except OSError as error:
+        raise restore_error(str(store.url), error) from error
+    rows = [(each.written_s * 1000, each.written_s * 1000, each.name) for each in list_backups(names)]
+    for cluster, catalog in catalogs.items():
+        rows += [(run[0].time_ms, run[-1].time_ms, archive_name(cluster)) for run in catalog.ranges]
+    return [{"name": name, "from": format_time(start), "to": format_time(end)} for start, end, name in sorted(rows)]
+
+
+def _print_listing(as_json: bool, rows: list[dict[str, str]]) -> None:
+    if as_json:
+        for row in rows:
+            print_json(row)
+    elif rows:
+        cells = [(row["name"], row["from"], row["to"] if ARCHIVE_NAME.fullmatch(row["name"]) else "") for row in rows]
+        click.echo("\n".join(format_table([("NAME", "FROM", "TO"), *cells])))
+    else:
+        click.echo("no backups")

@@ -15,6 +15,9 @@ from huton.base.text import quote_bytes
 
 __all__ = ["Diagnosis", "diagnose", "diagnose_jobs", "seconds_since_contact"]
 
+LOG_LAG_MARGIN_S: Final = 10
+"""Continuous backup is late once its lag exceeds four of its intervals by this much."""
+
 LAG_THRESHOLD_ENTRIES: Final = 10_000
 """The status page reports a problem if a member is more than this many log entries behind the leader.
 
@@ -254,6 +257,18 @@ def _diagnose_backups(metrics: Metrics) -> Iterator[Diagnosis]:
             False,
             f"The last good backup is {_format_duration(backups.age)} old, which is more than two intervals.",
             "Check that a member with a backup directory or URL is running, and read its log.",
+        )
+    if backups.log_error is not None:
+        yield Diagnosis(
+            False,
+            f"Continuous backup is failing on this node: {backups.log_error}.",
+            "Fix the backup directory or URL. The node keeps trying.",
+        )
+    elif backups.log_lag and backups.log_lag > 4 * (backups.log_interval or 0) + LOG_LAG_MARGIN_S:
+        yield Diagnosis(
+            False,
+            f"Continuous backup is {_format_duration(backups.log_lag)} behind.",
+            "The storage is slow or unreachable, or a large base is being uploaded. Read the leader's log.",
         )
 
 

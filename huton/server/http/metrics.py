@@ -362,6 +362,19 @@ def _backup_metrics(backups: BackupStatus | None) -> Iterator[MetricFamily]:
         "1 if the last scheduled backup counted as a failure.",
         [({}, int(backups.error is not None))],
     )
+    if backups.log_lag is not None:
+        yield MetricFamily(
+            "huton_backup_log_lag_seconds",
+            "gauge",
+            "Age of the oldest write that this member does not know to be in the continuous backup.",
+            [({}, backups.log_lag)],
+        )
+        yield MetricFamily(
+            "huton_backup_log_failing",
+            "gauge",
+            "1 if this member's last attempt at the continuous backup failed.",
+            [({}, int(backups.log_error is not None))],
+        )
 
 
 def _per_bucket(counts: Mapping[bytes, int]) -> dict[str, int]:

@@ -83,6 +83,10 @@ class WholeStateEqualsReplay(Check):
         for member in members:
             self._compare_process(member, "has")
 
+    def compare_restored(self, subject: str, state: AppliedState) -> None:
+        """Check a *state* that belongs to no member."""
+        self._compare(subject, state.index, _summarize(state.sessions, state.revisions, state.overlay.cluster_time))
+
     def _compare_process(self, member: SimMember, verb: str) -> None:
         replica = member.replica
         if replica is not None and not replica.is_applying:

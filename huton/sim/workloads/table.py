@@ -36,6 +36,7 @@ from huton.sim.tcp.redis_client import RedisClient
 from huton.sim.tcp.redis_guarantees import RedisGuaranteesClient
 from huton.sim.tcp.rpc import SimRpcClient
 from huton.sim.tcp.streams import SimTcp
+from huton.sim.workloads.archive import ArchiveWorkload
 from huton.sim.workloads.backups import BackupClient
 from huton.sim.workloads.bank import BankClient, local_backend
 from huton.sim.workloads.cache import CacheClient
@@ -263,6 +264,13 @@ WORKLOADS: Final = (
         start=lambda world, _: [Fleet(world)],
         checks=(AutopilotRules, AutopilotFinishes, QuorumPreserved, RemovalNoticeTimely, ReplicatesOnlyToMembers),
         is_awaited=False,
+    ),
+    Workload(
+        option="workload.archive",
+        label="continuous backup",
+        guarantee="restores at any index",
+        start=lambda world, _: [ArchiveWorkload(world)],
+        violations=("archive",),
     ),
 )
 """Clients start in the order of these rows, so a change of the order changes every saved run."""

@@ -51,8 +51,13 @@ function drawBackups(backups) {
     createElement("p", "number", ...number), ...notes.map(note => createElement("p", "faint", note)));
   const schedule = `One is due every ${formatDuration(backups.interval)}`;
   const failures = card("Failed attempts", [formatNumber(backups.failures)], "since the cluster was created");
-  if (backups.age === null) return [card("Last good backup", [badge("warn"), "none yet"], schedule), failures];
+  const isLate = backups.log_error !== null || backups.log_lag > 4 * backups.log_interval + 10;
+  const continuous = backups.log_lag === null ? [] : [
+    card("Continuous backup", [badge(isLate ? "warn" : "good"), `${formatNumber(backups.log_lag, 1)} s behind`],
+      `Writes are shipped after ${formatNumber(backups.log_interval, 1)} s`)];
+  if (backups.age === null) return [...continuous, card("Last good backup", [badge("warn"), "none yet"], schedule), failures];
   return [
+    ...continuous,
     card("Last good backup", [badge(backups.age > 2 * backups.interval ? "warn" : "good"), formatAge(backups.age)],
       `Written by ${backups.member} at ${formatTime(backups.written_at)}`, schedule),
     card("Size of that backup", [formatBytes(backups.size)],

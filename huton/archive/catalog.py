@@ -1,0 +1,164 @@
+"""What an archive can restore. The names of its objects are the only input.
+
+    huton-CLUSTER.archive/bases/LAST-0-STAMP-REVISION-TIME.base              the state after the entry LAST
+    huton-CLUSTER.archive/segments/LAST-FIRST-STAMP-REVISION-TIME.segment    the entries FIRST to LAST
+
+Objects never change, and segments may overlap. A segment ends in ``.pending`` instead if its writer was still uploading
+the base that it follows. Its entries did not count as shipped then, so a restore may ignore it if that base is missing.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta  # noqa: TID251  # only formats and parses given times
+from itertools import accumulate
+from typing import Final, Protocol
+
+import attrs
+
+__all__ = [
+    "BASE",
+    "BASES",
+    "PENDING",
+    "SEGMENT",
+    "SEGMENTS",
+    "Archived",
+    "Catalog",
+    "Listing",
+    "format_time",
+    "list_archived",
+    "parse_archived",
+    "read_catalog",
+]
+
+BASE: Final = "base"
+SEGMENT: Final = "segment"
+PENDING: Final = "pending"
+
+BASES: Final = "bases/"
+SEGMENTS: Final = "segments/"
+
+NAME: Final = re.compile(
+    r"(?:bases|segments)/(\d{20})-(\d+)-(\d+)-(\d+)-(\d{8}T\d{6}\.\d{3}Z)\.(base|segment|pending)", re.ASCII
+)
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+def format_time(time_ms: int) -> str:
+    """Return a Unix time in the form that ``huton restore --at`` accepts."""
+    return (EPOCH + time_ms * MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+@attrs.frozen(order=True)
+class Archived:
+    """One object of an archive.
+
+    Attributes:
+        last, first: the indexes of its last and first entry. *first* is 0 for a base.
+        stamp: the cluster time of the last entry. It tells the entries of two copies of a data directory apart.
+        revision: a lower bound on the revision after the last entry.
+        time_ms: the wall-clock time of the last entry, since 1970.
+        size: in bytes.
+    """
+
+    last: int
+    first: int
+    stamp: int
+    revision: int
+    time_ms: int
+    kind: str
+    size: int
+
+    @property
+    def name(self) -> str:
+        time = format_time(self.time_ms).replace("-", "").replace(":", "")
+        folder = BASES if self.kind == BASE else SEGMENTS
+        return f"{folder}{self.last:020}-{self.first}-{self.stamp}-{self.revision}-{time}.{self.kind}"
+
+
+class Listing(Protocol):
+    """Lists the objects of one archive."""
+
+    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> Mapping[str, int]:
+        """Return the size of each object in *folder* whose name there sorts between *start* and *stop*, by name.
+
+        Raises:
+            OSError: the storage failed.
+        """
+
+
+async def list_archived(listing: Listing, folder: str, start: int = 0, stop: int = 1 << 63) -> list[Archived]:
+    """Return the objects in *folder* with ``start <= last < stop``, in order. Ignore foreign names."""
+    sizes = await listing.sizes(folder, f"{start:020}", f"{stop:020}")
+    return sorted(filter(None, [parse_archived(folder + name, size) for name, size in sizes.items()]))
+
+
+def parse_archived(name: str, size: int) -> Archived | None:
+    """Return what the *name* of an object says, or None if huton did not write it."""
+    if match := NAME.fullmatch(name):
+        with suppress(ValueError):
+            last, first, stamp, revision = map(int, match.groups()[:4])
+            time_ms = (datetime.fromisoformat(match[5]) - EPOCH) // MILLISECOND
+            return Archived(last, first, stamp, revision, time_ms, match[6], size)
+    return None
+
+
+async def read_catalog(listing: Listing, *, whole: bool = True) -> Catalog:
+    """List an archive. Unless *whole* is set, leave out all that precedes its last base."""
+    bases = await list_archived(listing, BASES)
+    bases, start = (bases, 0) if whole or not bases else (bases[-1:], bases[-1].last)
+    return Catalog([*bases, *await list_archived(listing, SEGMENTS, start)])
+
+
+class Catalog:
+    """The *objects* of one archive.
+
+    Attributes:
+        bases, segments: ordered by their last entries.
+        ranges: the runs of objects without a gap. Each begins with a base.
+        last: the object that a restore of the latest state must reach. It is in no range if another one is missing.
+    """
+
+    def __init__(self, objects: Iterable[Archived]) -> None:
+        self._objects = sorted(objects)
+        self.bases: Final = [each for each in self._objects if each.kind == BASE]
+        self.segments: Final = [each for each in self._objects if each.kind != BASE]
+        self._ends = [segment.last for segment in self.segments]
+        self.ranges: Final[list[list[Archived]]] = []
+        for each in sorted(self._objects, key=lambda each: each.first or each.last + 0.5):
+            self._extend_ranges(each)
+        shipped = [each for each in self.segments if each.kind == SEGMENT]
+        self.last: Final = max([*shipped[-1:], *[run[-1] for run in self.ranges]], default=None)
+
+    def _extend_ranges(self, each: Archived) -> None:
+        """Add an object that begins no earlier than those before it."""
+        if self.ranges and (each.first - 1 if each.first else each.last) <= self.ranges[-1][-1].last:
+            if each.last > self.ranges[-1][-1].last:
+                self.ranges[-1].append(each)
+        elif each.kind == BASE:
+            # A segment may begin before the base, and end after it.
+            self.ranges.append([each, *sorted(self.containing(each.last + 1))[-1:]])
+
+    def containing(self, index: int) -> Iterator[Archived]:
+        """Yield the segments that have the entry *index*."""
+        for position in range(bisect_right(self._ends, index - 1), len(self.segments)):
+            if self.segments[position].first <= index:
+                yield self.segments[position]
+
+    def last_until(self, time_ms: int | None) -> Archived | None:
+        """Return the last object that ends by *time_ms*, or ``last`` for None.
+
+        After a jump of the wall clock, the times disagree with the order of the log. The result is then the position
+        that the fewest objects contradict, so a clock that was wrong for a short time affects no other restore.
+        """
+        if time_ms is None or self.last is None:
+            return self.last
+        objects = [each for each in self._objects if each.last <= self.last.last]
+        votes = list(accumulate([1 if each.time_ms <= time_ms else -1 for each in objects], initial=0))
+        count = max(range(len(votes)), key=votes.__getitem__)
+        return objects[count - 1] if count else None

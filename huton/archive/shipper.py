@@ -1,0 +1,455 @@
+"""Copy a member's committed entries to an archive, and add bases.
+
+The shipper only reads the log. It never holds compaction back, so it cannot delay a write. If compaction overtakes it,
+the archive gets a gap, and continues with a new base.
+
+The members need no agreement on who ships, because all have the same committed entries. The leader ships first. Another
+member ships only what it has missed in the archive for some time.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+import attrs
+
+from huton.archive.catalog import (
+    BASE,
+    BASES,
+    PENDING,
+    SEGMENT,
+    SEGMENTS,
+    Archived,
+    Catalog,
+    Listing,
+    list_archived,
+    read_catalog,
+)
+from huton.archive.formats import (
+    BaseHeader,
+    SegmentHeader,
+    compress_entries,
+    encode_entries,
+    encode_header,
+    wall_time_ms,
+)
+from huton.errors import HutonError
+from huton.raft.types import LEADER, Index
+from huton.replica import Replica
+from huton.storage.interface import SnapshotReader, Storage
+from huton.storage.records import encode_snapshot
+
+__all__ = ["ArchiveStore", "Shipper", "ShipperHost", "ShippingRules"]
+
+T = TypeVar("T")
+
+POLL_NS: Final = 250_000_000
+"""How often a member looks for new writes; at most 1/4 of the interval."""
+
+FOLLOWER_INTERVALS: Final = 2
+"""After this many intervals, a follower looks for a write in the archive, and ships it if it is missing."""
+
+LISTING_INTERVALS: Final = 12
+"""A leader that ships lists the archive once in this many intervals, to notice its removal or another writer."""
+
+BACKLOG_DIVISOR: Final = 4
+"""The leader ships early once the backlog is 1/4 of what the log retains. A follower waits for twice as much."""
+
+BASE_WAIT_NS: Final = 60_000_000_000
+"""How long a base waits for its checkpoint, and for the segments before it."""
+
+READ_BYTES: Final = 1 << 15
+"""The amount of the log that is read between two pauses: 1 to 2 ms of work for small entries."""
+
+PRUNING: Final = "pruning"
+
+MARKS_MAX: Final = 1_000
+"""With more marks, later writes share the last one, and thus seem older than they are."""
+
+
+@attrs.frozen(kw_only=True)
+class ShippingRules:
+    """When to ship, and what to keep.
+
+    Attributes:
+        interval_ns: how long the leader lets a write wait for others.
+        base_interval_ns, keep: each such interval with writes gets a base, and this many whole intervals are kept.
+        segment_bytes: a segment ends once its entries have this size.
+        replay_max: a base is due early if a restore would replay more than this many entries; see ``_is_base_due``.
+    """
+
+    interval_ns: int
+    base_interval_ns: int
+    keep: int
+    segment_bytes: int = 4 << 20
+    replay_max: int = 200_000
+
+
+class ArchiveStore(Listing, Protocol):
+    """Holds the objects of one archive. Each method may raise ``OSError``."""
+
+    async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
+        """Store *size* bytes, which ``read(count, offset)`` returns. The object appears only when it is complete."""
+
+    async def delete(self, name: str) -> None: ...
+
+
+class ShipperHost(Protocol):
+    """The running member that a shipper belongs to."""
+
+    def now(self) -> int: ...
+
+    def utc(self) -> int: ...
+
+    def count_writes(self) -> int | None:
+        """Return a number that changes with each write that is worth shipping, or None if it is unknown for now."""
+
+    def start_checkpoint(self) -> None: ...
+
+    def start_soon(self, work: Callable[[], Awaitable[None]]) -> None: ...
+
+    async def sleep(self, duration_ns: int) -> None: ...
+
+    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+        """Run *function* in a thread. It gets a function that lets the other threads run."""
+
+    def open_snapshot(self) -> AbstractAsyncContextManager[SnapshotReader]:
+        """Provide the last checkpoint, for a base that is about to be stored."""
+
+
+class _Mark(NamedTuple):
+    """A write in the entries up to *last*, which this member applied after the time *since*."""
+
+    last: int
+    revision: int
+    since: int
+
+
+class Shipper:
+    """Ships the entries of *replica*, which are in *storage*, to *store*. No failure ends it.
+
+    Args:
+        saved: the result of ``count_writes`` for which another cluster's backup has all the data, if any.
+    """
+
+    def __init__(
+        self,
+        host: ShipperHost,
+        replica: Replica,
+        storage: Storage,
+        store: ArchiveStore,
+        rules: ShippingRules,
+        *,
+        log: logging.Logger,
+        saved: int | None = None,
+    ) -> None:
+        assert storage.cluster_info is not None, "a replica belongs to a cluster"
+        self._cluster_id = storage.cluster_info.cluster_id
+        self._host = host
+        self._log = log
+        self._replica = replica
+        self._raft = replica.raft
+        self._storage = storage
+        self._store = store
+        self._rules = rules
+        self._poll_ns = min(POLL_NS, rules.interval_ns // 4)
+        self._writes, self._polled_at = saved, host.now()
+        # The writes that a restore would lack.
+        self._marks: list[_Mark] = []
+        # The last base, and the segments after it.
+        self._base: Archived | None = None
+        self._segments: list[Archived] = []
+        # The last entry that a restore would reach, and the entry that the next segment follows.
+        self._restorable = -1
+        self._position: Archived | None = None
+        # The entry up to which a new base waits for the segments.
+        self._awaited = -1
+        self._listing_due_at = self._retry_at = self._base_retry_at = host.now()
+        self._is_writing_base = self._is_flushing = False
+        self._errors: dict[str, Exception] = {}
+        # An object whose entries this cluster never committed.
+        self._foreign: Archived | None = None
+
+    def lag_ns(self) -> int:
+        """Return the age of the oldest write that this member does not know to be restorable, or 0."""
+        if self._marks:
+            return max(1, self._host.now() - self._marks[0].since)
+        is_current = self._host.count_writes() == self._writes or self._last_applied() <= self._restorable
+        return 0 if is_current else max(1, self._host.now() - self._polled_at)
+
+    @property
+    def error(self) -> Exception | None:
+        """Why the last attempt at a segment or a base failed."""
+        return next(iter(self._errors.values()), None)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            self._note_writes()
+            if self._host.now() >= self._retry_at and self._is_due() and not await self._try(SEGMENT, self._ship):
+                self._listing_due_at = self._host.now()
+                self._retry_at = self._host.now() + self._rules.interval_ns
+            await self._host.sleep(self._poll_ns)
+
+    async def flush(self) -> bool:
+        """Make ``run`` ship at once from now on. Return whether the writes so far became restorable."""
+        self._note_writes()
+        index = self._marks[-1].last if self._marks else -1
+        self._errors.clear()
+        self._is_flushing, self._retry_at, self._base_retry_at = True, self._host.now(), self._host.now()
+        while self._restorable < index and not self._errors:
+            await self._host.sleep(self._poll_ns // 10)
+        return self._restorable >= index
+
+    def _note_writes(self) -> None:
+        writes = self._host.count_writes()
+        if writes is None or not self._raft.applied:
+            return
+        index = self._last_applied()
+        if writes != self._writes and index > self._restorable:
+            since = self._marks.pop().since if len(self._marks) >= MARKS_MAX else self._polled_at
+            self._marks.append(_Mark(index, self._replica.revision, since))
+        self._writes, self._polled_at = writes, self._host.now()
+
+    def _last_applied(self) -> int:
+        """Return the last entry that has changed the state, even if it is not finished."""
+        return self._raft.applied + self._replica.is_applying
+
+    def _is_due(self) -> bool:
+        """Return whether it is this member's turn, as far as it knows the archive."""
+        raft, position = self._raft, self._position
+        patience = 1 if raft.role is LEADER else FOLLOWER_INTERVALS
+        if raft.is_restoring:
+            return False
+        if position is not None:
+            kept = [
+                each * patience // BACKLOG_DIVISOR
+                for each in (raft.config.log_entries_kept, raft.config.log_bytes_kept)
+            ]
+            if position.last < min(max(raft.log.compaction_limit(*kept), self._awaited), self._last_shippable()):
+                return True
+        elif self._marks and raft.role is LEADER:
+            return True
+        # The writes in pending segments wait only for the base.
+        leaves_base = raft.role is not LEADER and BASE not in self._errors
+        waits_for_base = leaves_base or self._is_writing_base or self._host.now() < self._base_retry_at
+        after = position.last if position is not None and waits_for_base else -1
+        since = next((mark.since for mark in self._marks if mark.last > after), None)
+        return since is not None and (
+            self._is_flushing or self._host.now() - since >= patience * self._rules.interval_ns
+        )
+
+    async def _try(self, kind: str, step: Callable[[], Awaitable[None]]) -> bool:
+        """Run *step*, which stores objects of this *kind* or prunes them. Return whether it succeeded."""
+        try:
+            await step()
+        except Exception as error:
+            if str(error) != str(self._errors.get(kind)):
+                is_expected = isinstance(error, OSError | HutonError)
+                action = "delete old objects" if kind == PRUNING else f"store a {kind}"
+                self._log.error("continuous backup cannot %s: %s", action, error, exc_info=not is_expected)
+            self._errors[kind] = error
+            return False
+        if self._errors.pop(kind, None) is not None:
+            self._log.info("continuous backup works again")
+        return True
+
+    # ------------------------------------------------------------------ the archive
+
+    async def _list(self) -> None:
+        """Catch up with the other members' objects."""
+        bases = await list_archived(self._store, BASES)
+        if bases and bases[-1] == self._base:
+            segments = self._segments + await list_archived(self._store, SEGMENTS, self._restorable + 1)
+            catalog = Catalog([bases[-1], *dict.fromkeys(segments)])
+        else:
+            catalog = await read_catalog(self._store, whole=False)
+            if catalog.bases:
+                self._errors = {kind: error for kind, error in self._errors.items() if kind == SEGMENT}
+        tail = max([*catalog.bases, *catalog.segments], default=None)
+        if tail is not None:
+            await self._check_history(tail)
+        self._adopt(catalog)
+        if self._position is None or (tail is not None and tail.last >= self._position.last):
+            self._position = tail
+
+    def _adopt(self, catalog: Catalog) -> None:
+        self._base = catalog.bases[-1] if catalog.bases else None
+        self._segments = [each for each in catalog.segments if self._base is None or each.last > self._base.last]
+        self._advance(catalog.ranges[-1][-1].last if catalog.ranges else -1)
+
+    def _advance(self, restorable: int) -> None:
+        self._restorable = restorable
+        self._marks = [mark for mark in self._marks if mark.last > restorable]
+
+    async def _check_history(self, archived: Archived) -> None:
+        """Raise ``OSError`` if the log shows that this cluster never committed the last entry of *archived*."""
+        raft = self._raft
+        if archived.last > raft.log.last_index and raft.role is LEADER and not raft.other_voters:
+            self._foreign = archived
+        elif archived.last <= self._last_shippable():
+            with suppress(LookupError):
+                if await self._read_stamp(archived.last) != archived.stamp:
+                    self._foreign = archived
+        if archived == self._foreign:
+            raise OSError(
+                errno.EEXIST,
+                "the archive has writes that this node lacks, so its data directory is a copy or is outdated. "
+                "Restore the archive, or move it away to keep this node's data",
+            )
+
+    # ------------------------------------------------------------------ segments
+
+    async def _ship(self) -> None:
+        raft, rules, now = self._raft, self._rules, self._host.now()
+        if raft.role is not LEADER or now >= self._listing_due_at:
+            await self._list()
+            self._listing_due_at = now + LISTING_INTERVALS * rules.interval_ns * (raft.role is LEADER)
+            if not self._is_due():
+                return
+        last = self._last_shippable()
+        revision = self._replica.revision if last == raft.applied and not self._replica.is_applying else None
+        try:
+            while self._position is not None and self._position.last < last:
+                await self._store_segment(self._position, last, revision)
+        except LookupError:
+            self._log.warning("the log was compacted before it was shipped, so the archive continues with a new base")
+            self._position = None
+        if self._position is None:
+            # The base will have at least this entry.
+            with suppress(LookupError):
+                last = self._last_shippable()
+                self._position = Archived(last, 0, await self._read_stamp(last), 0, 0, PENDING, 0)
+        if not self._is_writing_base and self._host.now() >= self._base_retry_at and self._is_base_due():
+            self._is_writing_base = True
+            self._host.start_soon(self._renew_base)
+
+    def _last_shippable(self) -> int:
+        """Return the last committed entry on the disk. Beyond it, the disk may still have a former leader's entries."""
+        return min(self._raft.applied, self._raft.status().durable_index)
+
+    async def _read_stamp(self, index: int) -> int:
+        return (await self._host.run_blocking(lambda _: self._storage.read_log(Index(index), Index(index), 0)))[0].stamp
+
+    async def _store_segment(self, previous: Archived, last: int, revision: int | None) -> None:
+        """Store the entries after *previous*, at most up to *last*, after which the cluster is at *revision*.
+
+        Raises:
+            LookupError: the log no longer has the first of them.
+        """
+        await self._check_history(previous)
+        first, version = previous.last + 1, self._replica.revisions.version
+        end, stamp, body = await self._host.run_blocking(partial(self._read_entries, first, last))
+        known, wall_offset = revision if end == last else None, self._wall_offset()
+        at_least = max(previous.revision, known or 0, *[mark.revision for mark in self._marks if mark.last <= end])
+        header = SegmentHeader(self._cluster_id, version, end, first, previous.stamp, known, wall_offset)
+        content = encode_header(header) + body
+        kind = SEGMENT if previous.last <= self._restorable else PENDING
+        time_ms = wall_time_ms(stamp, wall_offset)
+        segment = Archived(end, first, stamp, at_least, time_ms, kind, len(content))
+        await self._store.upload(segment.name, len(content), lambda count, offset: content[offset : offset + count])
+        self._segments.append(segment)
+        self._position = segment
+        if previous.last <= self._restorable:
+            self._advance(max(end, self._restorable))
+
+    def _read_entries(self, first: int, last: int, pause: Callable[[], object]) -> tuple[int, int, bytes]:
+        """Return the last index, the last stamp and the compressed entries of a segment."""
+        parts, size, stamp = [], 0, 0
+        while first <= last and size < self._rules.segment_bytes:
+            entries = self._storage.read_log(Index(first), Index(last), min(READ_BYTES, self._rules.segment_bytes))
+            parts.append(encode_entries(entries))
+            first, size, stamp = first + len(entries), size + len(parts[-1]), entries[-1].stamp
+            pause()
+        return first - 1, stamp, compress_entries(parts)
+
+    def _wall_offset(self) -> int:
+        cluster_time = max(self._replica.cluster_time, self._raft.clock.estimate(self._host.now()))
+        return self._host.utc() - cluster_time
+
+    # ------------------------------------------------------------------ bases
+
+    def _is_base_due(self) -> bool:
+        base, position, rules = self._base, self._position, self._rules
+        if base is None or position is None or position.last > self._restorable:
+            return True
+        if self._is_flushing:
+            return False
+        # In a replay, 8 batched commands or 10 kB take about as long as an entry, and so do 50 bytes of a base.
+        replay = position.last - base.last + (position.revision - base.revision) // 8
+        replay += sum([segment.size for segment in self._segments]) // 10_000
+        is_long = replay >= max(rules.replay_max, base.size // 50)
+        return position.last > base.last and (is_long or self._interval_of(position) != self._interval_of(base))
+
+    def _interval_of(self, archived: Archived) -> int:
+        return archived.time_ms * 10**6 // self._rules.base_interval_ns
+
+    async def _renew_base(self) -> None:
+        started_at = self._host.now()
+        is_stored = await self._try(BASE, self._store_base)
+        # The pause keeps a member that compaction overtakes again and again from writing nothing but bases.
+        now, interval_ns = self._host.now(), self._rules.interval_ns
+        pause_ns = 0 if self._is_flushing else max(now - started_at, 0 if is_stored else interval_ns)
+        self._is_writing_base, self._base_retry_at = False, now + pause_ns
+        # A node is often stopped in order to restore an earlier moment.
+        if is_stored and not self._is_flushing:
+            await self._try(PRUNING, self._prune)
+
+    async def _store_base(self) -> None:
+        index, revision = self._last_applied(), self._replica.revision
+
+        def has_checkpoint() -> bool:
+            if self._raft.checkpoint_index < index:
+                self._host.start_checkpoint()
+            return self._raft.checkpoint_index >= index and not self._raft.is_restoring
+
+        await self._wait_until(has_checkpoint, "the node has not written a checkpoint: is its disk full?")
+        if self._replica.comparison.is_disputed:
+            raise OSError(errno.EAGAIN, "this member's state may differ from those of the others")
+        async with self._host.open_snapshot() as reader:
+            snapshot, config = reader.snapshot, self._replica.config
+            # Members continue from the last object, so the entries before it would never be shipped.
+            self._awaited = snapshot.index
+            await self._wait_until(
+                lambda: self._position is None or self._position.last >= snapshot.index, "the segments are delayed"
+            )
+            limits = (config.session_idle_ns, config.sessions_max, config.clients_idle_ns, config.clients_max)
+            about = (self._cluster_id, snapshot.configuration.version, snapshot.index)
+            head = encode_header(
+                BaseHeader(*about, encode_snapshot(0, b"", snapshot), reader.size, reader.digest, limits)
+            )
+
+            def read(count: int, offset: int) -> bytes:
+                start = head[offset : offset + count]
+                return start + reader.read(max(0, offset - len(head)), count - len(start))
+
+            time_ms = wall_time_ms(snapshot.stamp, self._wall_offset())
+            base = Archived(snapshot.index, 0, snapshot.stamp, revision, time_ms, BASE, len(head) + reader.size)
+            await self._store.upload(base.name, base.size, read)
+        self._log.info("wrote a base for continuous backup at entry %d: %d bytes", base.last, base.size)
+        self._adopt(Catalog([max(base, self._base or base), *self._segments]))
+        self._position = self._position or base
+
+    async def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
+        deadline = self._host.now() + BASE_WAIT_NS
+        while not condition():
+            if self._host.now() > deadline:
+                raise TimeoutError(errno.ETIMEDOUT, problem)
+            await self._host.sleep(self._poll_ns // 10)
+
+    async def _prune(self) -> None:
+        """Delete what precedes the first base of the oldest interval to keep. A wrong clock adds only one interval."""
+        bases = await list_archived(self._store, BASES)
+        first_of_interval = {self._interval_of(base): base for base in reversed(bases)}
+        # The current interval has just begun, and the oldest one's base may be near its end.
+        oldest = min([base.last for base in list(first_of_interval.values())[: self._rules.keep + 2]], default=0)
+        # The bases go first, so that an interruption leaves no gap.
+        for each in await list_archived(self._store, BASES, stop=oldest):
+            await self._store.delete(each.name)
+        for each in await list_archived(self._store, SEGMENTS, stop=oldest + 1):
+            await self._store.delete(each.name)

@@ -1,0 +1,63 @@
+"""Run a ``Shipper`` on a real node."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from huton.eventloop.env import Env
+from huton.node.checkpoint_pacing import yield_gil
+from huton.node.driver import ReplicaDriver
+from huton.storage.interface import SnapshotReader
+
+__all__ = ["NodeShipperHost"]
+
+T = TypeVar("T")
+
+
+class NodeShipperHost:
+    """The ``ShipperHost`` of the replica that *driver* runs.
+
+    Args:
+        before_base: prepares the backup target for an archive of this cluster.
+    """
+
+    def __init__(
+        self,
+        env: Env,
+        driver: ReplicaDriver,
+        nursery: trio.Nursery,
+        count_writes: Callable[[], int | None],
+        before_base: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.now: Final = env.clock.now
+        self.utc: Final = env.clock.utc
+        self.start_soon: Final = nursery.start_soon
+        self.count_writes: Final = count_writes
+        self._env = env
+        self._driver = driver
+        self._before_base = before_base
+
+    def start_checkpoint(self) -> None:
+        if self._driver.is_running and (checkpoint := self._driver.replica.start_early_checkpoint()):
+            self._driver.disk.checkpoint(checkpoint)
+
+    async def sleep(self, duration_ns: int) -> None:
+        await self._env.clock.sleep_until(self.now() + duration_ns)
+
+    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+        return await self._env.offload.run_sync(partial(function, yield_gil))
+
+    @asynccontextmanager
+    async def open_snapshot(self) -> AsyncIterator[SnapshotReader]:
+        await self._before_base()
+        reader = await self._driver.disk.read_snapshot()
+        try:
+            yield reader
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._env.offload.run_sync(reader.close)

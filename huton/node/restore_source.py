@@ -1,0 +1,168 @@
+"""Choose what to restore from a prefix or a directory, and turn it into a local backup file."""
+
+from __future__ import annotations
+
+import errno
+import logging
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing, closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import attrs
+import trio
+from trio.to_thread import run_sync  # noqa: TID251  # the thread calls back into the event loop
+
+from huton.archive.catalog import Archived, Catalog, format_time, read_catalog
+from huton.archive.replay import replay_archive
+from huton.base.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, archive_name, parse_object_url
+from huton.base.text import open_chunks
+from huton.config import Config
+from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, StorageError
+from huton.eventloop.env import Env
+from huton.node.archive_store import Store, archive_positions, open_store, read_catalogs
+from huton.node.backup_lineage import ListedBackup, list_backups, select_backup
+from huton.node.backup_objects import OWNER, staging_directory
+from huton.node.object_store import ObjectStore
+from huton.node.restore import restore_error, save_origin
+from huton.storage.interface import Storage
+from huton.system import files
+
+__all__ = ["fetch_restore"]
+
+log: Final = logging.getLogger("huton.backup")
+
+
+async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int | None = None) -> Path | None:
+    """Return a backup file with the state that ``config.restore`` selects, or None if no restore is needed.
+
+    Args:
+        time_ms: the moment to restore from an archive, instead of the latest state.
+
+    Raises:
+        ConfigError: the backup is missing, corrupt or forbidden, or the prefix has several heads.
+        BackupUnavailable: the storage is down, or another node has restored the backup meanwhile.
+    """
+    assert config.restore is not None, "the caller has checked the setting"
+    store, name = open_store(config.restore)
+    before = parse_object_url(config.restore).before if isinstance(config.restore, str) else None
+    source, is_latest = store.url / name, not name and before is None and time_ms is None
+    # The store, if the node also writes its backups there.
+    target = parse_object_url(config.backup_url) if config.backup_url else None
+    own = store if isinstance(store, ObjectStore) and store.url == target else None
+    if storage.cluster_info is not None:
+        if isinstance(store, ObjectStore) and not (own and is_latest):
+            log.warning("%s is not restored, because the data directory already belongs to a cluster", source)
+        return None
+    path = None
+    try:
+        condition = (await own.read_for_update(OWNER))[1] if own else None
+        if name and not ARCHIVE_NAME.fullmatch(name):
+            path = await _download(config, store, name, [])
+            listed = next(iter(list_backups([name])), None)
+            await env.offload.run_sync(partial(save_origin, config.data_dir, path, listed))
+        else:
+            names = [f"{name}/"] if name else await store.names()
+            catalogs = {} if before is not None else await read_catalogs(store, names, whole=time_ms is not None)
+            names += archive_positions(catalogs, time_ms)
+            if own and is_latest and not any(each.endswith((*BACKUP_SUFFIXES, ".archive")) for each in names):
+                log.warning("%s has no backup yet: starting without data", source)
+            else:
+                listed = select_backup(names, before) if time_ms is None else _select_moment(names, catalogs, time_ms)
+                if ARCHIVE_NAME.fullmatch(listed.name):
+                    path = await _replay(config, env, store.folder(listed.name), time_ms)
+                else:
+                    path = await _download(config, store, listed.name, names)
+                latest_of = str(source) if is_latest else ""
+                await env.offload.run_sync(partial(save_origin, config.data_dir, path, listed, latest_of))
+        if own and condition is not None and not await own.update(OWNER, storage.identity.node_id.encode(), condition):
+            raise BackupUnavailable(
+                f"restore: another node has just started from {source}: run only one, and join the others"
+            )
+    except OSError as error:
+        raise restore_error(str(source), error) from error
+    return path
+
+
+def _select_moment(names: list[str], catalogs: dict[str, Catalog], time_ms: int) -> ListedBackup:
+    """Return the archive of the cluster that was the latest at *time_ms*, or a backup that is newer than its end."""
+    later = {each.name for each in list_backups(names) if each.written_s >= time_ms // 1000}
+    with suppress(FileNotFoundError):
+        head = select_backup([name for name in names if name not in later])
+        catalog = catalogs.get(head.cluster)
+        if catalog is not None and (position := catalog.last_until(time_ms)):
+            return head if position == catalog.last else attrs.evolve(head, name=archive_name(head.cluster))
+    starts = [run[0].time_ms for catalog in catalogs.values() for run in catalog.ranges if run[0].time_ms > time_ms]
+    raise FileNotFoundError(
+        errno.ENOENT,
+        f"no continuous backup covers {format_time(time_ms)}"
+        + (f". The next restorable time is {format_time(min(starts))}" if starts else ": is backup_log_interval set?"),
+    )
+
+
+async def _download(config: Config, store: Store, name: str, names: list[str]) -> Path:
+    """Copy the backup *name*, which was chosen among *names* if there are any."""
+    url, staging = store.url, staging_directory(config)
+    log.info("downloading %s", url / name)
+    try:
+        async with aclosing(store.download(name)) as parts:
+            return staging.path / (await staging.save(parts)).name
+    except FileNotFoundError as error:
+        if not names:
+            raise
+        raise BackupUnavailable(f"restore: {url / name} was deleted during the restore") from error
+    except StorageError as error:
+        # An older backup lacks writes, so the operator decides whether to use it.
+        advice = ""
+        with suppress(OSError):
+            previous = select_backup([other for other in names if other != name])
+            advice = f". To restore the previous backup, add /{previous.name} to the prefix"
+        raise ConfigError(f"restore: {url / name}: {error}{advice}") from error
+
+
+async def _replay(config: Config, env: Env, archive: Store, time_ms: int | None) -> Path:
+    """Replay *archive* up to *time_ms* or to its end, and write the result to a backup file."""
+    log.info("replaying %s", archive.url)
+    catalog, staging = await read_catalog(archive), staging_directory(config).path
+    position = catalog.last_until(time_ms)
+    path, scratch, incarnation = staging / "replayed.backup", staging / "replay", env.random.randbytes(16)
+
+    @contextmanager
+    def open_object(archived: Archived) -> Iterator[BinaryIO]:
+        parts = archive.download(archived.name, archived.size)
+        try:
+            yield open_chunks(iter(partial(trio.from_thread.run, _next_part, parts), b""))
+        finally:
+            trio.from_thread.run(parts.aclose)
+
+    @contextmanager
+    def new_storage() -> Iterator[Storage]:
+        try:
+            with closing(env.open_storage(scratch, config.name, incarnation)) as storage:
+                yield storage
+        finally:
+            files.discard_tree(scratch)
+
+    def write_backup() -> None:
+        with (
+            replay_archive(catalog, open_object, new_storage, position.last if position else -1, time_ms) as replay,
+            open(path, "wb", opener=files.open_file) as file,
+        ):
+            for block in replay.backup_blocks(time_ms):
+                trio.from_thread.check_cancelled()
+                file.write(block)
+            log.info("replayed the writes up to %s", format_time(replay.time_ms))
+
+    try:
+        await run_sync(write_backup)
+    except CorruptRecord as error:
+        advice = ". Pass a good time to 'huton restore --at'" if "good time" in str(error) else ""
+        raise ConfigError(f"restore: {archive.url}: {error}{advice}") from error
+    except StorageError as error:
+        raise ConfigError(f"restore: {archive.url}: {error}") from error
+    return path
+
+
+async def _next_part(parts: AsyncIterator[bytes]) -> bytes:
+    return await anext(parts, b"")

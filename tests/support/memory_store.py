@@ -1,0 +1,69 @@
+"""Object storage in a dictionary. tests/node/s3_check.py uses a real server."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import AsyncGenerator, Callable
+from typing import ClassVar
+
+import attrs
+import pytest
+
+from huton.backend import backup_scheduler
+from huton.base.object_url import ObjectUrl
+from huton.node import archive_store, backup_directory, backup_objects, restore, restore_source
+from tests.support.waiting import DEADLINE_S
+
+URL = "s3://bucket/prefix"
+
+
+class MemoryStore:
+    """Stands in for ``ObjectStore``. The keys of ``objects`` are relative to ``URL``."""
+
+    objects: ClassVar[dict[str, bytes]] = {}
+    refuses: ClassVar[Callable[[str], bool]] = staticmethod(lambda name: False)
+
+    def __init__(self, url: ObjectUrl) -> None:
+        self.url = url
+        self._folder = url.prefix.removeprefix("prefix/")
+
+    def folder(self, name: str) -> MemoryStore:
+        return MemoryStore(attrs.evolve(self.url, prefix=f"{self.url.prefix}{name}/"))
+
+    async def names(self) -> list[str]:
+        return list({"".join(name.partition("/")[:2]) for name in self.objects.copy()})
+
+    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
+        prefix = self._folder + folder
+        found = [item for item in self.objects.copy().items() if prefix + start < item[0] < prefix + stop]
+        return {name.removeprefix(prefix): len(content) for name, content in found}
+
+    async def create_empty(self, name: str) -> None:
+        self.objects[name] = b""
+
+    async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
+        if MemoryStore.refuses(name):
+            raise OSError(errno.EINVAL, "the storage replied 403")
+        self.objects[self._folder + name] = read(size, 0)
+
+    async def download(self, name: str, size: int | None = None) -> AsyncGenerator[bytes, None]:
+        yield self.objects[self._folder + name]
+
+    async def delete(self, name: str) -> None:
+        del self.objects[self._folder + name]
+
+    async def read_for_update(self, name: str) -> tuple[None, str]:
+        return None, "create"
+
+    async def update(self, *_: object) -> bool:
+        return True
+
+
+def use_memory_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the nodes in this process an empty ``MemoryStore``, and time limits that no stall reaches."""
+    monkeypatch.setattr(MemoryStore, "objects", {})
+    for module in (archive_store, backup_objects, restore_source):
+        monkeypatch.setattr(module, "ObjectStore", MemoryStore)
+    monkeypatch.setattr(restore, "require_obstore", lambda: None)
+    monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(backup_directory, "STALL_S", DEADLINE_S)
