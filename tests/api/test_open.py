@@ -68,6 +68,8 @@ def test_directory_is_shared_without_a_port_and_free_after_close(tmp_path: Path)
 
     with pytest.raises(huton.Closed):
         db.bucket("users").get("ada")
+    with pytest.raises(huton.Closed):
+        db.status()
     shutil.copytree(path, tmp_path / "copy")
     with huton.sync.open(path, shared=False) as alone:
         assert alone.bucket("users").get_local("ada") == b"1815"

@@ -199,7 +199,7 @@ class RpcBackend:
         return reason
 
     def status(self) -> NodeStatus:
-        return msgspec.msgpack.decode(self.connection.blocking_client.call_node("status"), type=NodeStatus)
+        return msgspec.msgpack.decode(self.connection.checked_blocking_client().call_node("status"), type=NodeStatus)
 
     async def settings(self) -> dict[str, str]:
         """Return the node's settings, as formatted by ``describe_settings``."""

@@ -63,13 +63,13 @@ class RpcConnection:
 
     def call_blocking(self, method: str, *arguments: object, min_version: int = HANDLES_MIN_VERSION) -> bytes:
         """Like ``call``, but block the calling thread. The node must support the RPC version *min_version*."""
-        return self._checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), min_version)
+        return self.checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), min_version)
 
     def query_blocking(self, query: bytes, since: int | None, min_version: int) -> bytes:
         """Run the encoded *query* on the node, and block the calling thread; see ``BlockingClient.query``."""
-        return self._checked_blocking_client().query(query, since, min_version)
+        return self.checked_blocking_client().query(query, since, min_version)
 
-    def _checked_blocking_client(self) -> BlockingClient:
+    def checked_blocking_client(self) -> BlockingClient:
         """Return the blocking client, or raise ``Closed`` if this connection is closed.
 
         Without this check, a call after closing would make the client reconnect. For a shared data directory,
