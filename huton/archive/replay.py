@@ -60,8 +60,10 @@ def replay_archive(
                 later = [each for each in catalog.bases if each.last > max(index, replay.applied.index)]
                 raise CorruptRecord(
                     f"{problem}{' and ' * bool(problem)}{error}. The last good time is {format_time(replay.time_ms)}"
-                    + (f", and the next one {format_time(later[0].time_ms)}" if later else "")
+                    + (f", and the next one is {format_time(later[0].time_ms)}" if later else "")
+                    + ": pass a good time to 'huton restore --at'"
                 ) from None
+            replay.skipped = problem
             yield replay
             return
     first = f". The first good time is {format_time(catalog.bases[0].time_ms)}" if catalog.bases and not problem else ""
@@ -78,6 +80,7 @@ class Replay:
     Attributes:
         applied: the state.
         time_ms: the wall-clock time of its last entry.
+        skipped: why a later base was not used, or "".
     """
 
     def __init__(self, base: Archived, file: BinaryIO, storage: Storage) -> None:
@@ -101,7 +104,7 @@ class Replay:
             history_bytes_max=0,
         )
         self.applied: Final = apply_all_entries(config, snapshot, storage.state(), ())
-        self.time_ms = base.time_ms
+        self.time_ms, self.skipped = base.time_ms, ""
         self._cluster_id = header.cluster_id
         self._storage = storage
 

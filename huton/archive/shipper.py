@@ -1,6 +1,6 @@
 """Copy a member's committed entries to an archive, and add bases.
 
-The shipper only reads the log. It never holds compaction back, so it cannot delay a write. If compaction overtakes it,
+The shipper only reads the log. It never holds compaction back, so no write waits for it. If compaction overtakes it,
 the archive gets a gap, and continues with a new base.
 
 The members need no agreement on who ships, because all have the same committed entries. The leader ships first. Another
@@ -38,7 +38,7 @@ from huton.archive.formats import (
     encode_header,
     wall_time_ms,
 )
-from huton.errors import HutonError
+from huton.errors import CorruptRecord, HutonError
 from huton.raft.types import LEADER, Index
 from huton.replica import Replica
 from huton.storage.interface import SnapshotReader, Storage
@@ -81,6 +81,7 @@ class ShippingRules:
         base_interval_ns, keep: each such interval with writes gets a base, and this many whole intervals are kept.
         segment_bytes: a segment ends once its entries have this size.
         replay_max: a base is due early if a restore would replay more than this many entries; see ``_is_base_due``.
+        backoff_ns_max: the pause after a failed base doubles up to this.
     """
 
     interval_ns: int
@@ -88,6 +89,7 @@ class ShippingRules:
     keep: int
     segment_bytes: int = 4 << 20
     replay_max: int = 200_000
+    backoff_ns_max: int = 300 * 10**9
 
 
 class ArchiveStore(Listing, Protocol):
@@ -169,6 +171,7 @@ class Shipper:
         self._position: Archived | None = None
         # The entry up to which a new base waits for the segments.
         self._awaited = -1
+        self._backoff_ns = 0
         self._listing_due_at = self._retry_at = self._base_retry_at = host.now()
         self._is_writing_base = self._is_flushing = False
         self._errors: dict[str, Exception] = {}
@@ -179,7 +182,8 @@ class Shipper:
         """Return the age of the oldest write that this member does not know to be restorable, or 0."""
         if self._marks:
             return max(1, self._host.now() - self._marks[0].since)
-        is_current = self._host.count_writes() == self._writes or self._last_applied() <= self._restorable
+        writes = self._host.count_writes()
+        is_current = (writes is not None and writes == self._writes) or self._last_applied() <= self._restorable
         return 0 if is_current else max(1, self._host.now() - self._polled_at)
 
     @property
@@ -222,27 +226,26 @@ class Shipper:
 
     def _is_due(self) -> bool:
         """Return whether it is this member's turn, as far as it knows the archive."""
-        raft, position = self._raft, self._position
-        patience = 1 if raft.role is LEADER else FOLLOWER_INTERVALS
-        if raft.is_restoring:
+        position, now, is_leader = self._position, self._host.now(), self._raft.role is LEADER
+        patience = 1 if is_leader else FOLLOWER_INTERVALS
+        if self._raft.is_restoring:
             return False
-        if position is not None:
-            kept = [
-                each * patience // BACKLOG_DIVISOR
-                for each in (raft.config.log_entries_kept, raft.config.log_bytes_kept)
-            ]
-            if position.last < min(max(raft.log.compaction_limit(*kept), self._awaited), self._last_shippable()):
-                return True
-        elif self._marks and raft.role is LEADER:
+        may_write_base = not self._is_writing_base and now >= self._base_retry_at
+        if self._has_backlog(patience) or (may_write_base and self._errors.keys() & {BASE, PRUNING}):
             return True
-        # The writes in pending segments wait only for the base.
-        leaves_base = raft.role is not LEADER and BASE not in self._errors
-        waits_for_base = leaves_base or self._is_writing_base or self._host.now() < self._base_retry_at
-        after = position.last if position is not None and waits_for_base else -1
+        if position is None and is_leader:
+            return bool(self._marks)
+        # The writes in pending segments wait only for the base, which a follower leaves to the member that began it.
+        after = -1 if position is None or (may_write_base and (is_leader or self._is_flushing)) else position.last
         since = next((mark.since for mark in self._marks if mark.last > after), None)
-        return since is not None and (
-            self._is_flushing or self._host.now() - since >= patience * self._rules.interval_ns
-        )
+        return since is not None and (self._is_flushing or now - since >= patience * self._rules.interval_ns)
+
+    def _has_backlog(self, patience: int) -> bool:
+        """Return whether compaction is coming close to unshipped entries, or a base is waiting for them."""
+        config, position = self._raft.config, self._position
+        kept = [each * patience // BACKLOG_DIVISOR for each in (config.log_entries_kept, config.log_bytes_kept)]
+        urgent = max(self._raft.log.compaction_limit(*kept), self._awaited)
+        return position is not None and position.last < urgent and position.last < self._last_shippable()
 
     async def _try(self, kind: str, step: Callable[[], Awaitable[None]]) -> bool:
         """Run *step*, which stores objects of this *kind* or prunes them. Return whether it succeeded."""
@@ -256,6 +259,7 @@ class Shipper:
             self._errors[kind] = error
             return False
         if self._errors.pop(kind, None) is not None:
+            self._base_retry_at = min(self._base_retry_at, self._host.now() + self._rules.interval_ns)
             self._log.info("continuous backup works again")
         return True
 
@@ -293,7 +297,7 @@ class Shipper:
         if archived.last > raft.log.last_index and raft.role is LEADER and not raft.other_voters:
             self._foreign = archived
         elif archived.last <= self._last_shippable():
-            with suppress(LookupError):
+            with suppress(LookupError, CorruptRecord):
                 if await self._read_stamp(archived.last) != archived.stamp:
                     self._foreign = archived
         if archived == self._foreign:
@@ -317,15 +321,16 @@ class Shipper:
         try:
             while self._position is not None and self._position.last < last:
                 await self._store_segment(self._position, last, revision)
-        except LookupError:
-            self._log.warning("the log was compacted before it was shipped, so the archive continues with a new base")
+        except (LookupError, CorruptRecord) as error:
+            self._log.warning("continuous backup has a gap, and continues with a new base: %s", error)
             self._position = None
         if self._position is None:
             # The base will have at least this entry.
-            with suppress(LookupError):
+            with suppress(LookupError, CorruptRecord):
                 last = self._last_shippable()
                 self._position = Archived(last, 0, await self._read_stamp(last), 0, 0, PENDING, 0)
-        if not self._is_writing_base and self._host.now() >= self._base_retry_at and self._is_base_due():
+        is_wanted = self._is_base_due() or self._errors.keys() & {BASE, PRUNING}
+        if is_wanted and not self._is_writing_base and self._host.now() >= self._base_retry_at:
             self._is_writing_base = True
             self._host.start_soon(self._renew_base)
 
@@ -380,9 +385,10 @@ class Shipper:
             return True
         if self._is_flushing:
             return False
-        # In a replay, 8 batched commands or 10 kB take about as long as an entry, and so do 50 bytes of a base.
+        # In a replay, 8 batched commands, 10 kB of a segment or 1/200 of its request take as long as an entry.
         replay = position.last - base.last + (position.revision - base.revision) // 8
-        replay += sum([segment.size for segment in self._segments]) // 10_000
+        replay += sum([200 + segment.size // 10_000 for segment in self._segments])
+        # Writing 50 bytes of a base costs about 1 % of committing an entry.
         is_long = replay >= max(rules.replay_max, base.size // 50)
         return position.last > base.last and (is_long or self._interval_of(position) != self._interval_of(base))
 
@@ -390,17 +396,20 @@ class Shipper:
         return archived.time_ms * 10**6 // self._rules.base_interval_ns
 
     async def _renew_base(self) -> None:
-        started_at = self._host.now()
-        is_stored = await self._try(BASE, self._store_base)
-        # The pause keeps a member that compaction overtakes again and again from writing nothing but bases.
-        now, interval_ns = self._host.now(), self._rules.interval_ns
-        pause_ns = 0 if self._is_flushing else max(now - started_at, 0 if is_stored else interval_ns)
-        self._is_writing_base, self._base_retry_at = False, now + pause_ns
+        """Store a base if one is due, and prune the archive."""
+        started_at, rules = self._host.now(), self._rules
+        is_good = await self._try(BASE, self._store_base)
+        # The pause keeps a member that fails, or that compaction keeps overtaking, from writing nothing but bases.
+        pause_ns = 0 if is_good and self._is_flushing else self._host.now() - started_at
         # A node is often stopped in order to restore an earlier moment.
-        if is_stored and not self._is_flushing:
-            await self._try(PRUNING, self._prune)
+        if is_good and not self._is_flushing:
+            is_good = await self._try(PRUNING, self._prune)
+        self._backoff_ns = 0 if is_good else min(2 * self._backoff_ns or rules.interval_ns, rules.backoff_ns_max)
+        self._is_writing_base, self._base_retry_at = False, self._host.now() + max(pause_ns, self._backoff_ns)
 
     async def _store_base(self) -> None:
+        if not self._is_base_due():
+            return
         index, revision = self._last_applied(), self._replica.revision
 
         def has_checkpoint() -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -54,6 +55,10 @@ class NodeShipperHost:
 
     @asynccontextmanager
     async def open_snapshot(self) -> AsyncIterator[SnapshotReader]:
+        space = self._driver.disk.recent_free_space()
+        # The node refuses writes at its reserve, so stop well before that.
+        if space.disk < space.state_used + 2 * space.reserve:
+            raise OSError(errno.ENOSPC, "the node's disk has no space for a copy of its data")
         await self._before_base()
         reader = await self._driver.disk.read_snapshot()
         try:

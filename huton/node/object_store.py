@@ -191,14 +191,15 @@ class ObjectStore:
 
     async def _run(self, operation: Callable[[obstore.store.ObjectStore], T], parts: int = 0) -> T:
         """Run *operation*, which transfers this many *parts* of a backup, and repeat it after temporary failures."""
-        delay, give_up_at = RETRY_DELAY_S, None
+        # A local copy, because a small upload may succeed meanwhile.
+        delay, give_up_at, slowdown = RETRY_DELAY_S, None, self._slowdown if parts else 1
         while True:
             started_at = current_time()
             try:
-                result = await self._attempt(operation, parts)
+                result = await self._attempt(operation, parts, slowdown)
             except OSError as error:
-                if parts and error.errno == errno.ETIMEDOUT and self._slowdown < SLOWDOWN_MAX:
-                    self._slowdown *= 2
+                if parts and error.errno == errno.ETIMEDOUT and slowdown < SLOWDOWN_MAX:
+                    slowdown = self._slowdown = 2 * slowdown
                 else:
                     give_up_at = give_up_at or current_time() + RETRY_PERIOD_S
                     if not is_temporary(error) or current_time() >= give_up_at:
@@ -212,9 +213,7 @@ class ObjectStore:
             await trio.sleep(delay)
             delay = min(2 * delay, RETRY_DELAY_S_MAX)
 
-    async def _attempt(self, operation: Callable[[obstore.store.ObjectStore], T], parts: int) -> T:
-        slowdown = self._slowdown if parts else 1
-
+    async def _attempt(self, operation: Callable[[obstore.store.ObjectStore], T], parts: int, slowdown: int) -> T:
         def run() -> T:
             if slowdown not in self._clients:
                 self._clients[slowdown] = self._connect(REQUEST_TIMEOUT_S * slowdown)

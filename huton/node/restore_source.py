@@ -19,7 +19,7 @@ from huton.archive.replay import replay_archive
 from huton.base.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, archive_name, parse_object_url
 from huton.base.text import open_chunks
 from huton.config import Config
-from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, StorageError
+from huton.errors import BackupUnavailable, ConfigError, StorageError
 from huton.eventloop.env import Env
 from huton.node.archive_store import Store, archive_positions, open_store, read_catalogs
 from huton.node.backup_lineage import ListedBackup, list_backups, select_backup
@@ -71,7 +71,8 @@ async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int
             else:
                 listed = select_backup(names, before) if time_ms is None else _select_moment(names, catalogs, time_ms)
                 if ARCHIVE_NAME.fullmatch(listed.name):
-                    path = await _replay(config, env, store.folder(listed.name), time_ms)
+                    # The archive may have grown since the listing, so only the result can tell its revision.
+                    path, listed = await _replay(config, env, store.folder(listed.name), time_ms), None
                 else:
                     path = await _download(config, store, listed.name, names)
                 latest_of = str(source) if is_latest else ""
@@ -87,18 +88,23 @@ async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int
 
 def _select_moment(names: list[str], catalogs: dict[str, Catalog], time_ms: int) -> ListedBackup:
     """Return the archive of the cluster that was the latest at *time_ms*, or a backup that is newer than its end."""
-    later = {each.name for each in list_backups(names) if each.written_s >= time_ms // 1000}
+    backups = [each for each in list_backups(names) if not ARCHIVE_NAME.fullmatch(each.name)]
+    later = {each.name for each in backups if each.written_s >= time_ms // 1000}
+    starts = [run[0].time_ms for catalog in catalogs.values() for run in catalog.ranges if run[0].time_ms > time_ms]
+    good = [f"The next good time is {format_time(min(starts))}"] if starts else []
     with suppress(FileNotFoundError):
         head = select_backup([name for name in names if name not in later])
         catalog = catalogs.get(head.cluster)
         if catalog is not None and (position := catalog.last_until(time_ms)):
-            return head if position == catalog.last else attrs.evolve(head, name=archive_name(head.cluster))
-    starts = [run[0].time_ms for catalog in catalogs.values() for run in catalog.ranges if run[0].time_ms > time_ms]
-    raise FileNotFoundError(
-        errno.ENOENT,
-        f"no continuous backup covers {format_time(time_ms)}"
-        + (f". The next restorable time is {format_time(min(starts))}" if starts else ": is backup_log_interval set?"),
-    )
+            if position != catalog.last or position.time_ms == time_ms:
+                return attrs.evolve(head, name=archive_name(head.cluster))
+            # The archive ends earlier. A cluster may have had writes by then whose backups have expired.
+            covered = {each.cluster for each in backups if each.written_s <= time_ms // 1000}
+            if not starts and covered >= {each.cluster for each in backups}:
+                return head
+            good.insert(0, f"The last good time is {format_time(position.time_ms)}")
+    reason = f"no continuous backup covers {format_time(time_ms)}"
+    raise FileNotFoundError(errno.ENOENT, ". ".join([reason, *good]) if good else f"{reason}: set backup_log_interval")
 
 
 async def _download(config: Config, store: Store, name: str, names: list[str]) -> Path:
@@ -152,13 +158,12 @@ async def _replay(config: Config, env: Env, archive: Store, time_ms: int | None)
             for block in replay.backup_blocks(time_ms):
                 trio.from_thread.check_cancelled()
                 file.write(block)
+            if replay.skipped:
+                log.warning("%s: %s, so an older base was replayed", archive.url, replay.skipped)
             log.info("replayed the writes up to %s", format_time(replay.time_ms))
 
     try:
         await run_sync(write_backup)
-    except CorruptRecord as error:
-        advice = ". Pass a good time to 'huton restore --at'" if "good time" in str(error) else ""
-        raise ConfigError(f"restore: {archive.url}: {error}{advice}") from error
     except StorageError as error:
         raise ConfigError(f"restore: {archive.url}: {error}") from error
     return path

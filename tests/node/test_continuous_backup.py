@@ -70,6 +70,13 @@ def restored(source: str, *options: str) -> bytes | None:
         return db.bucket("b").get("k")
 
 
+def last_good_time(*arguments: str) -> str:
+    """Return the time that a failing restore names."""
+    result = run_restore(*arguments, "--data-dir", "refused")
+    assert (result.exit_code, "last good time" in result.output) == (2, True), result.output
+    return re.search(r"last good time is (\S+Z)", result.output)[1]
+
+
 def archived(pattern: str) -> list[Path]:
     return sorted(Path("backups").glob(f"*.archive/{pattern}"))
 
@@ -109,10 +116,7 @@ def test_a_bad_segment_is_an_error_that_names_the_last_good_time(damage: str) ->
     if damage == "missing":
         path.unlink()
 
-    result = run_restore("backups", "--data-dir", "refused")
-
-    assert result.exit_code == 2
-    assert restored("backups", "--at", re.search(r"last good time is (\S+Z)", result.output)[1]) == b"good"
+    assert restored("backups", "--at", last_good_time("backups")) == b"good"
 
 
 def test_a_damaged_base_is_replaced_by_the_previous_one() -> None:
@@ -163,6 +167,19 @@ def test_each_replacement_continues_the_archive_and_old_moments_stay_restorable(
     assert restored(URL) == b"4"
 
 
+def test_a_moment_before_the_retention_does_not_select_the_replaced_cluster() -> None:
+    with start("first") as db:
+        ship(db, b"old")
+    with start("second") as db:
+        moment = ship(db, b"expired")
+        cluster = db.status().cluster_id[:8]
+    for name in [name for name in MemoryStore.objects if cluster in name[:14] and not name.endswith(".lineage")]:
+        # A day later, retention has left only newer objects.
+        MemoryStore.objects[re.sub(r"-20\d{6}T", "-20990101T", name)] = MemoryStore.objects.pop(name)
+
+    assert restored(URL, "--at", last_good_time(URL, "--at", moment)) == b"old"
+
+
 def test_diverged_archives_are_listed_as_choices() -> None:
     with start("service") as service:
         ship(service, b"common")
@@ -176,23 +193,25 @@ def test_diverged_archives_are_listed_as_choices() -> None:
     assert restored(f"{URL}/{choice}") == b"job"
 
 
-def test_failing_storage_shows_as_lag_and_delays_no_write(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_storage_shows_as_lag_and_delays_no_write(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     """Compaction overtakes the shipper meanwhile, so the archive has a gap."""
-    with start("data", log_entries_kept=0, checkpoint_bytes=4096) as db:
+    with start("data", log_bytes_kept=1 << 16, checkpoint_bytes=4096) as db:
         ship(db, b"before")
         with monkeypatch.context() as patch:
             patch.setattr(MemoryStore, "refuses", staticmethod(lambda name: "/" in name))
             db.bucket("b").set("k", b"lost")
             within = datetime.now(UTC).isoformat()
-            for _ in range(600):  # One compaction drops 512 entries.
-                db.bucket("b").set("other", bytes(100))
+            while "has a gap" not in caplog.text:
+                db.bucket("b").set("other", bytes(1_000))
             wait_until(lambda: "403" in (db.metrics().backups.log_error or ""))
             assert db.metrics().backups.log_lag > 0
             assert "Continuous backup is failing" in str(list(_diagnose_backups(db.metrics())))
         ship(db, b"after")
         assert wait_until(lambda: db.metrics().backups.log_error is None)
 
-    before = re.search(r"last good time is (\S+Z)", run_restore(URL, "--at", within, "--data-dir=refused").output)[1]
+    before = last_good_time(URL, "--at", within)
     assert (restored(URL, "--at", before), restored(URL)) == (b"before", b"after")
 
 

@@ -65,7 +65,8 @@ class ArchiveWorkload:
             base_interval_ns=(400, 1_000, 60_000)[self.draw(3)] * MS,
             keep=1 + self.draw(2),
             segment_bytes=(1, 300, 1 << 20)[self.draw(3)],
-            replay_max=(20, 1 << 20)[self.draw(2)],
+            replay_max=(1_000, 1 << 20)[self.draw(2)],
+            backoff_ns_max=300 * MS,
         )
         names = list(world.members)
         self._without_setting = names[self.draw(len(names))] if len(names) > 1 and self.draw(2) else ""
