@@ -88,7 +88,8 @@ async def open_embedded(
                 download = await fetch_restore(config, env, storage, restore_time_ms)
             elif isinstance(config.restore, Path) and storage.cluster_info is None:
                 await env.offload.run_sync(partial(save_origin, config.data_dir, config.restore))
-            core_config = config if download is None else attrs.evolve(config, restore=download)
+            is_fetched = download is not None or (must_fetch and isinstance(config.restore, Path))
+            core_config = attrs.evolve(config, restore=download) if is_fetched else config
             core = NodeCore(core_config, env, storage, address, keys)
             core.credentials = None if credentials_file is None else credentials_file.credentials
             backend = LocalBackend(core)

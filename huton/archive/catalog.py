@@ -28,6 +28,7 @@ __all__ = [
     "Archived",
     "Catalog",
     "Listing",
+    "correct_times",
     "format_time",
     "list_archived",
     "parse_archived",
@@ -44,6 +45,12 @@ SEGMENTS: Final = "segments/"
 NAME: Final = re.compile(
     r"(?:bases|segments)/(\d{20})-(\d+)-(\d+)-(\d+)-(\d{8}T\d{6}\.\d{3}Z)\.(base|segment|pending)", re.ASCII
 )
+
+JUMP_MS: Final = 1_000
+"""A larger change between the wall clock and cluster time is a jump."""
+
+COURSES_MAX: Final = 16
+"""A clock that has jumped this often is no longer expected to return."""
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MILLISECOND: Final = timedelta(milliseconds=1)
@@ -64,6 +71,7 @@ class Archived:
         revision: a lower bound on the revision after the last entry.
         time_ms: the wall-clock time of the last entry, since 1970.
         size: in bytes.
+        correction_ms: what ``correct_times`` has added to the time in the name.
     """
 
     last: int
@@ -73,10 +81,11 @@ class Archived:
     time_ms: int
     kind: str
     size: int
+    correction_ms: int = 0
 
     @property
     def name(self) -> str:
-        time = format_time(self.time_ms).replace("-", "").replace(":", "")
+        time = format_time(self.time_ms - self.correction_ms).replace("-", "").replace(":", "")
         folder = BASES if self.kind == BASE else SEGMENTS
         return f"{folder}{self.last:020}-{self.first}-{self.stamp}-{self.revision}-{time}.{self.kind}"
 
@@ -112,7 +121,30 @@ async def read_catalog(listing: Listing, *, whole: bool = True) -> Catalog:
     """List an archive. Unless *whole* is set, leave out all that precedes its last base."""
     bases = await list_archived(listing, BASES)
     bases, start = (bases, 0) if whole or not bases else (bases[-1:], bases[-1].last)
-    return Catalog([*bases, *await list_archived(listing, SEGMENTS, start)])
+    return Catalog(correct_times(sorted([*bases, *await list_archived(listing, SEGMENTS, start)])))
+
+
+def correct_times(objects: list[Archived]) -> list[Archived]:
+    """Return the ordered *objects* with the times that a wall clock would have given them without leaving its course.
+
+    The wall clock normally keeps its offset from cluster time. If it returns to an earlier offset, it was wrong since.
+    """
+    offsets: list[int] = []
+    # The offsets that the clock may yet return to, each with the number of objects up to its last one.
+    courses: list[tuple[int, int]] = []
+    for each in objects:
+        offset = each.time_ms - each.stamp // 10**6
+        level = next((n for n, course in enumerate(courses) if abs(course[0] - offset) <= JUMP_MS), len(courses))
+        if level < len(courses) - 1:
+            offsets[courses[level][1] :] = [offset] * (len(offsets) - courses[level][1])
+        offsets.append(offset)
+        courses[level:] = [(offset, len(offsets))]
+        del courses[:-COURSES_MAX]
+    times = [each.stamp // 10**6 + offset for each, offset in zip(objects, offsets, strict=True)]
+    return [
+        each if time == each.time_ms else attrs.evolve(each, time_ms=time, correction_ms=time - each.time_ms)
+        for each, time in zip(objects, times, strict=True)
+    ]
 
 
 class Catalog:
@@ -153,8 +185,8 @@ class Catalog:
     def last_until(self, time_ms: int | None) -> Archived | None:
         """Return the last object that ends by *time_ms*, or ``last`` for None.
 
-        After a jump of the wall clock, the times disagree with the order of the log. The result is then the position
-        that the fewest objects contradict, so a clock that was wrong for a short time affects no other restore.
+        After a lasting jump of the wall clock, the times may disagree with the order of the log. The result is then
+        the position that the fewest objects contradict.
         """
         if time_ms is None or self.last is None:
             return self.last

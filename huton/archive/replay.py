@@ -67,7 +67,7 @@ def replay_archive(
             yield replay
             return
     first = f". The first good time is {format_time(catalog.bases[0].time_ms)}" if catalog.bases and not problem else ""
-    raise CorruptRecord((problem or "the archive has no base for that time") + first)
+    raise CorruptRecord((problem or "the archive has no base") + (first or ". Restore a scheduled backup by name"))
 
 
 def _describe(archived: Archived, error: Exception) -> str:
@@ -132,14 +132,14 @@ class Replay:
         applied, last = self.applied, 0 if catalog.last is None else catalog.last.last
         while applied.index < index or (time_ms is not None and self.time_ms < time_ms and applied.index < last):
             try:
-                header, entries = self._read_next(catalog, open_object)
+                segment, header, entries = self._read_next(catalog, open_object)
             except CorruptRecord:
                 if time_ms == self.time_ms:
                     return  # The last good time is always restorable, even if more entries have that millisecond.
                 raise
             start_ms = self.time_ms
             for entry in entries:
-                entry_ms = wall_time_ms(entry.stamp, header.wall_offset)
+                entry_ms = wall_time_ms(entry.stamp, header.wall_offset) + segment.correction_ms
                 if applied.index >= index and (time_ms is None or entry_ms > time_ms):
                     return
                 apply_entry(applied, entry)
@@ -152,8 +152,8 @@ class Replay:
                     f"the replay of entry {header.last} ends at revision {self.revision} instead of {header.revision}"
                 )
 
-    def _read_next(self, catalog: Catalog, open_object: OpenObject) -> tuple[SegmentHeader, list[Entry]]:
-        """Return the header of a segment that continues the state, and its new entries."""
+    def _read_next(self, catalog: Catalog, open_object: OpenObject) -> tuple[Archived, SegmentHeader, list[Entry]]:
+        """Return a segment that continues the state, its header, and its new entries."""
         first, problem = self.applied.index + 1, ""
         for segment in catalog.containing(first):
             try:
@@ -163,7 +163,7 @@ class Replay:
             except (CorruptRecord, FileNotFoundError) as error:
                 problem = problem or _describe(segment, error)
             else:
-                return header, entries[first - segment.first :]
+                return segment, header, entries[first - segment.first :]
         raise CorruptRecord(problem or f"the segment with entry {first} is missing")
 
     def _check_segment(self, segment: Archived, header: SegmentHeader, entries: list[Entry]) -> None:

@@ -28,7 +28,6 @@ from huton.archive.catalog import (
     Catalog,
     Listing,
     list_archived,
-    read_catalog,
 )
 from huton.archive.formats import (
     BaseHeader,
@@ -177,6 +176,7 @@ class Shipper:
         self._errors: dict[str, Exception] = {}
         # An object whose entries this cluster never committed.
         self._foreign: Archived | None = None
+        self._conflict: Exception | None = None
 
     def lag_ns(self) -> int:
         """Return the age of the oldest write that this member does not know to be restorable, or 0."""
@@ -188,8 +188,18 @@ class Shipper:
 
     @property
     def error(self) -> Exception | None:
-        """Why the last attempt at a segment or a base failed."""
-        return next(iter(self._errors.values()), None)
+        """Why the last attempt at a segment or a base failed, or why a restore could not choose this archive."""
+        return next(iter(self._errors.values()), self._conflict)
+
+    @property
+    def has_base(self) -> bool:
+        return self._base is not None
+
+    def report_conflict(self, reason: str | None) -> None:
+        """Record whether another cluster's backups compete with this archive."""
+        if reason is not None and self._conflict is None:
+            self._log.error("%s", reason)
+        self._conflict = None if reason is None else OSError(errno.EEXIST, reason)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -202,9 +212,11 @@ class Shipper:
 
     async def flush(self) -> bool:
         """Make ``run`` ship at once from now on. Return whether the writes so far became restorable."""
+        self._errors.clear()
+        if self.has_base:
+            await self._try(SEGMENT, self._list)
         self._note_writes()
         index = self._marks[-1].last if self._marks else -1
-        self._errors.clear()
         self._is_flushing, self._retry_at, self._base_retry_at = True, self._host.now(), self._host.now()
         while self._restorable < index and not self._errors:
             await self._host.sleep(self._poll_ns // 10)
@@ -255,7 +267,12 @@ class Shipper:
             if str(error) != str(self._errors.get(kind)):
                 is_expected = isinstance(error, OSError | HutonError)
                 action = "delete old objects" if kind == PRUNING else f"store a {kind}"
-                self._log.error("continuous backup cannot %s: %s", action, error, exc_info=not is_expected)
+                self._log.error(
+                    "continuous backup cannot %s: %s",
+                    action,
+                    getattr(error, "strerror", None) or error,
+                    exc_info=not is_expected,
+                )
             self._errors[kind] = error
             return False
         if self._errors.pop(kind, None) is not None:
@@ -266,15 +283,17 @@ class Shipper:
     # ------------------------------------------------------------------ the archive
 
     async def _list(self) -> None:
-        """Catch up with the other members' objects."""
-        bases = await list_archived(self._store, BASES)
-        if bases and bases[-1] == self._base:
+        """Catch up with the other members' objects. The leader also notices those that were deleted."""
+        base, bases = self._base, await list_archived(self._store, BASES)
+        if bases and bases[-1] == base and self._raft.role is not LEADER:
             segments = self._segments + await list_archived(self._store, SEGMENTS, self._restorable + 1)
-            catalog = Catalog([bases[-1], *dict.fromkeys(segments)])
         else:
-            catalog = await read_catalog(self._store, whole=False)
-            if catalog.bases:
-                self._errors = {kind: error for kind, error in self._errors.items() if kind == SEGMENT}
+            segments = await list_archived(self._store, SEGMENTS, bases[-1].last if bases else 0)
+        if self._base != base:
+            return  # This member has stored a base meanwhile.
+        if bases and bases[-1] != base:
+            self._errors = {kind: error for kind, error in self._errors.items() if kind == SEGMENT}
+        catalog = Catalog([*bases[-1:], *dict.fromkeys(segments)])
         tail = max([*catalog.bases, *catalog.segments], default=None)
         if tail is not None:
             await self._check_history(tail)
@@ -288,6 +307,9 @@ class Shipper:
         self._advance(catalog.ranges[-1][-1].last if catalog.ranges else -1)
 
     def _advance(self, restorable: int) -> None:
+        if restorable < self._restorable:
+            self._log.warning("continuous backup has lost objects, and needs a new base")
+            self._marks.insert(0, _Mark(self._restorable, 0, self._host.now()))
         self._restorable = restorable
         self._marks = [mark for mark in self._marks if mark.last > restorable]
 

@@ -73,8 +73,6 @@ class BackupTarget(Protocol):
 
     async def find_conflict(self) -> str | None: ...
 
-    async def mark_origin(self, revision: int) -> None: ...
-
 
 class _TakenOver(Exception):
     """Another member has taken the claim, or has already written the backup."""

@@ -16,6 +16,7 @@ from huton.config import Config
 from huton.node.archive_host import NodeShipperHost
 from huton.node.archive_store import open_store
 from huton.node.backup_directory import BackupDirectory
+from huton.node.backup_markers import MarkedDirectory, Markers
 from huton.node.backup_objects import BackupObjects
 from huton.node.driver import ReplicaDriver
 from huton.node.restore import Origin
@@ -33,9 +34,8 @@ class NodeBackups:
         self._backend = backend
         self._config = config
         self._origin = origin
-        is_latest = (
-            origin is not None and config.backup_url and origin.latest_of == str(parse_object_url(config.backup_url))
-        )
+        target = parse_object_url(config.backup_url) if config.backup_url else config.backup_dir
+        is_latest = origin is not None and origin.latest_of == str(target)
         # The cluster's first revision, if the target already has its data at that revision.
         self._restored = origin.first_revision if origin is not None and is_latest else None
         self._scheduler: BackupScheduler | None = None
@@ -63,11 +63,11 @@ class NodeBackups:
 
     def _make_target(self, cluster_id: str) -> BackupTarget:
         config = self._config
-        return (
-            BackupObjects(config, cluster_id, self._origin)
-            if config.backup_url
-            else BackupDirectory(config, cluster_id)
-        )
+        if config.backup_url:
+            return BackupObjects(config, cluster_id, self._origin)
+        if config.backup_log_interval is not None or self._restored is not None:
+            return MarkedDirectory(config, cluster_id, self._origin)
+        return BackupDirectory(config, cluster_id)
 
     async def _ship_log(self, driver: ReplicaDriver, storage: Storage) -> None:
         config, core, replica = self._config, self._backend.core, driver.replica
@@ -75,7 +75,8 @@ class NodeBackups:
         assert storage.cluster_info is not None, "a replica belongs to a cluster"
         assert location is not None, "the settings name a target"
         cluster_id = storage.cluster_info.cluster_id.hex()
-        store, target = open_store(location, config)[0].folder(archive_name(cluster_id)), self._make_target(cluster_id)
+        store = open_store(location, config)[0]
+        markers = Markers(store, cluster_id, self._origin)
         rules = ShippingRules(
             interval_ns=round((config.backup_log_interval or 0) * 1e9),
             base_interval_ns=round(config.backup_interval * 1e9),
@@ -87,8 +88,15 @@ class NodeBackups:
             return None if own is None else replica.revision - replica.sessions.housekeeping_commands - own
 
         async with trio.open_nursery() as nursery:
-            host = NodeShipperHost(
-                core.env, driver, nursery, count_writes, lambda: target.mark_origin(replica.revision)
-            )
-            core.shipper = Shipper(host, replica, storage, store, rules, log=log, saved=self._restored)
-            await core.shipper.run()
+            host = NodeShipperHost(core.env, driver, nursery, count_writes, lambda: markers.write(replica.revision))
+            archive = store.folder(archive_name(cluster_id))
+            shipper = core.shipper = Shipper(host, replica, storage, archive, rules, log=log, saved=self._restored)
+            nursery.start_soon(shipper.run)
+            # Two clusters usually diverge because one has just started, so the checks become rarer.
+            pause_ns = 2 * rules.interval_ns
+            while True:
+                await host.sleep(pause_ns)
+                if shipper.has_base:
+                    pause_ns = min(2 * pause_ns, rules.base_interval_ns)
+                    with suppress(OSError):  # The shipper reports a failing storage.
+                        shipper.report_conflict(await markers.find_conflict())

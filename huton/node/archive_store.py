@@ -19,7 +19,7 @@ from huton.node.object_store import ObjectStore
 from huton.system import files
 from huton.system.fsync import sync_directory
 
-__all__ = ["DirectoryStore", "Store", "archive_positions", "open_store", "read_catalogs"]
+__all__ = ["DirectoryStore", "Store", "archive_positions", "is_backup_target", "open_store", "read_catalogs"]
 
 
 class DirectoryStore:
@@ -67,6 +67,13 @@ class DirectoryStore:
             offset += len(part)
             yield part
 
+    async def create_empty(self, name: str) -> None:
+        def create() -> None:
+            os.close(files.open_file(self.url / name, os.O_WRONLY | os.O_CREAT))
+            sync_directory(self.url)
+
+        await run_on_disk(create, self._threads)
+
     async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
         assert self._config is not None, "only a node uploads"
         path = self.url / name
@@ -113,6 +120,13 @@ def open_store(location: Path | str, config: Config | None = None) -> tuple[Stor
     if ARCHIVE_NAME.fullmatch(location.name):
         return DirectoryStore(location.parent, config=config), location.name
     return DirectoryStore(location, config=config), ""
+
+
+def is_backup_target(store: Store, config: Config) -> bool:
+    """Return whether a node with *config* writes its backups to *store*."""
+    if isinstance(store.url, Path):
+        return store.url.absolute() == config.backup_dir
+    return config.backup_url is not None and store.url == parse_object_url(config.backup_url)
 
 
 async def read_catalogs(store: Store, names: Iterable[str], *, whole: bool = False) -> dict[str, Catalog]:

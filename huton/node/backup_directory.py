@@ -160,9 +160,12 @@ class BackupDirectory:
             StorageError: the file does not read back as a complete backup.
         """
         async with self.stage(blocks) as (file, backup):
-            await confirm()
-            await self._run(partial(file.publish, self.path / backup.name))
+            await self.publish(file, backup, is_unchanged=bool(await confirm()))
             return backup
+
+    async def publish(self, file: NewFile, backup: BackupFile, *, is_unchanged: bool) -> None:
+        """Give the verified *file* its name. *is_unchanged* is the result of ``confirm``."""
+        await self._run(partial(file.publish, self.path / backup.name))
 
     @asynccontextmanager
     async def stage(self, blocks: AsyncIterable[bytes]) -> AsyncIterator[tuple[NewFile, BackupFile]]:
@@ -187,12 +190,9 @@ class BackupDirectory:
     async def find_conflict(self) -> str | None:
         """Return why a restore could not choose this cluster's last backup, or None.
 
-        A directory has no markers, so a restore from it names a file whenever the choice is unclear.
+        A directory without markers may have the backups of any number of clusters.
         """
         return None
-
-    async def mark_origin(self, revision: int) -> None:
-        """Record which backups this cluster replaces, before its first one counts. It is at *revision*."""
 
     def _list(self) -> list[_Header]:
         """Return the headers of this cluster's scheduled backups, newest first."""

@@ -270,6 +270,7 @@ def _convert_error(error: BaseException) -> OSError:
         reason = f"cannot reach the storage: {cause[1]}"
     else:
         reason = re.sub(r"\?\S+|(?<=//)\S+@", "", text.partition("\n")[0])
+        reason = re.sub(r"Error performing (\w+) \S+ in .*? - ", r"Error performing a \1 request: ", reason)
         # A generic error is about a request, such as a reply that was cut off. The others are about the settings.
         is_request = type(error).__name__ == "GenericError" and re.search(r"(?i)request|response|body|http", reason)
         number = errno.EAGAIN if is_request else errno.EINVAL

@@ -21,7 +21,7 @@ from huton.base.text import open_chunks
 from huton.config import Config
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 from huton.eventloop.env import Env
-from huton.node.archive_store import Store, archive_positions, open_store, read_catalogs
+from huton.node.archive_store import Store, archive_positions, is_backup_target, open_store, read_catalogs
 from huton.node.backup_lineage import ListedBackup, list_backups, select_backup
 from huton.node.backup_objects import OWNER, staging_directory
 from huton.node.object_store import ObjectStore
@@ -48,11 +48,11 @@ async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int
     store, name = open_store(config.restore)
     before = parse_object_url(config.restore).before if isinstance(config.restore, str) else None
     source, is_latest = store.url / name, not name and before is None and time_ms is None
-    # The store, if the node also writes its backups there.
-    target = parse_object_url(config.backup_url) if config.backup_url else None
-    own = store if isinstance(store, ObjectStore) and store.url == target else None
+    is_automatic = is_latest and is_backup_target(store, config)
+    # The store in which the node must claim the object ``OWNER``.
+    own = store if isinstance(store, ObjectStore) and is_backup_target(store, config) else None
     if storage.cluster_info is not None:
-        if isinstance(store, ObjectStore) and not (own and is_latest):
+        if not is_automatic:
             log.warning("%s is not restored, because the data directory already belongs to a cluster", source)
         return None
     path = None
@@ -66,7 +66,7 @@ async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int
             names = [f"{name}/"] if name else await store.names()
             catalogs = {} if before is not None else await read_catalogs(store, names, whole=time_ms is not None)
             names += archive_positions(catalogs, time_ms)
-            if own and is_latest and not any(each.endswith((*BACKUP_SUFFIXES, ".archive")) for each in names):
+            if is_automatic and not any(each.endswith((*BACKUP_SUFFIXES, ".archive")) for each in names):
                 log.warning("%s has no backup yet: starting without data", source)
             else:
                 listed = select_backup(names, before) if time_ms is None else _select_moment(names, catalogs, time_ms)
@@ -75,7 +75,7 @@ async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int
                     path, listed = await _replay(config, env, store.folder(listed.name), time_ms), None
                 else:
                     path = await _download(config, store, listed.name, names)
-                latest_of = str(source) if is_latest else ""
+                latest_of = str(source.absolute() if isinstance(source, Path) else source) if is_latest else ""
                 await env.offload.run_sync(partial(save_origin, config.data_dir, path, listed, latest_of))
         if own and condition is not None and not await own.update(OWNER, storage.identity.node_id.encode(), condition):
             raise BackupUnavailable(
@@ -98,9 +98,8 @@ def _select_moment(names: list[str], catalogs: dict[str, Catalog], time_ms: int)
         if catalog is not None and (position := catalog.last_until(time_ms)):
             if position != catalog.last or position.time_ms == time_ms:
                 return attrs.evolve(head, name=archive_name(head.cluster))
-            # The archive ends earlier. A cluster may have had writes by then whose backups have expired.
-            covered = {each.cluster for each in backups if each.written_s <= time_ms // 1000}
-            if not starts and covered >= {each.cluster for each in backups}:
+            # The archive ends earlier, so it may lack writes if any cluster has gone on.
+            if not starts and all(each.written_s <= time_ms // 1000 for each in backups):
                 return head
             good.insert(0, f"The last good time is {format_time(position.time_ms)}")
     reason = f"no continuous backup covers {format_time(time_ms)}"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.archive.catalog import BASE, PENDING, SEGMENT, Archived, Catalog, parse_archived
+from huton.archive.catalog import BASE, PENDING, SEGMENT, Archived, Catalog, correct_times, parse_archived
 
 
 def base(last: int, time_ms: int = 0) -> Archived:
@@ -42,6 +42,17 @@ def test_the_ranges_hold_the_entries_that_a_replay_reaches(bases: set[int], span
 @pytest.mark.parametrize(("kind", "last"), [(PENDING, 2), (SEGMENT, 9)])
 def test_only_a_pending_segment_may_lack_its_base(kind: str, last: int) -> None:
     assert Catalog([base(1), segment(2, 2), segment(8, 9, kind=kind)]).last.last == last
+
+
+@pytest.mark.parametrize("errors", [(0, 9, 9, 9, 0), (0, -9, -9, -9, 0), (0, -9, 9, 9, 0)])
+def test_times_are_corrected_once_the_clock_returns(errors: tuple[int, ...]) -> None:
+    objects = [Archived(n, n, n * 10**9, 0, (100 + n + error) * 1000, SEGMENT, 1) for n, error in enumerate(errors, 1)]
+
+    corrected = correct_times(objects)
+
+    assert [each.time_ms for each in corrected] == [101_000, 102_000, 103_000, 104_000, 105_000]
+    assert [each.name for each in corrected] == [each.name for each in objects]
+    assert correct_times(objects[:-1]) == objects[:-1]
 
 
 @pytest.mark.parametrize("wrong_ms", [0, 10**9])

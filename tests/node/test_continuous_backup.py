@@ -147,8 +147,13 @@ def test_bad_arguments_are_named(arguments: list[str], text: str) -> None:
     assert (result.exit_code, text in result.output) == (2, True), result.output
 
 
-def test_each_replacement_continues_the_archive_and_old_moments_stay_restorable() -> None:
+@pytest.mark.parametrize("source", [URL, "backups"])
+def test_each_replacement_continues_the_archive_and_old_moments_stay_restorable(source: str) -> None:
     """A process that only reads ships nothing, and a rollback supersedes what it has left out."""
+
+    def start(path: str) -> huton.sync.Node:
+        return open_node(path, restore=source, **SETTINGS, **{"backup_url" if source == URL else "backup_dir": source})
+
     with start("first") as db:
         first = ship(db, b"1")
         with start("reader") as reader:
@@ -159,12 +164,38 @@ def test_each_replacement_continues_the_archive_and_old_moments_stay_restorable(
         assert db.bucket("b").increment("k") == 3
         second = ship(db, b"4")
         ship(db, b"mistake")
-    assert len({name.partition("/")[0] for name in MemoryStore.objects if "/" in name}) == 2
-    assert (restored(URL, "--at", first), restored(URL)) == (b"1", b"mistake")
+    assert run_restore(source, "--list").output.count(".archive") == 2
+    assert (restored(source, "--at", first), restored(source)) == (b"1", b"mistake")
 
-    assert run_restore(URL, "--at", second, "--data-dir", "third").exit_code == 0
-    start("third").close()
-    assert restored(URL) == b"4"
+    for path, moment, value in (("third", second, b"4"), ("fourth", first, b"1")):
+        assert run_restore(source, "--at", moment, "--data-dir", path).exit_code == 0
+        start(path).close()
+        assert restored(source) == value
+
+
+def test_ttls_do_not_count_down_between_the_command_and_the_first_start() -> None:
+    with open_node("data") as db:
+        db.bucket("b").set("k", b"", ttl=10_000)
+        Path("file").write_bytes(b"".join(db.backup()))
+        written_ttl = db.bucket("b").ttl("k")
+    started_at = time.monotonic()
+    assert run_restore("file", "--data-dir=restored").exit_code == 0
+    closed_at = time.monotonic()
+    sleep_at_least(1.5)
+    opened_at = time.monotonic()
+
+    with open_node("restored") as db:
+        ttl = db.bucket("b").ttl("k")
+        assert ttl >= written_ttl - (closed_at - started_at) - (time.monotonic() - opened_at)
+
+
+def test_a_node_replaces_a_deleted_segment_with_a_base() -> None:
+    with open_node("data", backup_dir="backups", **SETTINGS) as db:
+        ship(db, b"first")
+        ship(db, b"deleted")
+        archived("segments/*")[-1].unlink()
+
+    assert restored("backups") == b"deleted"
 
 
 def test_a_moment_before_the_retention_does_not_select_the_replaced_cluster() -> None:
@@ -187,6 +218,7 @@ def test_diverged_archives_are_listed_as_choices() -> None:
             ship(job, b"job")
             choice = f"huton-{job.status().cluster_id[:8]}.archive"
         ship(service, b"service")
+        wait_until(lambda: "a restore cannot choose" in (service.metrics().backups.log_error or ""))
 
     with pytest.raises(huton.ConfigError, match=f"2 clusters.*huton-{choice[6:14]}"):
         start("refused")

@@ -12,7 +12,7 @@ from huton.base.cli_output import exit_with_error
 from huton.base.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, archive_name, parse_object_url, parse_time
 from huton.base.text import clean_setting, escape_controls, open_decompressed
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option
-from huton.cli.output import format_table, json_option, print_json, print_result
+from huton.cli.output import format_table, json_option, print_json, print_result, print_warning
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, make_directory_config
@@ -93,13 +93,19 @@ def restore(
     if at is not None or list_only:
         _check_is_folder(source, "--list" if list_only else "--at")
     observe_restores(show_file_progress)
-    settings = {"name": name, "shared": False, "restore": STDIN_PATH if source == Path("-") else source}
+    settings: dict[str, object] = {
+        "name": name,
+        "shared": False,
+        "restore": STDIN_PATH if source == Path("-") else source,
+    }
     try:
         if list_only:
             _print_listing(as_json, trio.run(_list, source))
             return
         if data_dir is None:
             raise click.UsageError("Missing option '--data-dir'.")
+        # TTLs must not count down until the directory is opened.
+        settings["pause_time_while_down"] = True
         config = make_directory_config(data_dir, settings | read_settings(NODE_SETTINGS))
         cluster_id, until = trio.run(_restore, config, at)
     except HutonError as error:
@@ -158,6 +164,8 @@ async def _list(source: Path | str) -> list[dict[str, str]]:
     rows = [(each.written_s * 1000, each.written_s * 1000, each.name) for each in list_backups(names)]
     for cluster, catalog in catalogs.items():
         rows += [(run[0].time_ms, run[-1].time_ms, archive_name(cluster)) for run in catalog.ranges]
+        if catalog.last is not None and not any(run[-1] == catalog.last for run in catalog.ranges):
+            print_warning(f"{archive_name(cluster)} lacks an object, so its last writes cannot be restored")
     return [{"name": name, "from": format_time(start), "to": format_time(end)} for start, end, name in sorted(rows)]
 
 
