@@ -25,6 +25,7 @@ import attrs
 __all__ = [
     "RUN_ID",
     "STATUSES",
+    "TIMEOUT_NAME",
     "UNFINISHED",
     "Call",
     "Entry",
@@ -57,6 +58,9 @@ StepKind = Literal["step", "transact", "sleep", "event", "start", "result"]
 RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
 JOB_VALUE: Final = re.compile(rb"([0-9a-f]{32})(?:/([0-9]{1,20}))?")
 
+TIMEOUT_NAME: Final = re.compile(r"<timeout [0-9]+ in .+ at ([0-9]+)(?:/(-?[0-9]+\.[0-9]+))?>")
+"""The name of the event that stands for a timeout of asyncio or trio; see ``huton.tasks.timeouts``."""
+
 HISTORY_MAX: Final = 100
 """How many of its latest errors and workers a run lists."""
 
@@ -78,6 +82,7 @@ OPTIONAL_FIELDS: Final = (
     "has_progressed",
     "handled",
     "blocked_on",
+    "waiting_for",
 )
 """These are stored only if they are not None. Version 0.4 ignores them, and drops them from a state that it changes."""
 
@@ -241,6 +246,7 @@ class State(_Record):
         job, fence: the current job's id and fencing token; 0 until a worker has started it.
         progress: the fields of a ``Progress``.
         waiting: the kind and the name of the step that the run waits for. Of several, the one that ends first.
+        waiting_for: if that is a timeout of asyncio or trio, the name of a step within it.
         wakes_at: when that wait ends at the latest.
         attempt: the number of the latest try, if it differs from *delivery* because the run has had a new job.
         timers: the kind, the name and the deadline of each wait that has one, in the order of the deadlines.
@@ -283,6 +289,7 @@ class State(_Record):
     has_progressed: bool | None = None
     handled: list[str] | None = None
     blocked_on: list[str] | None = None
+    waiting_for: str | None = None
 
     @property
     def is_held(self) -> bool:
@@ -309,7 +316,7 @@ class State(_Record):
         return attrs.evolve(self, status="READY")
 
     def without_wait(self) -> State:
-        return attrs.evolve(self, waiting=None, wakes_at=None, deliveries=None)
+        return attrs.evolve(self, waiting=None, waiting_for=None, wakes_at=None, deliveries=None)
 
     def succeeded(self, return_value: object, now: float) -> State:
         data, patch = Exact.split(return_value)
@@ -421,7 +428,7 @@ def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
         started_at=state.started_at,
         finished_at=state.finished_at,
         progress=Progress(*state.progress) if state.progress else None,
-        waiting_for=state.waiting[1] if state.waiting else None,
+        waiting_for=(state.waiting_for or state.waiting[1]) if state.waiting else None,
         wakes_at=state.wakes_at,
         parent=state.parent[0] if state.parent else None,
         steps=sorted(steps, key=lambda step: step.at),

@@ -10,6 +10,7 @@ from typing import Any, Final
 import attrs
 
 from huton.runs.records import (
+    TIMEOUT_NAME,
     Call,
     Entry,
     State,
@@ -23,7 +24,7 @@ from huton.runs.records import (
     step_key,
 )
 
-__all__ = ["CANCELLED_ERROR", "RunStore", "Waits"]
+__all__ = ["CANCELLED_ERROR", "EVENT_TIMEOUT", "RunStore", "Waits"]
 
 CANCELLED_ERROR: Final = "huton.tasks.errors.TaskCancelled"
 EVENT_TIMEOUT: Final = ("huton.tasks.errors.EventTimeout", "the event did not arrive in time")
@@ -167,11 +168,13 @@ class RunStore:
         if len(waits) == 1 and self.get(step_key(run_id, *first)) != [None]:
             self.wake(run_id, state)
             return
-        is_asleep = all(kind == "sleep" for kind, _ in waits)
+        steps = [wait for wait in waits if not TIMEOUT_NAME.fullmatch(wait[1])] or list(waits)
+        is_asleep = all(kind == "sleep" for kind, _ in steps)
         waiting = attrs.evolve(
             state,
             status="SLEEPING" if is_asleep else "WAITING",
             waiting=list(first),
+            waiting_for=None if tuple(first) in steps else steps[0][1],
             wakes_at=wakes_at,
             timers=timers or None,
             deliveries=deliveries if len(waits) > 1 and not is_asleep else None,

@@ -21,24 +21,25 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from huton.runs.store import Waits
 from huton.tasks.attempt import Attempt
-from huton.tasks.history import History, Order
+from huton.tasks.history import LAST, History, Order
 from huton.tasks.loops import Running
 from huton.tasks.runtimes import Spawn, current_runtime
-from huton.tasks.subtasks import is_busy, may_have_subtasks, subtasks
+from huton.tasks.subtasks import is_busy, may_have_subtasks, subtasks, unwind_collector
+from huton.tasks.timeouts import Timeouts
 from huton.tasks.unwinding import Suspended
 
-__all__ = ["LAST", "Branches"]
+__all__ = ["Branches"]
 
 T = TypeVar("T")
-
-LAST: Final[Order] = (inf, 0, 0)
-"""The turn of the steps that have yet to start."""
 
 QUIET_ROUNDS: Final = 10
 """After this many rounds of the event loop without a call to the context, no branch is about to make one."""
 
 LOOK_S: Final = 0.25
 """How often a workflow looks for the end of its waits while a step is running."""
+
+WATCHED_STEPS_MAX: Final = 100
+"""Beside more running steps than this, it costs too much to look for timeouts after each of them."""
 
 BUSY_S: Final = 10.0
 BUSY_POLL_S: Final = 0.02
@@ -55,11 +56,18 @@ class Branches:
 
     Args:
         look: updates *history* if one of the given waits has ended.
+
+    Attributes:
+        was_alone: whether the latest turn has competed with nothing, so that a replay need not wait for it.
     """
 
-    def __init__(self, attempt: Attempt, history: History, look: Callable[[Waits], Awaitable[None]]) -> None:
+    def __init__(
+        self, attempt: Attempt, history: History, timeouts: Timeouts, look: Callable[[Waits], Awaitable[None]]
+    ) -> None:
+        self.was_alone = False
         self._attempt: Final = attempt
         self._history: Final = history
+        self._timeouts: Final = timeouts
         self._look: Final = look
         self._runtime: Final = current_runtime()
         self._spawn: Spawn
@@ -67,6 +75,7 @@ class Branches:
         self._coroutine: object = None
         self._changed = self._runtime.event()
         self._steps = 0
+        self._replayed_steps = 0
         self._saving: Final[list[Order]] = []
         self._parked: Final[dict[Any, Waits]] = {}  # With the waits that have not ended.
         self._turns: Final[list[tuple[Order, int, Any]]] = []  # A heap, with entries that are no longer parked.
@@ -122,12 +131,14 @@ class Branches:
 
     @contextmanager
     def working(self) -> Iterator[None]:
-        """Keep the workflow from being suspended for the duration of the block."""
+        """Keep the workflow from being suspended for the duration of the block, which replays a step."""
         self._steps += 1
+        self._replayed_steps += 1
         try:
             yield
         finally:
             self._steps -= 1
+            self._replayed_steps -= 1
             self._changed.set()
 
     async def step(self, operation: Callable[[], Awaitable[T]], may_cancel: Callable[[], bool]) -> T:
@@ -153,8 +164,10 @@ class Branches:
 
     async def turn(self, order: Order | None, waits: Waits | None = None) -> None:
         """Return in the turn of *order*, or without one, of the first of *waits*. May raise ``Suspended``."""
-        is_alone = order is not None and self._runtime.current_task() is self._main
-        if is_alone and not await may_have_subtasks(self._attempt) and not self._parked and not self._steps:
+        self._timeouts.note()
+        is_next = order is not None and order <= self._timeouts.turn and self._runtime.current_task() is self._main
+        if is_next and not await may_have_subtasks(self._attempt) and not self._parked and not self._steps:
+            self.was_alone = True
             return
         if not self._attempt.is_over:
             self._parked[event := self._runtime.event()] = waits or {}
@@ -166,6 +179,7 @@ class Branches:
             finally:
                 self._parked.pop(event, None)
                 self._changed.set()
+        self.was_alone = False
         if self._attempt.is_over:
             self._leave()
 
@@ -182,29 +196,40 @@ class Branches:
 
     async def _advance(self) -> None:
         """Let the next caller continue, wait for a change, or suspend the workflow."""
+        self._timeouts.note()
         if self._resume():
             self._busy_until = inf
             return
         waits = {wait: deadline for each in self._parked.values() for wait, deadline in each.items()}
         if self._steps:
+            if waits and self._steps <= WATCHED_STEPS_MAX and not self._replayed_steps:
+                self._timeouts.watch(self._coroutines(), self._saving[0] if self._saving else self.next_order())
             await self._watch(waits)
             return
-        if any(map(is_busy, [self._coroutine, *subtasks(self._attempt, self._main)])):
+        if any(map(is_busy, coroutines := self._coroutines())):
             self._busy_until = min(self._busy_until, time.monotonic() + BUSY_S)
             if time.monotonic() < self._busy_until:
                 await self._runtime.wait(self._changed, BUSY_POLL_S)
                 return
             advice = "put that work in a step, or use context.sleep"
             self._attempt.logger.warning("%s interrupts a branch that is busy outside steps: %s", self._attempt, advice)
-        self._attempt.waits.update(waits)
+        if self._timeouts.turn < LAST:
+            self._timeouts.advance(coroutines)
+            return
+        self._attempt.waits.update({**waits, **self._timeouts.waits(coroutines)})
         self._unwind()
+        unwind_collector(self._main, self._coroutine)
+
+    def _coroutines(self) -> list[Any]:
+        return [self._coroutine, *subtasks(self._attempt, self._main)]
 
     def _resume(self) -> bool:
         """Resume the first caller whose turn has come, or all that have new steps. Return whether there was one."""
         has_resumed = False
         while self._turns:
             order, _, event = self._turns[0]
-            if event in self._parked and self._saving and self._saving[0] < order < LAST:
+            is_held = order > self._timeouts.turn or (self._saving and self._saving[0] < order < LAST)
+            if event in self._parked and is_held:
                 break
             heapq.heappop(self._turns)
             if self._parked.pop(event, None) is not None:
@@ -222,6 +247,7 @@ class Branches:
             return
         await self._look(waits)
         self._look_at = inf
+        self._timeouts.update()
         for event, each in self._parked.items():
             if (order := self._history.first(each)[0]) is not None:
                 self._queue(event, order)

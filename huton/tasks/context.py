@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import re
 import threading
 import time
 from collections import Counter
@@ -15,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import datetime
 from functools import partial
+from itertools import repeat
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 import attrs
@@ -22,18 +22,19 @@ import trio
 
 import huton
 import huton.sync
-from huton.runs.records import Call, Exact, Step, StepKind, describe_error
+from huton.runs.records import Call, Exact, State, Step, StepKind, describe_error
 from huton.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton.tasks.attempt import Attempt, running_step
-from huton.tasks.branches import LAST, Branches
+from huton.tasks.branches import Branches
 from huton.tasks.errors import EventTimeout, StepFailed, TaskCancelled, TaskFailed
-from huton.tasks.history import History, Order, order_of
+from huton.tasks.history import LAST, History, Order, order_of
 from huton.tasks.loops import is_adopted
 from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
 from huton.tasks.runtimes import ASYNCIO, BLOCKING, Runtime, complete, current_runtime
 from huton.tasks.task import Task, derive_id
+from huton.tasks.timeouts import Timeouts
 from huton.tasks.unwinding import Suspended, unwind
-from huton.tasks.values import dump_result, load, result_type
+from huton.tasks.values import dump_result, load, loader, result_type
 
 __all__ = ["AsyncContext", "Child", "Context"]
 
@@ -43,9 +44,6 @@ R_co = TypeVar("R_co", covariant=True)
 
 STEPS_MAX: Final = 5_000
 """The most steps in one run. The transaction that finishes a run sets the TTL of all its steps."""
-
-ENQUEUE_NAME: Final = re.compile(r"enqueue (.+) [0-9a-f]{16} [0-9]+")
-"""A call of ``Task.enqueue`` is saved under the task's name, a digest of the arguments, and a number."""
 
 STEP_CANCELLED: Final = ("asyncio.exceptions.CancelledError", "the workflow has cancelled the step")
 
@@ -71,17 +69,17 @@ class Child(Generic[R_co]):
 class _Steps:
     """The implementation of both contexts."""
 
-    def __init__(self, attempt: Attempt, enqueued_at: float, history: History, codec: str) -> None:
+    def __init__(self, attempt: Attempt, state: State, history: History, codec: str) -> None:
         self._attempt: Final = attempt
-        self._enqueued_at: Final = enqueued_at
+        self._enqueued_at: Final = state.enqueued_at
+        self._timers: Final = state.timers or ()
         self._history: Final = history
         self._codec: Final = codec
         self._used: Final[set[str]] = set()
+        self._awaited: Final[set[str]] = set()
         self._children: Final[dict[str, str]] = {}
         self._enqueued: Final = Counter[str]()
-        self._unrepeated: Final = Counter(
-            match[1] for kind, name in history.records if kind == "transact" and (match := ENQUEUE_NAME.fullmatch(name))
-        )
+        self._unrepeated: Final = history.enqueued.copy()
         self._operations: Final[list[None]] = []
         self._branches: dict[threading.Thread, Branches] = {}
         attempt.deliveries = history.deliveries
@@ -114,6 +112,30 @@ class _Steps:
             if len(self._used) >= STEPS_MAX:
                 raise self._final(huton.InvalidRequest(f"a run has at most {STEPS_MAX:,} steps: use child workflows"))
             self._used.add(name)
+
+    def _shortcut(self, kind: StepKind, name: str) -> Callable[[], Any] | None:
+        """If an earlier replay has passed this step, begin it, and return a function that gives its result.
+
+        A workflow calls this for each of its steps after each of its waits, so every operation counts. In any unusual
+        case it returns None, and leaves the step to ``_begin`` and ``_once``.
+        """
+        attempt, passed = self._attempt, self._awaited if kind == "result" else self._used
+        if type(name) is not str or (saved := self._history.shortcuts.get((kind, name))) is None:
+            return None
+        if name in passed or attempt.is_over or running_step.get() is not None:
+            return None
+        passed.add(name)
+        if kind != "result":
+            attempt.handled = len(attempt.raised)
+        if kind == "start":
+            attempt.has_children, self._children[name] = True, saved().id
+        return saved
+
+    def _add_shortcut(self, step: Step, prepare: Callable[[], Callable[[], Any]]) -> None:
+        """Let later replays get the result of *step*, which has just had its turn, from what *prepare* returns."""
+        history, key = self._history, (step.kind, step.name)
+        if history.is_kept and key in history.records and all(each.was_alone for each in self._branches.values()):
+            history.shortcuts[key] = prepare()
 
     def _branches_for(self, runtime: Runtime) -> Branches | None:
         """Return None for a plain call, or if a decorator runs the workflow in another event loop."""
@@ -224,7 +246,9 @@ class _Steps:
     def _load(self, step: Step, kind: Any) -> Any:
         if step.error is not None:
             raise self._final(StepFailed(f"the step {step.name!r}", *step.error), step)
-        return load(f"the result of the step {step.name!r}", Exact.join(step.value, step.exact), kind, self._codec)
+        subject = f"the result of the step {step.name!r}"
+        self._add_shortcut(step, partial(loader, subject, step.value, step.exact, kind, self._codec))
+        return load(subject, Exact.join(step.value, step.exact), kind, self._codec)
 
     async def _step(
         self, runtime: Runtime, name: str, target: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
@@ -379,7 +403,9 @@ class _Steps:
         self._attempt.has_children = True
         step = await self._once(runtime, "start", name, partial(self._save, runtime, "start", name, create))
         self._children[name] = step.value
-        return Child(step.value, name, task)
+        child = Child(step.value, name, task)
+        self._add_shortcut(step, lambda: repeat(child).__next__)
+        return child
 
     def _name_of(self, child: object) -> str:
         if type(child) is not Child or child.id != self._children.get(child.name):
@@ -387,9 +413,13 @@ class _Steps:
         return child.name
 
     async def _result(self, runtime: Runtime, child: Child[T]) -> T:
-        self._begin(name := self._name_of(child), is_new=False)
+        self._begin(name := child.name, is_new=False)
+        is_first = name not in self._awaited
+        self._awaited.add(name)
         step, subject = await self._wait(runtime, {("result", name): None}), f"{child._task.name}[{child.id}]"
         if step.error is None:
+            if is_first:  # A shortcut serves the first call of each replay.
+                self._add_shortcut(step, partial(child._task._result_loader, step.value, step.exact))
             result: T = child._task._load_result(step.value, step.exact)
             return result
         if step.error[0] == CANCELLED_ERROR:
@@ -417,7 +447,8 @@ class Context(_Steps):
             StepFailed: the function raised an exception. Unless the workflow catches this error and begins another
                 step, the next try calls the function again. If the error ends the run, ``Run.retry`` does.
         """
-        result: T = complete(self._step(BLOCKING, name, function, args, kwargs))
+        saved = self._shortcut("step", name)
+        result: T = saved() if saved else complete(self._step(BLOCKING, name, function, args, kwargs))
         return result
 
     def transact(
@@ -432,7 +463,8 @@ class Context(_Steps):
 
         As in ``Node.transact``, the function may be called several times, and should have no other effects.
         """
-        result: T = complete(self._transact(BLOCKING, name, function, args, kwargs))
+        saved = self._shortcut("transact", name)
+        result: T = saved() if saved else complete(self._transact(BLOCKING, name, function, args, kwargs))
         return result
 
     def sleep(self, name: str, duration: Seconds | datetime) -> None:
@@ -469,7 +501,9 @@ class Context(_Steps):
 
     def start(self, name: str, task: Task[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Child[T]:
         """Enqueue *task* exactly once, as a child of this run. Children run concurrently."""
-        return complete(self._start(BLOCKING, name, task, args, kwargs))
+        saved = self._shortcut("start", name)
+        child: Child[T] = saved() if saved else complete(self._start(BLOCKING, name, task, args, kwargs))
+        return child
 
     def result(self, child: Child[T]) -> T:
         """Wait for *child* without holding a worker, and return its result.
@@ -477,7 +511,9 @@ class Context(_Steps):
         Raises:
             TaskFailed, TaskCancelled: the child has no result.
         """
-        return complete(self._result(BLOCKING, child))
+        saved = self._shortcut("result", self._name_of(child))
+        result: T = saved() if saved else complete(self._result(BLOCKING, child))
+        return result
 
 
 class AsyncContext(_Steps):
@@ -486,7 +522,9 @@ class AsyncContext(_Steps):
     async def _run(self, workflow: Callable[[AsyncContext], Awaitable[T]]) -> T:
         if current_runtime() is ASYNCIO and is_adopted():
             self._attempt.coroutines = {}
-        branches = self._branches[threading.current_thread()] = Branches(self._attempt, self._history, self._look)
+        timeouts = Timeouts(self._attempt, self._history, [name for _, name, _ in self._timers])
+        branches = Branches(self._attempt, self._history, timeouts, self._look)
+        self._branches[threading.current_thread()] = branches
         return await branches.conduct(partial(workflow, self))
 
     async def _look(self, waits: Waits) -> None:
@@ -506,13 +544,15 @@ class AsyncContext(_Steps):
 
     async def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """See ``Context.step``. A plain *function* runs in a thread."""
-        return await self._step(current_runtime(), name, function, args, kwargs)
+        saved = self._shortcut("step", name)
+        return saved() if saved else await self._step(current_runtime(), name, function, args, kwargs)
 
     async def transact(
         self, name: str, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """See ``Context.transact``. *function* is plain, because a transaction's reads and writes take no await."""
-        result: T = await self._transact(current_runtime(), name, function, args, kwargs)
+        saved = self._shortcut("transact", name)
+        result: T = saved() if saved else await self._transact(current_runtime(), name, function, args, kwargs)
         return result
 
     async def sleep(self, name: str, duration: Seconds | datetime) -> None:
@@ -537,11 +577,15 @@ class AsyncContext(_Steps):
 
     async def start(self, name: str, task: Task[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Child[T]:
         """See ``Context.start``."""
-        return await self._start(current_runtime(), name, task, args, kwargs)
+        saved = self._shortcut("start", name)
+        child: Child[T] = saved() if saved else await self._start(current_runtime(), name, task, args, kwargs)
+        return child
 
     async def result(self, child: Child[T]) -> T:
         """See ``Context.result``."""
-        return await self._result(current_runtime(), child)
+        saved = self._shortcut("result", self._name_of(child))
+        result: T = saved() if saved else await self._result(current_runtime(), child)
+        return result
 
 
 @contextmanager

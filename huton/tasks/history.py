@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
+import re
 import time
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final, TypeAlias
+from math import inf
+from typing import Any, Final, TypeAlias
 
 import huton
-from huton.runs.records import State, Step, StepKind
+from huton.runs.records import TIMEOUT_NAME, State, Step, StepKind
 from huton.tasks.attempt import Attempt
 from huton.tasks.runtimes import Runtime
 
-__all__ = ["Histories", "History", "Order", "order_of"]
+__all__ = ["LAST", "Histories", "History", "Order", "order_of"]
 
 Order: TypeAlias = tuple[float, int, float]
 """When a workflow sees an outcome. That of a wait has the revision and the time at which it was saved, with 0 between
-them. That of a step has the revision up to which the workflow had read its history, 1, and a number."""
+them. That of a step has the revision up to which the workflow had read its history, 1, and a number. That of a
+suspension has the same revision, 2 and 0."""
+
+LAST: Final[Order] = (inf, 0, 0)
+"""The turn of the steps that have yet to start."""
 
 KEPT_RECORDS_MIN: Final = 100
 """A shorter history costs less to read again than to follow."""
@@ -27,6 +34,9 @@ KEPT_HISTORIES_MAX: Final = 16
 
 CATCH_UP_S: Final = 2.0
 """If the changes take longer than this to arrive, all records are read again."""
+
+ENQUEUE_NAME: Final = re.compile(r"enqueue (.+) [0-9a-f]{16} [0-9]+")
+"""A call of ``Task.enqueue`` is saved under the task's name, a digest of the arguments, and a number."""
 
 _Key: TypeAlias = tuple[str, str]
 _STATE: Final = ("state", "")
@@ -38,19 +48,27 @@ def order_of(step: Step, revision: int) -> Order:
 
 
 class History:
-    """The records of one run, by their kind and name, as of *revision*."""
+    """The records of one run, by their kind and name, as of *revision*.
+
+    Attributes:
+        is_kept: whether later replays in this worker use it too.
+        deliveries: the number of events and results.
+        enqueued: the number of saved calls of ``Task.enqueue``, by the name of the task.
+        timeouts: the names of the timeouts that have expired; see ``huton.tasks.timeouts``.
+        shortcuts: for steps that a replay has passed, a function that returns a new copy of the result.
+    """
 
     def __init__(self, entries: Iterable[huton.KeyValue] = ()) -> None:
         self.revision = 0
         self.size = 0
+        self.is_kept = False
+        self.deliveries = 0
+        self.enqueued: Final = Counter[str]()
+        self.timeouts: Final[dict[str, None]] = {}
+        self.shortcuts: Final[dict[_Key, Callable[[], Any]]] = {}  # Any: the results of steps
         self.records: Final[dict[_Key, tuple[int, bytes]]] = {}
         self._decoded: Final[dict[_Key, tuple[Order, Step]]] = {}
         self.add(entries)
-
-    @property
-    def deliveries(self) -> int:
-        """The number of events and results."""
-        return len([kind for kind, _ in self.records if kind in ("event", "result")])
 
     def add(self, entries: Iterable[huton.KeyValue]) -> None:
         """Take in all current records of the run."""
@@ -61,8 +79,18 @@ class History:
     def update(self, stored_key: bytes, value: bytes | None, revision: int) -> None:
         """Apply a change that was made at *revision*. A record keeps the revision that created it."""
         kind, _, name = stored_key.partition(b"/")[2].decode().partition("/")
-        created, old = self.records.pop(key := (kind, name), (revision, b""))
+        added = (value is not None) - ((key := (kind, name)) in self.records)
+        if kind in ("event", "result"):
+            self.deliveries += added
+            if kind == "event" and TIMEOUT_NAME.fullmatch(name):
+                self.timeouts[name] = None
+                if value is None:
+                    del self.timeouts[name]
+        elif kind == "transact" and (match := ENQUEUE_NAME.fullmatch(name)):
+            self.enqueued[match[1]] += added
+        created, old = self.records.pop(key, (revision, b""))
         self._decoded.pop(key, None)
+        self.shortcuts.pop(key, None)
         self.size += len(value or b"") - len(old)
         if value is not None:
             self.records[key] = created, value
@@ -99,7 +127,8 @@ class Histories:
             history = History(await attempt.persist(runtime, partial(attempt.connection.records, runtime, attempt.id)))
         if _STATE not in history.records:
             raise huton.LeaseLost(f"{attempt} was deleted")
-        if len(history.records) >= KEPT_RECORDS_MIN and history.size <= KEPT_BYTES_MAX:
+        history.is_kept = len(history.records) >= KEPT_RECORDS_MIN and history.size <= KEPT_BYTES_MAX
+        if history.is_kept:
             self._kept[attempt.id] = history
             for run_id in list(self._kept)[:-KEPT_HISTORIES_MAX]:
                 self._kept.pop(run_id, None)

@@ -80,7 +80,7 @@ class RegisteredTasks(Application):
             return Function(function, task.is_async, task.options.own_loop)
         # At first there can only be events, which the first wait finds.
         history = await self._histories.read(runtime, attempt) if len(state.worker_ids) > 1 else History()
-        context = (AsyncContext if task.is_async else Context)(attempt, state.enqueued_at, history, task.options.codec)
+        context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
         return Function(partial(context._run, function), task.is_async, task.options.own_loop)
 
     def dump_result(self, call: Call, value: object) -> Any:

@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Iterator
-from typing import Any, Final
+from contextvars import Context
+from types import FrameType
+from typing import Any, Final, cast
 
 import trio
 
 from huton.tasks.attempt import Attempt, current_attempt
 from huton.tasks.runtimes import TRIO, current_runtime
+from huton.tasks.unwinding import Suspended
 
-__all__ = ["is_busy", "may_have_subtasks", "subtasks"]
+__all__ = ["is_busy", "is_huton", "may_have_subtasks", "subtasks", "unwind_collector"]
 
 LIBRARIES: Final = ("asyncio", "trio", "anyio")
 
 WAITS_FOR_TASKS: Final = ("wait", "_wait_for_one", "acquire", "get", "put", "join", "__aenter__", "__aexit__")
 """The functions of these libraries that wait for another task, and not for time or I/O."""
 
-# Any, throughout this module: coroutines and generators.
+ASYNCIO_WAIT: Final = ("asyncio.tasks", "_wait")
+
+# Any, throughout this module: tasks and coroutines.
 
 
 async def may_have_subtasks(attempt: Attempt) -> bool:
@@ -33,16 +39,24 @@ async def may_have_subtasks(attempt: Attempt) -> bool:
 
 
 def subtasks(attempt: Attempt, main: object) -> Iterator[Any]:
-    """Yield the coroutines of the tasks below *main*. Python 3.11 hides them in an application's asyncio loop."""
+    """Yield the coroutines of the tasks below *main*, oldest first."""
     if isinstance(main, trio.lowlevel.Task):
-        for task in (task for nursery in main.child_nurseries for task in nursery.child_tasks):
+        children = [task for nursery in main.child_nurseries for task in nursery.child_tasks]
+        for task in sorted(children, key=lambda each: getattr(each, "_counter", 0)):
             yield task.coro
             yield from subtasks(attempt, task)
     elif attempt.coroutines is not None:
         yield from attempt.coroutines
-    elif hasattr(main, "get_context"):
-        tasks: set[Any] = asyncio.all_tasks()
-        yield from (task.get_coro() for task in tasks if task.get_context().get(current_attempt) is attempt)
+    else:
+        own = [task for task in asyncio.all_tasks() if _context_of(task).get(current_attempt) is attempt]
+        yield from (task.get_coro() for task in sorted(own, key=lambda each: (len(each.get_name()), each.get_name())))
+
+
+def _context_of(task: Any) -> Context:
+    if hasattr(task, "get_context"):
+        return cast("Context", task.get_context())
+    # In Python 3.11, only the garbage collector sees it.
+    return next((each for each in gc.get_referents(task) if type(each) is Context), Context())
 
 
 def is_busy(coroutine: Any) -> bool:
@@ -53,7 +67,23 @@ def is_busy(coroutine: Any) -> bool:
             return name not in WAITS_FOR_TASKS
         if module in ("huton.aio", "huton.tasks.app", "huton.tasks.run"):
             return True
-        if module.startswith("huton.") and module != "huton.tasks.functions":
+        if is_huton(frame):
             return False
         coroutine = coroutine.cr_await
     return False
+
+
+def unwind_collector(task: object, coroutine: Any) -> None:
+    """If *task* awaits ``asyncio.wait`` or ``gather``, raise ``Suspended`` there. They could take it for an outcome."""
+    while hasattr(inner := getattr(coroutine, "cr_await", None), "cr_frame"):
+        coroutine = inner
+    frame, waiter = getattr(coroutine, "cr_frame", None), getattr(task, "_fut_waiter", None)
+    is_in_wait = frame is not None and (frame.f_globals.get("__name__"), frame.f_code.co_name) == ASYNCIO_WAIT
+    if waiter is not None and not waiter.done() and (is_in_wait or type(waiter).__name__ == "_GatheringFuture"):
+        waiter.set_exception(Suspended())
+
+
+def is_huton(frame: FrameType) -> bool:
+    """Return whether *frame* belongs to huton, and is not just a wrapper of the workflow's function."""
+    module: str = frame.f_globals.get("__name__", "")
+    return module.startswith("huton.") and module != "huton.tasks.functions"

@@ -25,7 +25,7 @@ from huton.tasks.functions import Parameters, adapt, is_async
 from huton.tasks.options import Options, Seconds, check_name, check_priority, to_seconds
 from huton.tasks.run import Run
 from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
-from huton.tasks.values import dump_result, load
+from huton.tasks.values import dump_result, load, loader
 
 __all__ = ["Task", "derive_id"]
 
@@ -192,6 +192,9 @@ class Task(Generic[P, R_co]):
     def _load_result(self, data: object, patch: object) -> Any:
         subject, kind = f"the result of {self.name}", self._parameters.result_type
         return load(subject, Exact.join(data, patch), kind, self.options.codec)
+
+    def _result_loader(self, data: object, patch: object) -> Callable[[], Any]:
+        return loader(f"the result of {self.name}", data, patch, self._parameters.result_type, self.options.codec)
 
     def _result_of(self, state: State) -> Any:
         # Another task's result could be a string that a user chose, which must not be unpickled.

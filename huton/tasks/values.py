@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import inspect
+import marshal
 import pickle
 from collections.abc import Callable
 from functools import partial
@@ -14,7 +15,7 @@ import huton
 from huton.api.exact_values import Mode, dump_exact, load_exact
 from huton.runs.records import Exact
 
-__all__ = ["dump", "dump_result", "is_decorated", "load", "resolve", "result_type"]
+__all__ = ["dump", "dump_result", "is_decorated", "load", "loader", "resolve", "result_type"]
 
 # Any, throughout this module: the application's values, and type expressions.
 
@@ -49,6 +50,15 @@ def load(subject: str, data: Any, kind: Any, codec: str = "json") -> Any:
         return load_exact(data.data, data.patch, kind) if type(data) is Exact else load_exact(data, None, kind)
     except Exception as error:
         raise huton.InvalidRequest(f"{subject} does not match its declaration: {error}") from None
+
+
+def loader(subject: str, data: Any, patch: Any, kind: Any, codec: str) -> Callable[[], Any]:
+    """Return a function that does what ``load`` does as quickly as possible, and shares no part between its results."""
+    copy = partial(marshal.loads, marshal.dumps(data))  # For JSON types, this is the fastest deep copy.
+    if patch is not None:
+        copy_patch = partial(marshal.loads, marshal.dumps(patch))
+        return lambda: load(subject, Exact(copy(), copy_patch()), kind, codec)
+    return copy if load(subject, data, kind, codec) is data else lambda: load(subject, copy(), kind, codec)
 
 
 def is_decorated(function: object) -> bool:

@@ -14,6 +14,8 @@ A workflow is a list of instructions, which ``Interpreter`` executes and ``expec
     doomed       a child that fails; the workflow catches that
     first        the first of a child and an event that never arrives
     fork LISTS   concurrent branches; a replay must see them end in the same order
+    race         a step and a child that end at nearly the same time; a replay must see them in the same order
+    impatient    an event that never arrives, within a timeout of asyncio or trio
     abandoned    a slow step, for which an async workflow stops waiting
 """
 
@@ -36,7 +38,7 @@ import trio
 
 import huton
 from huton.runs.records import UNFINISHED
-from huton.tasks import AsyncContext, EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks
+from huton.tasks import AsyncContext, EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks, history
 from huton.tasks.connection import Connection
 from huton.tasks.runtimes import complete
 
@@ -54,6 +56,8 @@ SIMPLE = (
     "sleep",
     "timeout",
     "abandoned",
+    "race",
+    "impatient",
 )
 OPTIONS = {"tries": 5, "backoff": 0, "lease": 1}
 
@@ -152,6 +156,11 @@ class Interpreter:
         elif kind == "abandoned":
             if isinstance(context, AsyncContext):  # After a crash, the step's saved result may win.
                 await self.remember(context, name, await self.finishes_in_time(context.step(name, time.sleep, 0.5)))
+        elif kind == "race":
+            await self.race(context, name)
+        elif kind == "impatient":
+            if isinstance(context, AsyncContext) and await self.finishes_in_time(context.event(name)):
+                return ["unexpected"]
         elif kind == "transact":
             await resolved(context.transact(name, increment, name))
         elif kind == "enqueue":
@@ -194,10 +203,21 @@ class Interpreter:
     async def fork(self, context, name, arms):
         if not isinstance(context, AsyncContext):
             return [await self.run(context, arm) for arm in arms]
+        return await self.concurrently(context, name, [partial(self.run, context, arm) for arm in arms])
+
+    async def race(self, context, name):
+        """The child's result is stored before the step's, but the workflow has not looked for it by then."""
+        if isinstance(context, AsyncContext):
+            child = await context.start(name, self.flows[0], [])
+            arms = [partial(context.step, f"{name} step", time.sleep, 0.1), partial(context.result, child)]
+            await self.concurrently(context, name, arms)
+            await context.sleep(f"{name} replay", 0)
+
+    async def concurrently(self, context, name, arms):
         results = {}
 
         async def run(index):
-            results[index] = await self.run(context, arms[index])
+            results[index] = await arms[index]()
 
         if self.library is asyncio:
             await asyncio.gather(*map(run, range(len(arms))))
@@ -216,12 +236,13 @@ class Case:
     instructions: list
     worker: str
     cancel_after: float | None
+    keeps_histories: bool = False
 
     @classmethod
     def of(cls, seed, size):
         random = Random(seed)
         cancel_after = random.choice((0.02, 0.05, 0.1, 0.3)) if random.random() < 0.4 else None
-        return cls(generate(random, size), WORKERS[seed % len(WORKERS)], cancel_after)
+        return cls(generate(random, size), WORKERS[seed % len(WORKERS)], cancel_after, seed % 2 == 1)
 
 
 def counts(tasks):
@@ -279,7 +300,11 @@ def check(case, fault=None, target=0):
             await runtime.sleep(1_000)
         return result
 
-    with mock.patch.object(Connection, "transact", faulty_transact), huton.testing.open_cluster(nodes=1) as cluster:
+    with (
+        mock.patch.object(Connection, "transact", faulty_transact),
+        mock.patch.object(history, "KEPT_RECORDS_MIN", 0 if case.keeps_histories else inf),
+        huton.testing.open_cluster(nodes=1) as cluster,
+    ):
         if case.worker == "threads":
             cluster.start_main(partial(interpreter.tasks.work, concurrency=2))
         else:

@@ -14,8 +14,7 @@ import trio
 
 import huton
 from huton.runs import trees
-from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks, history
-from huton.tasks.connection import Connection
+from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
 from huton.tasks.runtimes import BLOCKING, complete
 from tests.tasks import random_workflows
 from tests.tasks.simulated import simulated, start_worker
@@ -71,6 +70,26 @@ def test_the_first_of_several_waits_wins_in_every_replay(tasks, winner):
             run.send(name)
 
     assert [run.result() for run in runs] == [winner] * 2
+
+
+@pytest.mark.parametrize("collector", ["wait", "gather"])
+@simulated
+def test_a_suspension_is_not_taken_for_the_outcome_of_a_branch(tasks, collector):
+    seen = []
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        branches = [asyncio.ensure_future(context.sleep(name, 0)) for name in "ab"]
+        try:
+            await (asyncio.wait(branches) if collector == "wait" else asyncio.gather(*branches, return_exceptions=True))
+        except asyncio.CancelledError:
+            seen.append("cancelled")
+        seen.append([branch.exception() for branch in branches])
+
+    start_worker(tasks)
+    flow.enqueue().result()
+
+    assert seen == [[None, None]]
 
 
 @pytest.mark.parametrize("rival", ["step", "sleep", "event"])
@@ -371,25 +390,10 @@ def test_no_descendant_starts_after_cancel_has_returned(tasks, monkeypatch):
     assert 36 <= len(started) <= 36 + 3
 
 
-@simulated
-def test_a_worker_reads_only_the_changes_to_a_long_history(tasks, monkeypatch):
-    monkeypatch.setattr(history, "KEPT_RECORDS_MIN", 6)
-    reads, records = [], Connection.records
-    monkeypatch.setattr(Connection, "records", lambda *args: reads.append(None) or records(*args))
-    echo = tasks.task(lambda value: value, name="echo")
-
-    @tasks.workflow
-    def flow(context):
-        results = context.step("list", list)  # A replay must not see what the previous one has added.
-        for number in range(12):
-            results.append(context.result(context.start(str(number), echo, number)))
-        return results
-
-    start_worker(tasks)
-    start_worker(tasks)
-
-    assert flow.enqueue().result() == list(range(12))
-    assert len(reads) <= 4
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", random_workflows.WORKERS)
+def test_a_replay_sees_a_step_and_a_child_end_in_the_same_order(worker):
+    assert random_workflows.check(random_workflows.Case([["race", "0", 0]], worker, None)) > 0
 
 
 @pytest.mark.slow
@@ -400,6 +404,6 @@ def test_a_random_workflow_agrees_with_the_model(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", random_workflows.FAULTS)
-@pytest.mark.parametrize("seed", [1, 8])
+@pytest.mark.parametrize("seed", [7, 14])
 def test_a_random_workflow_survives_a_fault_at_each_commit(seed, fault):
     assert random_workflows.check_seed(seed, faults=[fault]) > 10

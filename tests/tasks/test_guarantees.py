@@ -12,7 +12,7 @@ from itertools import pairwise
 import pytest
 
 import huton
-from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun
+from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun, loops
 from huton.tasks.supervisor import STRAYS_MIN
 from tests.tasks.simulated import simulated, start_worker
 
@@ -80,6 +80,38 @@ def test_an_async_task_that_blocks_costs_others_no_try(tasks, own_loop):
 
     assert [run.result() for run in runs] == [None, 1 if own_loop else 8]
     assert [run.info().errors for run in runs] == [[], []]
+
+
+@simulated
+def test_the_threads_of_a_task_are_bounded_and_delay_no_other_task(tasks, monkeypatch):
+    monkeypatch.setattr(loops, "THREADS_MAX", 2)
+    executor = loops.AttemptExecutor()  # A simulated loop has no default executor.
+
+    @tasks.task
+    async def nap(count):
+        began, loop = time.monotonic(), asyncio.get_running_loop()
+        await asyncio.gather(*[loop.run_in_executor(executor, time.sleep, 1) for _ in range(count)])
+        return round(time.monotonic() - began)
+
+    runs = [nap.enqueue(5), nap.enqueue(2)]
+    start_worker(tasks, concurrency=2)
+
+    assert [run.result() for run in runs] == [3, 1]
+
+
+@simulated
+def test_a_thread_that_outlives_the_block_of_use_opens_no_other_node(tasks):
+    opened = []
+    other = Tasks(lambda: opened.append(None) or tasks.node)
+    slow = other.task(lambda: time.sleep(3), timeout=1, tries=1)
+
+    with other.use(tasks.node):
+        slow.enqueue()
+        other.work(burst=True)
+    assert tasks.node.bucket("tasks").scan("busy/")
+    time.sleep(3)
+
+    assert (opened, list(tasks.node.bucket("tasks").scan("busy/"))) == ([], [])
 
 
 @simulated
