@@ -40,7 +40,7 @@ import huton
 from huton.runs.records import UNFINISHED
 from huton.tasks import AsyncContext, EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks, history
 from huton.tasks.connection import Connection
-from huton.tasks.runtimes import complete
+from huton.tasks.runtimes import ASYNCIO, complete, current_runtime
 
 FAULTS = ("crash before", "crash after", "lost reply")
 WORKERS = ("threads", "asyncio", "trio")
@@ -116,6 +116,15 @@ class World:
 
 async def resolved(value):
     return await value if inspect.isawaitable(value) else value
+
+
+async def concurrently(*functions):
+    if current_runtime() is ASYNCIO:
+        await asyncio.gather(*[function() for function in functions])
+    else:
+        async with trio.open_nursery() as nursery:
+            for function in functions:
+                nursery.start_soon(function)
 
 
 def increment(transaction, name):
@@ -203,30 +212,28 @@ class Interpreter:
     async def fork(self, context, name, arms):
         if not isinstance(context, AsyncContext):
             return [await self.run(context, arm) for arm in arms]
-        return await self.concurrently(context, name, [partial(self.run, context, arm) for arm in arms])
+        results = {}
+
+        async def run(index):
+            results[index] = await self.run(context, arms[index])
+
+        await concurrently(*[partial(run, index) for index in range(len(arms))])
+        await self.remember(context, name, list(results))
+        return [results[index] for index in range(len(arms))]
 
     async def race(self, context, name):
         """The child's result is stored before the step's, but the workflow has not looked for it by then."""
         if isinstance(context, AsyncContext):
-            child = await context.start(name, self.flows[0], [])
-            arms = [partial(context.step, f"{name} step", time.sleep, 0.1), partial(context.result, child)]
-            await self.concurrently(context, name, arms)
-            await context.sleep(f"{name} replay", 0)
+            child, results = await context.start(name, self.flows[0], []), []
 
-    async def concurrently(self, context, name, arms):
-        results = {}
+            async def work():
+                await context.step(f"{name} step", time.sleep, 0.1)
+                await self.remember(context, f"{name} step", len(results))
 
-        async def run(index):
-            results[index] = await arms[index]()
+            async def wait():
+                results.append(await context.result(child))
 
-        if self.library is asyncio:
-            await asyncio.gather(*map(run, range(len(arms))))
-        else:
-            async with trio.open_nursery() as nursery:
-                for index in range(len(arms)):
-                    nursery.start_soon(run, index)
-        await self.remember(context, name, list(results))
-        return [results[index] for index in range(len(arms))]
+            await concurrently(work, wait)
 
 
 @attrs.frozen

@@ -12,7 +12,7 @@ import trio
 
 import huton
 from huton.tasks import TaskFailed, Tasks, timeouts
-from huton.tasks.runtimes import ASYNCIO, current_runtime
+from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import simulated, start_worker
 
 
@@ -66,15 +66,6 @@ LIMITS = {
     with_move_on_after: "trio",
     with_fail_after: "trio",
 }
-
-
-async def concurrently(*functions):
-    if current_runtime() is ASYNCIO:
-        await asyncio.gather(*[function() for function in functions])
-    else:
-        async with trio.open_nursery() as nursery:
-            for function in functions:
-                nursery.start_soon(function)
 
 
 def run_with_worker(tasks, worker, client):
