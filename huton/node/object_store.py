@@ -121,8 +121,10 @@ class ObjectStore:
         prefix = self.url.prefix + folder
 
         def read(after: str, store: obstore.store.ObjectStore) -> dict[str, int]:
-            page = next(store.list(prefix, offset=prefix + after, chunk_size=PAGE_OBJECTS), [])
-            return {item["path"].rpartition("/")[2]: item["size"] for item in page}
+            page = next(store.list(prefix, offset=prefix + after if after else None, chunk_size=PAGE_OBJECTS), [])
+            # Given an offset, SeaweedFS can continue beyond the prefix.
+            inside = [item for item in page if item["path"].startswith(prefix)]
+            return {item["path"].rpartition("/")[2]: item["size"] for item in inside}
 
         sizes: dict[str, int] = {}
         while True:

@@ -358,6 +358,7 @@ def test_listing_of_an_archive_has_pages_and_bounds(s3: Prefix, monkeypatch: pyt
     assert trio.run(store.names) == ["a/"]
     assert trio.run(store.folder("a").sizes, "segments/") == dict.fromkeys("12345", 1)
     assert trio.run(store.folder("a").sizes, "segments/", "1", "5") == dict.fromkeys("234", 1)
+    assert trio.run(store.folder("a").sizes, "segments/", "4") == {"5": 1}
 
 
 def test_environment_never_replaces_the_endpoint_in_the_url(s3: Prefix, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ import io
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, nullcontext
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from huton.archive.catalog import BASES, Archived, Catalog, parse_archived
 from huton.archive.formats import wall_time_ms
@@ -23,7 +23,7 @@ from huton.sim.checks.state_machine import SnapshotEqualsReplay
 from huton.sim.checks.whole_state import WholeStateEqualsReplay
 from huton.sim.option_types import MS
 from huton.sim.violation import Violation
-from huton.storage.interface import Identity, SnapshotReader
+from huton.storage.interface import Identity, SnapshotReader, Storage
 from huton.storage.memory import MemoryStorage
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ class ArchiveWorkload:
             with replay_archive(
                 catalog,
                 lambda archived: io.BytesIO(self.objects[archived.name]),
-                lambda: nullcontext(MemoryStorage(Identity("replay", bytes(16)))),
+                lambda: nullcontext(cast("Storage", MemoryStorage(Identity("replay", bytes(16))))),
                 index,
                 time_ms,
             ) as replay:
@@ -187,7 +187,7 @@ class _Process:
         self._writes, self._applied = 0, -1
         self.last_write = -1
         self._is_beginning = True
-        self.shipper: Final = Shipper(self, member.replica, member.storage, self, rules, log=SILENT)
+        self.shipper: Final = Shipper(self, member.replica, cast("Storage", member.storage), self, rules, log=SILENT)
         self.start_soon(self.shipper.run)
 
     @property
