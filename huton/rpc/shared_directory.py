@@ -12,8 +12,9 @@
 The owner is started on demand. If no process listens on ``shared.socket``, a client locks ``shared.next`` and passes
 that lock to a new process, the standby. The lock ensures that there is at most one standby, however many clients
 connect. The standby waits for the lock on ``shared.owner``, and becomes the owner as soon as that lock is free.
+It kills an owner that hangs: see ``huton.server.shared_watchdog``.
 
-The kernel releases these locks when a process exits, so nothing depends on process ids. A new owner replaces the
+The kernel releases these locks when a process exits, so no takeover depends on process ids. A new owner replaces the
 sockets, and only the current owner may remove them, so a process cannot remove its successor's sockets.
 """
 
@@ -178,11 +179,14 @@ class SharedDirectory:
 
     # ------------------------------------------------------------------ for owners
 
-    def launch(self, config: Config, lock_fd: int, role: Role) -> subprocess.Popen[bytes]:
+    def launch(
+        self, config: Config, lock_fd: int, role: Role, heartbeats: tuple[int, float] | None = None
+    ) -> subprocess.Popen[bytes]:
         """Start a process that will run the directory's node as soon as no other process is running it.
 
         Args:
             lock_fd: the file lock that allows only one standby or successor at a time. The new process inherits it.
+            heartbeats: for a standby, the pipe with this process's heartbeats, and the silence that counts as a hang.
         """
         # The operator's take_over applies only to the first start.
         config = attrs.evolve(config, data_dir=self.path, take_over=config.take_over and role is Role.FIRST)
@@ -190,6 +194,10 @@ class SharedDirectory:
         if (python := find_python()) is None:
             raise StorageError(f"cannot start the shared node's process: no Python interpreter found in {sys.prefix}")
         prelude = "" if role is Role.STANDBY else DAEMONIZE_CODE
+        arguments, handles = [role, self.installation], [handle_of(lock_fd)]
+        if heartbeats is not None:
+            handles.append(handle_of(heartbeats[0]))
+            arguments += [str(handles[1]), str(os.getpid()), str(heartbeats[1])]
         path = self.path / LOG_FILE
         with suppress(OSError):
             if path.stat().st_size > LOG_BYTES_MAX:
@@ -201,13 +209,13 @@ class SharedDirectory:
             raise StorageError(f"{path}: {error.strerror or error}") from error
         try:
             process = Process(
-                [python, "-P", "-c", prelude + NODE_PROCESS_CODE, role, self.installation],
+                [python, "-P", "-c", prelude + NODE_PROCESS_CODE, *arguments],
                 # A standby stays in the process group of the first process: see huton.system.child_reaper.
                 "companion" if role is Role.STANDBY else "daemon",
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
-                handles=[handle_of(lock_fd)],
+                handles=handles,
                 cwd="/",
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
             )

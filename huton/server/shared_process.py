@@ -38,6 +38,7 @@ from huton.rpc.shared_config import decode_settings, describe_deployment
 from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, RELEASE_FILE, SOCKET_FILE, Role, SharedDirectory
 from huton.server.process_tuning import exit_at_once, tune_interpreter
 from huton.server.shared_handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
+from huton.server.shared_watchdog import HANG_TIMEOUT_S, Heartbeat, Watchdog
 from huton.system.files import remove_file
 from huton.system.local_sockets import Listener, count_hung_up, for_trio
 from huton.system.processes import descriptor_of, kill_group
@@ -82,6 +83,11 @@ def main() -> None:
     """Read the settings from stdin, wait until this process owns the shared data directory, and then run its node."""
     # After an upgrade in place, programs of earlier releases start this code, and pass no arguments.
     role, installation = sys.argv[1:3] or (Role.STANDBY, "")
+    watchdog = None
+    if sys.argv[3:]:  # An owner of an earlier release sends no heartbeats.
+        pipe, pid, timeout_s = sys.argv[3:6]
+        watchdog = Watchdog(descriptor_of(int(pipe)), int(pid), float(timeout_s))
+        watchdog.start()
     config, lock = decode_settings(sys.stdin.buffer.read())
     handler = logging.StreamHandler()
     handler.setFormatter(EscapingFormatter(f"%(asctime)s {os.getpid()} %(levelname)s %(name)s: %(message)s"))
@@ -92,6 +98,7 @@ def main() -> None:
     tune_interpreter()
     process = _SharedNodeProcess(config, SharedDirectory(config.data_dir, installation), Role(role))
     if process.take_directory(descriptor_of(lock)):
+        process.hang_timeout_s = HANG_TIMEOUT_S if watchdog is None else watchdog.next_timeout_s
         trio.run(process.run)
     exit_at_once()
 
@@ -100,6 +107,9 @@ class _SharedNodeProcess:
     """Runs the node of a shared data directory, and serves the client processes that connect to it."""
 
     def __init__(self, config: Config, directory: SharedDirectory, role: Role) -> None:
+        # The silence after which the standby kills this process.
+        self.hang_timeout_s = HANG_TIMEOUT_S
+        self._heartbeat = Heartbeat()
         self._config = config
         self._directory = directory
         self._role = role
@@ -201,9 +211,9 @@ class _SharedNodeProcess:
                     self._node = node
                     self._startup_done.set()
                     await self._shutdown.wait()
-                    self._stop_standby()
+                    # The standby stays until the node is closed, because closing can hang too.
                     if self._successor is None:
-                        # Later clients start a new process, which waits for this one to exit.
+                        # Later clients start a new process once the standby has gone.
                         self._accepting.cancel()
                         self._unlock_standby()
                     elif self._core is not None:
@@ -317,6 +327,7 @@ class _SharedNodeProcess:
     async def _hand_over(self, successor: Successor) -> bool:
         """Let *successor* open the node, which this process has closed. Return whether this process should exit."""
         assert self._standby_lock is not None
+        self._stop_standby()
         error = await successor.hand_over((self._owner_lock, self._standby_lock))
         if not error:
             return True
@@ -341,6 +352,7 @@ class _SharedNodeProcess:
         """Follow the clients: keep a standby and the right deployment for them, and shut down once they have left."""
         while True:
             await trio.sleep(POLL_INTERVAL_S)
+            self._heartbeat.has_loop_run = True
             self._check_directory()
             if self._shutdown.is_set():
                 continue
@@ -380,7 +392,7 @@ class _SharedNodeProcess:
         return count_hung_up(descriptors) < len(descriptors)
 
     def _ensure_standby(self) -> None:
-        """Keep a standby process running, which takes over the node if this process is killed."""
+        """Keep a standby process running, which takes over the node if this process is killed or hangs."""
         if self._standby is not None and self._standby.poll() is None:
             return
         if self._standby_lock is not None and not self._directory.is_standby_lock(self._standby_lock):
@@ -390,9 +402,14 @@ class _SharedNodeProcess:
             if self._standby_lock is None:
                 self._standby_lock = self._directory.try_lock()
             if self._standby_lock is not None:
-                self._standby = self._directory.launch(self._config, self._standby_lock, Role.STANDBY)
-        except OSError:
-            pass  # Probably out of file descriptors; the next check tries again.
+                pipe = self._heartbeat.open_pipe()
+                try:
+                    heartbeats = pipe, self.hang_timeout_s
+                    self._standby = self._directory.launch(self._config, self._standby_lock, Role.STANDBY, heartbeats)
+                finally:
+                    os.close(pipe)
+        except (OSError, RuntimeError):
+            pass  # Probably out of file descriptors or threads; the next check tries again.
         except HutonError as error:
             log.warning("cannot start a standby process: %s", error)
 

@@ -1,14 +1,17 @@
-"""The memory and the CPU time of this process."""
+"""The memory, the CPU time and the activity of processes."""
 
 from __future__ import annotations
 
 import os
 import re
+import sys
+from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 import attrs
 
-__all__ = ["ProcessUsage", "read_process_usage"]
+__all__ = ["Activity", "ProcessUsage", "read_activity", "read_process_usage"]
 
 
 @attrs.frozen
@@ -35,3 +38,35 @@ def read_process_usage() -> ProcessUsage:
     sizes = {name: int(kib) << 10 for name, kib in re.findall(rb"(?m)^(\w+):\s+(\d+) kB$", status)}
     times = os.times()
     return ProcessUsage(times.user, times.system, sizes.get(b"RssAnon"), sizes.get(b"VmRSS"), sizes.get(b"VmHWM"))
+
+
+@attrs.frozen
+class Activity:
+    """What another process is doing.
+
+    Attributes:
+        state: ``held`` if the disk or a debugger holds one of its threads, otherwise ``running`` if one has or wants a
+            core. A process that a signal has stopped is ``waiting``.
+        cpu_s: the CPU time that it has used.
+    """
+
+    state: Literal["held", "running", "waiting"]
+    cpu_s: float
+
+
+def read_activity(pid: int) -> Activity | None:
+    """Return the activity of the process *pid*, or None without Linux's ``/proc``."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            process, states = Path("/proc", str(pid)), set()
+            for thread in (process / "task").iterdir():
+                with suppress(OSError):  # The thread has ended.
+                    states.add(_read_stat(thread)[0])
+            cpu_s = sum(map(int, _read_stat(process)[11:13])) / os.sysconf("SC_CLK_TCK")
+            return Activity("held" if states & {b"D", b"t"} else "running" if b"R" in states else "waiting", cpu_s)
+    return None
+
+
+def _read_stat(directory: Path) -> list[bytes]:
+    """Return the fields after the program's name; see proc_pid_stat(5)."""
+    return (directory / "stat").read_bytes().rpartition(b")")[2].split()

@@ -32,9 +32,11 @@ __all__ = [
     "handle_of",
     "is_pipe_closed",
     "kill_group",
+    "kill_process",
     "open_files_limit",
     "open_log",
     "raise_open_files_limit",
+    "read_available",
     "set_inheritable",
     "wait_pipe_closed",
 ]
@@ -43,6 +45,8 @@ DAEMONIZE_CODE: Final = "" if sys.platform == "win32" else "import os; os.fork()
 """Python code that detaches a new process from its parent, so that the parent need not wait for it."""
 
 POLL_INTERVAL_S: Final = 0.05
+
+PIPE_BYTES: Final = 1 << 16
 
 APPEND_ONLY_ACCESS: Final = 0x100084
 """Windows' ``FILE_APPEND_DATA``, ``FILE_READ_ATTRIBUTES`` and ``SYNCHRONIZE``."""
@@ -151,6 +155,21 @@ def is_pipe_closed(fd: int) -> bool:
     return bool(select.select([fd], [], [], 0)[0])
 
 
+def read_available(fd: int) -> bytes | None:
+    """Return what has arrived in the pipe *fd*, without waiting. Return None if it is empty and has no writer left."""
+    try:
+        if sys.platform == "win32":
+            if not _winapi.PeekNamedPipe(handle_of(fd))[0]:
+                return b""
+        else:
+            os.set_blocking(fd, False)
+        return os.read(fd, PIPE_BYTES) or None
+    except BlockingIOError:
+        return b""
+    except BrokenPipeError:
+        return None
+
+
 def wait_pipe_closed(fd: int) -> None:
     """Block until ``is_pipe_closed``."""
     if sys.platform == "win32":
@@ -189,6 +208,15 @@ def daemon_group(pid: int) -> int | None:
     group = os.getpgid(pid)
     os.killpg(group, 0)
     return group if group == os.getsid(pid) and group not in (0, 1, pid, os.getpgrp()) else None
+
+
+def kill_process(pid: int) -> None:
+    """Kill the process *pid*, even if it is suspended. It may still be alive when this returns."""
+    with suppress(OSError):  # It has exited already.
+        if sys.platform == "win32":
+            os.kill(pid, signal.SIGTERM)
+        else:
+            os.kill(pid, signal.SIGKILL)
 
 
 def kill_group(group: int) -> None:

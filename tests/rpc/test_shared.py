@@ -238,7 +238,7 @@ def test_shared_open_of_an_exclusively_opened_directory_is_refused(tmp_path: Pat
 
 
 def test_timeout_names_a_hung_owner(path: Path, node: huton.sync.Node) -> None:
-    """The owner is not replaced, because it may resume."""
+    """Its standby replaces it only much later."""
     process = owner_pid(path)
     with huton.sync.open_node(shared_config(path, timeout=0.5)) as client:
         os.kill(process, signal.SIGSTOP)

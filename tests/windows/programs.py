@@ -17,6 +17,7 @@ from pathlib import Path
 import trio
 
 import huton.sync
+from huton.rpc import shared_directory
 from huton.system import local_sockets
 from huton.tasks import Tasks
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
@@ -102,6 +103,27 @@ def node_moves_to_new_settings() -> None:
         node.bucket("b").get("k")  # The client learns the new limit when it has reconnected.
         node.bucket("b").set("k", bytes(3000))
     assert Path("data/shared.log").read_text().count("handing over") == 1
+
+
+HANGING_NODE = """
+import os, threading
+from huton.server import shared_process
+shared_process.HANG_TIMEOUT_S = 6
+shared_process._SharedNodeProcess._check_directory = lambda _: os.path.exists({!r}) and threading.Event().wait()
+shared_process.main()
+"""
+
+
+def only_a_hung_node_is_replaced() -> None:
+    shared_directory.NODE_PROCESS_CODE = HANGING_NODE.format(str(Path("hang").absolute()))
+    with open_data() as node:
+        first = owner_pid()
+        node.bucket("b").increment("n")
+        sleep_at_least(15)
+        assert not has_exited(first)
+        Path("hang").touch()
+        wait_until(lambda: has_exited(first))
+        assert node.bucket("b").increment("n") == 2
 
 
 # ---------------------------------------------------------------- local sockets

@@ -66,6 +66,7 @@ def test_quick_start(windows: list[str]) -> None:
         "two_processes_count_while_the_node_is_killed",
         "killed_program_loses_no_write",
         pytest.param("node_moves_to_new_settings", marks=pytest.mark.long),
+        pytest.param("only_a_hung_node_is_replaced", marks=pytest.mark.long),
         "django_caches_values_and_sessions",
         pytest.param("django_runs_tasks_in_each_pool", marks=pytest.mark.long),
     ],

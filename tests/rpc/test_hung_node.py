@@ -1,0 +1,204 @@
+"""The standby of a shared directory replaces a node process that hangs, and no other."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import huton
+from huton.rpc import shared_directory
+from huton.rpc.shared_directory import LOG_FILE
+from huton.server.shared_watchdog import HANG_TIMEOUT_S, RECOVERY_S, Silence
+from huton.system.process_usage import Activity, read_activity
+from tests.rpc.test_handover import open_directory
+from tests.rpc.test_shared import owner_pid
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.workers.server import node_processes
+
+TIMEOUT_S = 6
+"""Replaces ``HANG_TIMEOUT_S``. A stall of ``--stalls`` does not reach it."""
+
+# Only the first node process runs this. It has a fault once the file of that name exists beside its directory.
+NODE = """
+import os, pathlib, threading, time
+from huton.base.pacing import pace
+from huton.kv.machine import KeyValueMachine
+from huton.node.system import _ThreadOffload
+from huton.server import shared_process
+from huton.storage import journal
+
+def before(owner, name, fault, action):
+    def call(*args, real=getattr(owner, name), **kwargs):
+        if (file := pathlib.Path({directory!r}, fault)).exists():
+            file.write_text("begun")
+            action()
+            file.unlink()
+        return real(*args, **kwargs)
+    setattr(owner, name, call)
+
+def spin():
+    while True:
+        pass
+
+def work():
+    for _ in range(({timeout} + 4) * 20):
+        time.sleep(0.05)
+        pace()
+
+def launch(*args, real=shared_process.SharedDirectory.launch):
+    standby = real(*args)
+    pathlib.Path({directory!r}, "standby").write_text(str(standby.pid))
+    return standby
+
+Process = shared_process._SharedNodeProcess
+before(Process, "_check_directory", "deadlock", threading.Event().wait)
+before(Process, "_unlock_standby", "deadlock while closing", threading.Event().wait)
+before(journal, "sync_file", "endless loop", spin)
+before(journal, "sync_file", "slow disk", lambda: time.sleep({timeout} + 4))
+before(KeyValueMachine, "apply", "long command", work)
+_ThreadOffload.may_run_inline = True
+shared_process.SharedDirectory.launch = launch
+shared_process.HANG_TIMEOUT_S = {timeout}
+shared_process.main()
+"""
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    return tmp_path / "data"
+
+
+@pytest.fixture
+def node(data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[huton.sync.Node]:
+    """A shared node that has a standby."""
+    with monkeypatch.context() as patch:
+        patch.setattr(shared_directory, "NODE_PROCESS_CODE", NODE.format(directory=str(data.parent), timeout=TIMEOUT_S))
+        node = open_directory(data)
+    first = owner_pid(data)
+    with node:
+        try:
+            wait_until((data.parent / "standby").read_text, ignoring=FileNotFoundError)
+            yield node
+        finally:
+            if owner_pid(data) == first:
+                with suppress(ProcessLookupError):
+                    os.kill(first, signal.SIGKILL)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    "fault", ["SIGSTOP", *(pytest.param(fault, marks=pytest.mark.long) for fault in ("deadlock", "endless loop"))]
+)
+def test_a_hung_node_is_replaced_and_each_write_is_applied_once(node: huton.sync.Node, data: Path, fault: str) -> None:
+    first, bucket, counts = owner_pid(data), node.bucket("b"), []
+
+    def count() -> None:
+        while owner_pid(data) == first:
+            counts.append(bucket.increment("n"))
+
+    with node.lock("held", ttl=DEADLINE_S) as lock, ThreadPoolExecutor() as pool:
+        writers = [pool.submit(count) for _ in range(3)]
+        wait_until(lambda: len(counts) > 20)
+        if fault == "SIGSTOP":
+            os.kill(first, signal.SIGSTOP)
+        else:
+            (data.parent / fault).touch()
+        for writer in writers:
+            writer.result()
+        counts.append(bucket.increment("n", holding=lock))
+
+    assert sorted(counts) == list(range(1, len(counts) + 1))
+    wait_until(lambda: f"killed process {first}, which hung for {TIMEOUT_S} s" in (data / LOG_FILE).read_text())
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.real_time
+def test_a_node_that_hangs_while_it_closes_is_replaced(node: huton.sync.Node, data: Path) -> None:
+    node.bucket("b").set("k", b"1")
+    (fault := data.parent / "deadlock while closing").touch()
+    node.close()
+    wait_until(fault.read_text)
+
+    with open_directory(data) as again:
+        assert again.bucket("b").get("k") == b"1"
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.real_time
+@pytest.mark.parametrize("cause", ["slow disk", "long command", "suspended machine"])
+def test_a_node_that_is_only_delayed_stays(node: huton.sync.Node, data: Path, cause: str) -> None:
+    first = owner_pid(data)
+    if cause != "suspended machine":
+        (data.parent / cause).touch()
+    else:
+        os.killpg(os.getpgid(first), signal.SIGSTOP)
+        sleep_at_least(TIMEOUT_S + 2)
+        os.kill(int((data.parent / "standby").read_text()), signal.SIGCONT)
+        sleep_at_least(0.2)  # The standby wakes first.
+        os.kill(first, signal.SIGCONT)
+
+    assert node.bucket("b").increment("n") == 1
+    assert (owner_pid(data), (data.parent / cause).exists()) == (first, False)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.real_time
+@pytest.mark.skipif(sys.platform != "linux", reason="finds the standby in /proc")
+def test_the_replacement_gets_twice_the_time(node: huton.sync.Node, data: Path) -> None:
+    for count in (1, 2):
+        wait_until(lambda: len(node_processes(data)) == 2)
+        os.kill(owner_pid(data), signal.SIGSTOP)
+        assert node.bucket("b").increment("n") == count
+
+    wait_until(lambda: f"which hung for {2 * TIMEOUT_S} s" in (data / LOG_FILE).read_text())
+
+
+def checks_until_hung(silence: Silence, state: str | None = None, cpu_share: float = 0) -> int | None:
+    for number in range(1, 1000):
+        if silence.extend(state and Activity(state, number * cpu_share)):
+            return number
+    return None
+
+
+@pytest.mark.parametrize(
+    ("state", "cpu_share", "checks"),
+    [(None, 0, 30), ("waiting", 0, 30), ("running", 2, 31), ("running", 1 / 8, 241), ("held", 0, None)],
+)
+def test_only_time_in_which_the_node_could_run_counts(state: str | None, cpu_share: float, checks: int | None) -> None:
+    assert checks_until_hung(Silence(HANG_TIMEOUT_S), state, cpu_share) == checks
+
+
+@pytest.mark.parametrize(("heartbeats", "checks"), [(1, 60), (int(RECOVERY_S), 30)])
+def test_a_heartbeat_ends_the_silence_and_many_restore_the_timeout(heartbeats: int, checks: int) -> None:
+    silence = Silence(2 * HANG_TIMEOUT_S)
+    assert not any(silence.extend(None) for _ in range(59))
+
+    for _ in range(heartbeats):
+        silence.end()
+
+    assert checks_until_hung(silence) == checks
+
+
+@pytest.mark.real_time
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_the_activity_of_a_process_is_read() -> None:
+    with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as process:
+        try:
+            wait_until(lambda: (now := read_activity(process.pid)).state == "running" and now.cpu_s > 0)
+            process.send_signal(signal.SIGSTOP)
+            wait_until(lambda: read_activity(process.pid).state == "waiting")
+        finally:
+            process.kill()
+    assert read_activity(process.pid) is None
