@@ -9,4 +9,4 @@ MIDDLEWARE = ["django.contrib.sessions.middleware.SessionMiddleware"]
 
 INSTALLED_APPS = ["huton.contrib.django"]
 CACHES = {"default": {"BACKEND": "huton.contrib.django.HutonCache", "LOCATION": Path("data/django").absolute()}}
-SESSION_ENGINE = "django.contrib.sessions.backends.cache"
+SESSION_ENGINE = "huton.contrib.django.sessions"

@@ -1,8 +1,9 @@
 """A Django cache backend, session store and task backend that need no server.
 
-Add ``"huton.contrib.django"`` to ``INSTALLED_APPS`` for the system checks, and configure a cache::
+Add ``"huton.contrib.django"`` to ``INSTALLED_APPS``, and configure a cache and the sessions::
 
     CACHES = {"default": {"BACKEND": "huton.contrib.django.HutonCache", "LOCATION": BASE_DIR / "huton"}}
+    SESSION_ENGINE = "huton.contrib.django.sessions"
 
 With Django 6.0 or later, configure the task backend, and run ``manage.py huton_worker``::
 

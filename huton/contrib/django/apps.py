@@ -1,4 +1,4 @@
-"""The Django application, which registers the system checks and provides the command ``huton_worker``."""
+"""The Django application, with the system checks, the start of nodes with the server, and ``huton_worker``."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from django.apps import AppConfig
 from django.core import checks
 
 from huton.contrib.django.checks import check_caches
+from huton.contrib.django.startup import start_nodes_with_server
 from huton.contrib.django.task_backend.checks import check_task_backends
 
 __all__ = ["HutonConfig"]
@@ -21,3 +22,4 @@ class HutonConfig(AppConfig):
     def ready(self) -> None:
         checks.register(check_caches, checks.Tags.caches)
         checks.register(check_task_backends)
+        start_nodes_with_server()

@@ -116,3 +116,7 @@ def _check_sessions(name: str, options: CacheOptions) -> Iterator[checks.CheckMe
             "as cached values, which can be evicted or cleared."
         )
         yield checks.Warning(problem, f"Start cache_key_prefix with {SESSION_PREFIX!r}.", name, "huton.W004")
+    if issubclass(store, SessionStore) and store.load is SessionStore.load:
+        problem = "SESSION_ENGINE treats a failed read as a missing session, so an outage logs users out."
+        hint = "Use 'huton.contrib.django.sessions', or derive your engine from it. The existing sessions remain valid."
+        yield checks.Warning(problem, hint, name, "huton.W005")

@@ -48,6 +48,11 @@ class Location:
     def __str__(self) -> str:
         return ",".join(self.addresses) if self.directory is None else str(self.directory)
 
+    @property
+    def is_member(self) -> bool:
+        """Whether the directory's node listens for the other members of a cluster."""
+        return bool(self.settings.keys() & {"bind", "peers"})
+
     def open(self) -> huton.sync.Node:
         """Open the node. The caller owns it.
 
@@ -59,7 +64,7 @@ class Location:
         try:
             if self.directory is None:
                 return huton.sync.connect(self.addresses, **self.settings).__enter__()
-            if self.settings.keys() & {"bind", "peers"}:
+            if self.is_member:
                 # Unlike ``open``, this does not wait for a quorum. A member must keep running for one to form.
                 return huton.sync.open_node(self.config()).__enter__()
             return huton.sync.open(self.directory, timeout=timeout, **self.settings)

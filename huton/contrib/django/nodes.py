@@ -1,7 +1,7 @@
 """The nodes that the Django backends of this process use.
 
 Django creates a backend object for each thread, and under ASGI for each request. All of these objects share one node
-per location, which opens on first use and stays open until the process exits.
+per location, which opens with the web server or on first use, and stays open until the process exits.
 
 While Django's test environment is set up, every location is replaced by a temporary directory. Tests therefore cannot
 read or clear the data of a development or production site.
@@ -46,6 +46,15 @@ class NodeSource:
     def is_under_test(self) -> bool:
         """Whether Django's test environment has replaced the location."""
         return _test_worker() is not None
+
+    @property
+    def starts_with_server(self) -> bool:
+        """Whether a web server opens the node before its first use."""
+        location = self.location
+        if location.directory is None or self.is_under_test or _current_process().is_simulated:
+            return False
+        # An exclusive node would lock out the process that needs it. A member must run in any case.
+        return location.settings.get("shared", True) or location.is_member
 
     def get(self) -> huton.sync.Node:
         """Return the node, and open it if necessary. Raises the errors of ``Location.open``."""

@@ -6,13 +6,17 @@ This engine raises huton's errors instead. Both engines read and write the same 
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from django.contrib.sessions.backends import cache
+from django.core.exceptions import ImproperlyConfigured
 
 import huton
 
 __all__ = ["SessionStore"]
+
+OUTAGE_ERRORS: Final = (huton.HutonError, ImproperlyConfigured, OSError)
+"""The errors that say nothing about the session. A node whose port is taken raises ``ImproperlyConfigured``."""
 
 
 class SessionStore(cache.SessionStore):
@@ -21,7 +25,7 @@ class SessionStore(cache.SessionStore):
     def load(self) -> dict[str, Any]:  # Any: the site's data
         try:
             data = self._cache.get(self.cache_key)
-        except huton.HutonError:
+        except OUTAGE_ERRORS:
             raise
         except Exception:  # For example, the session contains an object whose class no longer exists.
             data = None
@@ -30,7 +34,7 @@ class SessionStore(cache.SessionStore):
     async def aload(self) -> dict[str, Any]:
         try:
             data = await self._cache.aget(await self.acache_key())
-        except huton.HutonError:
+        except OUTAGE_ERRORS:
             raise
         except Exception:
             data = None

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 from django.conf import settings
-from django.contrib.sessions.backends.cache import SessionStore
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 
 from huton.contrib.django import HutonCache
 from huton.contrib.django.checks import check_caches
 from huton.contrib.django.locations import parse_location
+from huton.contrib.django.sessions import SessionStore
 from tests.support.waiting import DEADLINE_S
 
 BACKEND = "huton.contrib.django.HutonCache"
@@ -96,6 +96,18 @@ def test_sessions_that_could_be_evicted_are_reported(tmp_path: Path, monkeypatch
     [problem] = problems({"LOCATION": tmp_path}, SESSION_ENGINE="my_engine")
 
     assert "W004" in problem
+
+
+@pytest.mark.parametrize(
+    ("engine", "expected"),
+    [
+        ("django.contrib.sessions.backends.cache", ["huton.W005"]),
+        ("huton.contrib.django.sessions", []),
+        ("django.contrib.sessions.backends.signed_cookies", []),
+    ],
+)
+def test_sessions_that_an_outage_would_end_are_reported(engine: str, expected: list[str], tmp_path: Path) -> None:
+    assert [problem.split()[0] for problem in problems({"LOCATION": tmp_path}, SESSION_ENGINE=engine)] == expected
 
 
 def test_without_the_checks_the_backend_reports_the_error(monkeypatch: pytest.MonkeyPatch) -> None:

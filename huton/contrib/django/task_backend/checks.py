@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 import django
@@ -15,7 +16,7 @@ from huton.contrib.django.checks import check_directory, valid_caches
 from huton.contrib.django.options import CacheOptions
 from huton.contrib.django.task_backend.options import TaskOptions, parse_task_options
 
-__all__ = ["BACKEND", "check_task_backends", "version_problem"]
+__all__ = ["BACKEND", "check_task_backends", "valid_task_backends", "version_problem"]
 
 BACKEND: Final = "huton.contrib.django.HutonTaskBackend"
 
@@ -45,6 +46,16 @@ def check_task_backends(**_: object) -> list[checks.CheckMessage]:
         messages.extend(_check_against_others(name, options, others))
         others[name] = options
     return messages
+
+
+def valid_task_backends() -> list[TaskOptions]:
+    """Return the options of the task backends that use ``HutonTaskBackend`` and have valid settings."""
+    valid = []
+    for params in getattr(settings, "TASKS", {}).values():
+        if _uses_huton(params.get("BACKEND", "")) and not version_problem():
+            with suppress(ImproperlyConfigured):
+                valid.append(parse_task_options(params))
+    return valid
 
 
 def version_problem() -> str | None:
