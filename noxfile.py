@@ -417,6 +417,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "direct-reads": Check("python -m tests.direct_reads", nightly=Form("--rounds 2", 15)),
     "broken-reads": Check("python -m tests.direct_reads --broken", nightly=Form("", 40)),
     "workers": Check("python -m tests.workers", release=Form("--seconds 20", 0.2), nightly=Form("", 3), default=""),
+    "macos": Check(PYTEST, release=Form("tests/cluster/macos_check.py", 0.4)),
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
     "web-mistakes": Check("python -m tests.testing.web_mistakes", nightly=Form("", 20)),

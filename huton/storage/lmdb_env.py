@@ -29,7 +29,7 @@ from huton.storage.lmdb_map import GrowingMap, initial_map_bytes, trim_file
 from huton.storage.lmdb_pages import META_PAGES_BYTES_MAX, PageFile, has_all_pages, read_format_version
 from huton.storage.permissions import inherit_access, inherit_access_recursively
 from huton.system import files
-from huton.system.fsync import sync_file
+from huton.system.fsync import finish_synchronous_writes, sync_file
 from huton.system.mappings import MAP_EXTENDS_FILE
 
 __all__ = ["DATA_FILE", "READERS_MAX", "LmdbEnvironment", "create_environment"]
@@ -216,6 +216,8 @@ class LmdbEnvironment:
                 yield transaction
         except lmdb.Error as error:
             raise self._record_failure(error) from error
+        # LMDB writes the meta page, without which a crash undoes the commit, with ``O_DSYNC`` and no further sync.
+        self.guarded_write(finish_synchronous_writes, self._fd)
 
     def _record_failure(self, error: lmdb.Error) -> Exception:
         """Convert *error* to the exception to raise. If it is a disk error, also reject all later writes.

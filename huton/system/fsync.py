@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-__all__ = ["sync_directory", "sync_file"]
+__all__ = ["finish_synchronous_writes", "sync_directory", "sync_file"]
 
 if sys.platform == "win32":
     import _winapi
@@ -24,6 +24,9 @@ if sys.platform == "win32":
 
     def sync_file(fd: int, *, data_only: bool = False) -> None:
         os.fsync(fd)
+
+    def finish_synchronous_writes(fd: int) -> None:
+        pass
 
     def sync_directory(path: Path, fd: int | None = None) -> None:
         access, flags = _winapi.GENERIC_WRITE, FILE_FLAG_BACKUP_SEMANTICS
@@ -63,6 +66,14 @@ else:
             os.fdatasync(fd)
         else:
             os.fsync(fd)
+
+    def finish_synchronous_writes(fd: int) -> None:
+        """Make durable what was written to the file *fd* with ``O_DSYNC``, which macOS leaves in the drive's cache.
+
+        *fd* may be read-only. Raises the errors of ``sync_file``.
+        """
+        if hasattr(fcntl, "F_FULLFSYNC"):
+            sync_file(fd)
 
     def sync_directory(path: Path, fd: int | None = None) -> None:
         """Make the file names in the directory *path* durable. *fd* is its descriptor from ``open_lock``, if any."""

@@ -10,12 +10,11 @@ import os
 import select
 import socket
 import sys
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
-
-from huton.errors import ConfigError
 
 if TYPE_CHECKING:
     import trio
@@ -26,6 +25,8 @@ Listener: TypeAlias = "socket.socket | trio.socket.SocketType"
 
 SOCKET_PATH_BYTES_MAX: Final = 100
 """The maximum length of a Unix socket path, slightly below the limit of common systems. Longer paths are shortened."""
+
+SHORT_TEMPORARY_DIRECTORIES: Final = ("/tmp", "/var/tmp")  # noqa: S108  # only as the parent of a private directory
 
 CONNECT_TIMEOUT_S: Final = 1.0
 """The timeout for connecting to a process that is not accepting connections."""
@@ -43,6 +44,7 @@ def connect(path: Path) -> socket.socket | None:
 
             loopback.connect(connection, path)
         else:
+            path.stat()  # Clients poll for a missing socket, and shortening its path may write to the disk.
             with _shortened(path) as address:
                 connection.connect(address)
     except OSError as error:
@@ -111,14 +113,33 @@ def _shortened(path: Path) -> Iterator[str]:
         return
     directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        if not Path(f"/proc/self/fd/{directory}").exists():
-            raise ConfigError(
-                f"data_dir: the path {path.parent} is too long for a shared node's socket on this system: use a "
-                "shorter one"
-            )
-        yield f"/proc/self/fd/{directory}/{path.name}"
+        if Path(f"/proc/self/fd/{directory}").exists():
+            yield f"/proc/self/fd/{directory}/{path.name}"
+        else:
+            with _linked(path) as address:
+                yield address
     finally:
         os.close(directory)
+
+
+@contextmanager
+def _linked(path: Path) -> Iterator[str]:
+    """Provide a short name of *path*, through a link in a temporary directory that no other user can change."""
+    for parent in (os.environ.get("TMPDIR", ""), *SHORT_TEMPORARY_DIRECTORIES):
+        if parent and len(os.fsencode(f"{parent}/huton-12345678/d/{path.name}")) <= SOCKET_PATH_BYTES_MAX:
+            with suppress(OSError):
+                private = Path(tempfile.mkdtemp(prefix="huton-", dir=parent))
+                break
+    else:
+        raise OSError(errno.ENAMETOOLONG, "too long for a socket: set TMPDIR to a short, writable directory")
+    link = private / "d"
+    try:
+        link.symlink_to(path.parent.absolute())
+        yield str(link / path.name)
+    finally:
+        with suppress(OSError):
+            link.unlink(missing_ok=True)
+            private.rmdir()
 
 
 async def send_datagram(address: bytes, data: bytes) -> None:

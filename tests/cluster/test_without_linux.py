@@ -1,4 +1,4 @@
-"""The main paths work without the names that only Linux has in ``os``, ``select`` and ``socket``, as on macOS."""
+"""The main paths work as on macOS: without ``/proc`` and Linux's names in ``os``, ``select`` and ``socket``."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from pathlib import Path
 import pytest
 
 import huton
+from huton.system import local_sockets
 from huton.system.fsync import sync_file
 
 # As sitecustomize, this also reaches the process of a shared node.
 LIKE_MACOS = """
-import asyncio, fcntl, os, re, select, socket, sys, time, types, urllib.request, zoneinfo
+import asyncio, fcntl, os, re, select, selectors, shutil, socket, sys, tempfile, time, types, urllib.request, zoneinfo
 import click, lmdb, trio
 
 # trio has its own macOS backend, so it keeps epoll here.
@@ -36,6 +37,9 @@ for module, names in (
     for name in [name for name in vars(module) if re.fullmatch(names, name)]:
         delattr(module, name)
 select.kqueue = None
+# These modules chose Linux's calls when they were imported.
+selectors.DefaultSelector, shutil._copyxattr = selectors.PollSelector, lambda *_, **__: None
+tempfile._O_TMPFILE_WORKS = False
 real_fcntl, fcntl.F_FULLFSYNC = fcntl.fcntl, 51
 fcntl.fcntl = lambda fd, command, *rest: os.fsync(fd) if command == 51 else real_fcntl(fd, command, *rest)
 sys.platform = "darwin"
@@ -97,6 +101,25 @@ def test_main_paths(program: str, tmp_path: Path) -> None:
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=240, check=False)
 
     assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.real_time
+def test_a_long_socket_path_needs_no_proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The link goes to the first temporary directory that is short and usable, and does not stay there."""
+    (directory := tmp_path / ("long" * 30)).mkdir()
+    monkeypatch.setenv("TMPDIR", str(directory))
+    monkeypatch.setattr(local_sockets, "SHORT_TEMPORARY_DIRECTORIES", ("/missing", "/tmp"))
+    monkeypatch.setattr(Path, "exists", lambda _: False)
+    path = directory / "socket"
+
+    assert local_sockets.connect(path) is None
+    with local_sockets.listen(path, lambda _: None) as listening, local_sockets.connect(path) as connection:
+        assert (list(directory.iterdir()), connection.send(b"x")) == ([path], 1)
+        assert not os.path.lexists(Path(listening.getsockname()).parents[1])
+
+        monkeypatch.setattr(local_sockets, "SHORT_TEMPORARY_DIRECTORIES", ())
+        with pytest.raises(OSError, match="set TMPDIR to a short, writable directory"):
+            local_sockets.connect(path)
 
 
 def test_only_one_module_syncs() -> None:

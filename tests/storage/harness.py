@@ -8,7 +8,7 @@ import shutil
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from huton.raft.effects import Persist
 from huton.raft.types import (
@@ -27,6 +27,9 @@ from huton.storage import lmdb
 from huton.storage.interface import ClusterInfo, Identity, Storage
 from huton.storage.lmdb import LmdbStorage
 from huton.storage.memory import MemoryStorage
+
+if TYPE_CHECKING:
+    import pytest
 
 open_lmdb_storage = partial(lmdb.open_lmdb_storage, randbytes=SystemRandom().randbytes)
 
@@ -101,14 +104,21 @@ class LossySyncOs:
     def __init__(self, directory: Path, name: str) -> None:
         self.fails = False
         self.on_disk = bytearray((directory / name).read_bytes())
-        self._name = name
+        self._directory, self._name = directory, name
         self._written: list[tuple[int, bytes]] = []
 
     def __getattr__(self, name: str) -> object:
         return getattr(os, name)
 
+    def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Receive the storage's writes and syncs."""
+        monkeypatch.setattr("huton.system.files.pwrite", self.pwrite)
+        monkeypatch.setattr("huton.system.fsync.os", self)
+        monkeypatch.delattr("fcntl.F_FULLFSYNC", raising=False)
+
     def _is_target_file(self, fd: int) -> bool:
-        return str(Path(f"/proc/self/fd/{fd}").readlink()).endswith(f"/{self._name}")
+        copies = self._directory.parent.glob(f"{self._directory.name}*/{self._name}")  # See ``LmdbDisk.restart``.
+        return any(os.path.samestat(os.fstat(fd), copy.stat()) for copy in copies)
 
     def pwrite(self, fd: int, data: bytes, at: int) -> int:
         if self._is_target_file(fd):

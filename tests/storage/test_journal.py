@@ -295,8 +295,7 @@ def test_records_left_by_a_failed_sync_are_rewritten(disk: LmdbDisk, monkeypatch
     storage = open_with_journal(disk)
     add(storage, entry(1, b"safe"))
     system = LossySyncOs(disk.path, "journal")
-    monkeypatch.setattr(files, "pwrite", system.pwrite)
-    monkeypatch.setattr("huton.system.fsync.os", system)
+    system.install(monkeypatch)
     system.fails = True
     with pytest.raises(OSError, match="Input/output"):
         add(storage, entry(1, b"lost"))

@@ -62,14 +62,44 @@ def test_meta_pages_are_rewritten_on_open(path: Path, monkeypatch: pytest.Monkey
     system = LossySyncOs(path, "log/data.mdb")
     first = 2 * storage._environment.page_bytes
     system.on_disk[:first] = before[:first]
-    monkeypatch.setattr("huton.system.files.pwrite", system.pwrite)
-    monkeypatch.setattr("huton.system.fsync.os", system)
+    system.install(monkeypatch)
 
     expected = disk.restart().recover().hard_state
     disk.close()
     (disk.path / "log" / "data.mdb").write_bytes(system.on_disk)
     assert disk.open().recover().hard_state == expected == HardState(Term(2), NodeId("n2#02"))
     disk.close()
+
+
+@pytest.mark.parametrize("write", ["vote", "large entry", "checkpoint"])
+def test_a_commit_ends_with_a_full_sync_on_macos(path: Path, write: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without ``F_FULLFSYNC``, the meta page is only in the drive's cache. After a failure, nothing is retried."""
+    storage = open_storage(path)
+    storage.save_cluster_info(CLUSTER_INFO)
+    storage.persist([persist_term(1), persist(entry(1), first=1)])
+    file = path / ("state.0" if write == "checkpoint" else "log") / "data.mdb"
+    change = {
+        "vote": lambda: storage.persist([persist_term(2, "n2#02")]),
+        "large entry": lambda: storage.persist([persist(entry(1, bytes(100_000)), first=2)]),
+        "checkpoint": lambda: storage.checkpoint([(b"k", b"v")], snapshot_at(1, 1)),
+    }[write]
+    before, synced = file.read_bytes(), []
+
+    def full_sync(fd: int, command: int) -> None:
+        assert (command, os.path.samestat(os.fstat(fd), file.stat())) == (51, True)
+        synced.append(file.read_bytes())
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("fcntl.F_FULLFSYNC", 51, raising=False)
+        patch.setattr("fcntl.fcntl", full_sync)
+        with pytest.raises(OSError, match="Input/output error"):
+            change()
+        with pytest.raises(OSError, match="an earlier write failed"):
+            change()
+
+    assert synced == [file.read_bytes()] != [before]
+    storage.close()
 
 
 OPEN_IN_CHILD = """

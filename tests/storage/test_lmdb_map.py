@@ -23,10 +23,8 @@ QUOTA = 16 * MIB
 VALUE = bytes(range(256)) * 100
 
 
-def mapped_bytes(path: Path) -> int:
-    lines = Path("/proc/self/maps").read_text().splitlines()
-    ranges = [line.split()[0].split("-") for line in lines if line.endswith(f"{path}/data.mdb")]
-    return sum(int(stop, 16) - int(start, 16) for start, stop in ranges)
+def mapped_bytes(state: LmdbState) -> int:
+    return state.environment.lmdb._environment.info()["map_size"]
 
 
 @pytest.fixture
@@ -47,12 +45,12 @@ def fill(state: LmdbState, size: int) -> None:
 
 
 def test_map_starts_small_and_grows_up_to_the_quota(state: LmdbState) -> None:
-    assert mapped_bytes(state.environment.path) < MIB
+    assert mapped_bytes(state) < MIB
 
     with pytest.raises(NoRoom):
         fill(state, 2 * QUOTA)
 
-    assert mapped_bytes(state.environment.path) == QUOTA + QUOTA // 8
+    assert mapped_bytes(state) == QUOTA + QUOTA // 8
 
 
 def test_file_that_its_map_has_extended_is_trimmed_only_after_a_commit(
@@ -76,14 +74,14 @@ def test_file_that_its_map_has_extended_is_trimmed_only_after_a_commit(
 
 
 def test_view_and_scan_survive_growth(state: LmdbState) -> None:
-    view, scan, before = state.reader.pin(), state.reader.scan(b"", None), mapped_bytes(state.environment.path)
+    view, scan, before = state.reader.pin(), state.reader.scan(b"", None), mapped_bytes(state)
     next(scan)
 
     state.write([(b"a", bytes(before)), (b"b", None)], state.checkpoint)
     for _ in range(3):
         state.write([(b"c", VALUE[::-1])], state.checkpoint)
 
-    assert mapped_bytes(state.environment.path) > before
+    assert mapped_bytes(state) > before
     assert (view.get(b"a"), view.get(b"c"), list(scan)) == (VALUE, None, [(b"b", VALUE)])
 
 

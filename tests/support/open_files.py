@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +24,9 @@ def open_files_in(path: Path) -> list[Path]:
 @pytest.fixture(autouse=True)
 def open_files_stay_in_place() -> Iterator[None]:
     """Fail each test of the importing module that renames, replaces or deletes an open file or its directory."""
+    if sys.platform != "linux":
+        yield
+        return
     offences = []
 
     def checked(real):
