@@ -23,7 +23,7 @@ from tests.rpc.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.workers.server import node_processes
 
-TIMEOUT_S = 6
+SILENCE_S = 6
 """Replaces ``HANG_TIMEOUT_S``. A stall of ``--stalls`` does not reach it."""
 
 # Only the first node process runs this. It has a fault once the file of that name exists beside its directory.
@@ -32,6 +32,7 @@ import os, pathlib, threading, time
 from huton.base.pacing import pace
 from huton.kv.machine import KeyValueMachine
 from huton.node.system import _ThreadOffload
+from huton.rpc import shared_directory
 from huton.server import shared_process
 from huton.storage import journal
 
@@ -53,11 +54,6 @@ def work():
         time.sleep(0.05)
         pace()
 
-def launch(*args, real=shared_process.SharedDirectory.launch):
-    standby = real(*args)
-    pathlib.Path({directory!r}, "standby").write_text(str(standby.pid))
-    return standby
-
 Process = shared_process._SharedNodeProcess
 before(Process, "_check_directory", "deadlock", threading.Event().wait)
 before(Process, "_unlock_standby", "deadlock while closing", threading.Event().wait)
@@ -65,7 +61,10 @@ before(journal, "sync_file", "endless loop", spin)
 before(journal, "sync_file", "slow disk", lambda: time.sleep({timeout} + 4))
 before(KeyValueMachine, "apply", "long command", work)
 _ThreadOffload.may_run_inline = True
-shared_process.SharedDirectory.launch = launch
+shared_directory.NODE_PROCESS_CODE = (
+    "import os, pathlib; from huton.server.shared_process import main;"
+    "pathlib.Path({directory!r}, 'standby').write_text(str(os.getpid())); main()"
+)
 shared_process.HANG_TIMEOUT_S = {timeout}
 shared_process.main()
 """
@@ -78,9 +77,9 @@ def data(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def node(data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[huton.sync.Node]:
-    """A shared node that has a standby."""
+    """A shared node whose standby has finished its imports."""
     with monkeypatch.context() as patch:
-        patch.setattr(shared_directory, "NODE_PROCESS_CODE", NODE.format(directory=str(data.parent), timeout=TIMEOUT_S))
+        patch.setattr(shared_directory, "NODE_PROCESS_CODE", NODE.format(directory=str(data.parent), timeout=SILENCE_S))
         node = open_directory(data)
     first = owner_pid(data)
     with node:
@@ -117,7 +116,7 @@ def test_a_hung_node_is_replaced_and_each_write_is_applied_once(node: huton.sync
         counts.append(bucket.increment("n", holding=lock))
 
     assert sorted(counts) == list(range(1, len(counts) + 1))
-    wait_until(lambda: f"killed process {first}, which hung for {TIMEOUT_S} s" in (data / LOG_FILE).read_text())
+    wait_until(lambda: f"killed process {first}, which hung for {SILENCE_S} s" in (data / LOG_FILE).read_text())
 
 
 @pytest.mark.slow
@@ -143,7 +142,7 @@ def test_a_node_that_is_only_delayed_stays(node: huton.sync.Node, data: Path, ca
         (data.parent / cause).touch()
     else:
         os.killpg(os.getpgid(first), signal.SIGSTOP)
-        sleep_at_least(TIMEOUT_S + 2)
+        sleep_at_least(SILENCE_S + 2)
         os.kill(int((data.parent / "standby").read_text()), signal.SIGCONT)
         sleep_at_least(0.2)  # The standby wakes first.
         os.kill(first, signal.SIGCONT)
@@ -162,7 +161,7 @@ def test_the_replacement_gets_twice_the_time(node: huton.sync.Node, data: Path) 
         os.kill(owner_pid(data), signal.SIGSTOP)
         assert node.bucket("b").increment("n") == count
 
-    wait_until(lambda: f"which hung for {2 * TIMEOUT_S} s" in (data / LOG_FILE).read_text())
+    wait_until(lambda: f"which hung for {2 * SILENCE_S} s" in (data / LOG_FILE).read_text())
 
 
 def checks_until_hung(silence: Silence, state: str | None = None, cpu_share: float = 0) -> int | None:
