@@ -137,6 +137,8 @@ class Overloaded(RequestError):
 class StorageFull(RequestError):
     """A disk or quota is full, and nothing was written. Reads still work; writes resume once space is free."""
 
+    _is_new_job = False  # Whether the node has refused only a producer's push, and still accepts its workers' writes.
+
 
 class NotUpgraded(RequestError):
     """The request needs a newer data format than a member supports. Nothing was written.

@@ -182,6 +182,7 @@ class LocalBackend(InProcessBackend):
             lambda: core.driver is not None and core.driver.is_ready_but_delayed,
             None if core.keys is None else core.keys.make_server_context,
             self._is_in_contact,
+            partial(setattr, core, "is_broker", True),
         )
 
     def _is_in_contact(self) -> bool:

@@ -75,6 +75,7 @@ class ServerContext:
         is_ready_but_delayed: returns whether only a long command keeps the node from serving a linearizable read.
         make_key_context: returns a TLS context for the given host names, if the node has a cluster key.
         is_in_contact: returns whether the node is open and has recently heard from its cluster.
+        become_broker: makes the node keep space for the results of the jobs in Redis collections.
     """
 
     admin: NodeAdmin
@@ -93,3 +94,4 @@ class ServerContext:
     is_ready_but_delayed: Callable[[], bool] = lambda: False
     make_key_context: Callable[[Sequence[str]], ssl.SSLContext] | None = None
     is_in_contact: Callable[[], bool] = lambda: True
+    become_broker: Callable[[], None] = lambda: None

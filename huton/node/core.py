@@ -113,6 +113,7 @@ class NodeCore:
         self.reactor: Final = Reactor(env.network.poller(), lambda: env.offload.may_run_inline)
         self.env: Final = env
         self.credentials: Credentials | None = None
+        self.is_broker = False  # Whether this node's Redis port is in broker mode.
         self.serve_rpc_client: ServeRpcClient | None = None
         self.check_directory: Callable[[], None] = lambda: None
         self.is_handing_over = False
@@ -512,7 +513,9 @@ class NodeCore:
             },
             reads_max=replica.config.requests_max,
         )
-        replica.writes.queue.admit = partial(check_space_for_jobs, replica, driver.disk.recent_free_space)
+        replica.writes.queue.admit = partial(
+            check_space_for_jobs, replica, driver.disk.recent_free_space, lambda: self.is_broker
+        )
         self._snapshot_transfers = SnapshotTransfers(
             self.env, self._storage, driver, self.transport.connect, self.peers.protocol_version
         )

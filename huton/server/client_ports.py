@@ -129,6 +129,8 @@ async def start_client_ports(
         broker=addresses.broker,
         advertise=addresses.resp_advertise,
     )
+    if addresses.broker and addresses.resp is not None:
+        context.become_broker()
     exposures = []
     for option, serve, address, key, secret in (
         ("resp", resp, addresses.resp, "password", addresses.password),

@@ -202,6 +202,8 @@ class RedisConnection:
                     self.session.closing = True
                     self.session.put_back_unsent()  # The replies to later pops of this run are dropped too.
                     break
+                if reply.message.startswith("LOADING"):
+                    self.session.server.deliveries.abandon(self.session.sent_receipts)
                 discovery = self.session.server.discovery
                 if discovery is not None and discovery.closes_after(reply.message):
                     self.session.closing = True

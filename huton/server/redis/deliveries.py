@@ -1,8 +1,8 @@
 """Track popped elements until their reply is sent, and put back the elements that do not reach their client.
 
 A broker also gives each pop a receipt (``huton.kv.receipts``), so that the elements return even if this node fails.
-It holds the receipt for a moment after the reply, because Celery records a popped job with a further write, and drops
-the job if that write fails.
+It holds the receipt for most of its TTL, because Celery records a popped job with a further write, and drops the job if
+that write fails.
 """
 
 from __future__ import annotations
@@ -30,8 +30,11 @@ __all__ = ["CallLater", "Deliveries", "Delivery"]
 CONFIRM_DELAY_NS: Final = 20_000_000
 """How long confirmations are collected, so that one write confirms many pops and does not delay a worker's next one."""
 
-HOLDS_PER_TTL: Final = 10
-"""A receipt is held for one to two tenths of its TTL (1 to 2 s), unless its connection pops again earlier."""
+HOLD_TENTHS: Final = 6
+"""A receipt is held for 6 to 7 tenths of its TTL (6 to 7 s), unless its connection pops again earlier.
+
+The rest of the TTL lets the confirmation outlast a leader failover.
+"""
 
 RETRY_NS: Final = 250_000_000
 """The delay before a write that the cluster has refused for now is submitted again."""
@@ -60,7 +63,7 @@ class Deliveries:
     """Settles the pops of one server's clients in the background. A pop is settled even if its connection has ended.
 
     Attributes:
-        abandoned_count: the number of receipts that ``abandon_held`` has left to expire.
+        abandoned_count: the number of receipts that ``abandon`` has left to expire.
     """
 
     def __init__(self, backend: ReadWriteBackend, call_later: CallLater, random_bits: Callable[[int], int]) -> None:
@@ -70,7 +73,7 @@ class Deliveries:
         # A receipt id is 8 random bytes that identify this server, and then a counter.
         self._last_receipt = 0
         self._held: dict[bytes, None] = {}
-        self._is_timing_holds = False
+        self._newly_held: list[bytes] = []  # These share the next timer.
         self._unconfirmed: list[bytes] = []
         self.abandoned_count = 0
 
@@ -82,8 +85,8 @@ class Deliveries:
     def hold(self, receipt: bytes) -> None:
         """Record that the reply to the pop with *receipt* has been sent."""
         self._held[receipt] = None
-        if not self._is_timing_holds:
-            self._is_timing_holds = True
+        self._newly_held.append(receipt)
+        if len(self._newly_held) == 1:
             call_when_done(self._confirm_after_hold(), _ignore)
 
     def confirm(self, sent: Iterable[bytes]) -> None:
@@ -97,8 +100,14 @@ class Deliveries:
 
     def abandon_held(self) -> None:
         """Let the held receipts expire, because a client has seen an outage and may have dropped its elements."""
-        self.abandoned_count += len(self._held)
-        self._held.clear()
+        self.abandon(list(self._held))
+
+    def abandon(self, sent: Iterable[bytes]) -> None:
+        """Let the receipts in *sent* expire, unless they are confirmed."""
+        for receipt in sent:
+            if receipt in self._held:
+                del self._held[receipt]
+                self.abandoned_count += 1
 
     def put_back(self, delivery: Delivery) -> None:
         """Return the elements to their key, because the reply cannot be sent."""
@@ -108,14 +117,16 @@ class Deliveries:
             self._start_writes([PutBack(delivery.bucket, part) for part in delivery.popped.split()])
 
     async def _confirm_after_hold(self) -> None:
-        while self._held:
-            waiting = list(self._held)
-            await self._sleep(receipts.RECEIPT_TTL_NS // HOLDS_PER_TTL)
+        tenth = receipts.RECEIPT_TTL_NS // 10
+        await self._sleep(tenth)
+        waiting, self._newly_held = self._newly_held, []
+        await self._sleep(HOLD_TENTHS * tenth)
+        while waiting := [receipt for receipt in waiting if receipt in self._held]:
             # Without a quorum, a client's write may still be pending, and fail later.
             with suppress(RequestError):
                 await self._backend.confirm_read()
                 self.confirm(waiting)
-        self._is_timing_holds = False
+            await self._sleep(tenth)
 
     def _send_confirmations(self) -> None:
         batch, self._unconfirmed = tuple(self._unconfirmed), []

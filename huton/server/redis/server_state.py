@@ -226,7 +226,9 @@ class ServerState:
         """Convert *error* to a Redis error reply, and clear its traceback."""
         clear_tracebacks(error)
         if self.is_broker and isinstance(error, OutcomeUnknown | NoLeader | Overloaded | StorageFull):
-            self.deliveries.abandon_held()
+            # Producers that repeat a refused push would otherwise make every job run again and again.
+            if not (isinstance(error, StorageFull) and error._is_new_job):
+                self.deliveries.abandon_held()
             if isinstance(error, OutcomeUnknown):
                 return DISCONNECT
             # Celery and RQ exit after any other error. Nothing was written, so a retry is safe.

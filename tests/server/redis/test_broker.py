@@ -39,7 +39,7 @@ async def test_outage_returns_the_last_element_of_each_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Celery drops a popped job if its next write fails. A client that has popped again has kept the earlier job."""
-    monkeypatch.setattr(deliveries, "HOLDS_PER_TTL", 4)
+    monkeypatch.setattr(deliveries, "HOLD_TENTHS", 8)
     monkeypatch.setattr(receipts, "RECEIPT_TTL_NS", 2_000_000_000)
     async with open_clients(tmp_path, resp=(address := free_address()), broker=True) as clients:
         clients.servers.resp["n1"] = address

@@ -1,0 +1,67 @@
+"""A push is told from a worker's write by its effect."""
+
+from __future__ import annotations
+
+import pytest
+
+from huton.kv import pushes
+from huton.kv.pushes import Push, find_pushes, is_follow_up
+from huton.kv.redis.calls import Call
+from huton.kv.scratch import ScratchState
+from huton.kv.scripts.operation import ScriptCall
+from huton.raft.types import DATA_VERSION
+from huton.statemachine import ApplyContext
+from tests.kv.call_harness import CallHarness
+
+
+def calls(text):
+    return [
+        ScriptCall(b"0", (b"EVAL", line.encode(), b"0")) if "(" in line else Call(b"0", tuple(line.encode().split()))
+        for line in text.split("; ")
+    ]
+
+
+@pytest.fixture
+def state():
+    state = ScratchState(CallHarness().state)
+    for call in calls("RPUSH l a b; ZADD z 1 a; XADD s 1 k v; HSET h a 1; SET lock 1"):
+        call.execute(ApplyContext(1, 0, 1, DATA_VERSION), state)
+    return state
+
+
+@pytest.mark.parametrize(
+    ("write", "expected"),
+    [
+        ("lpush l c", [Push(b"l", 2, False)]),
+        ("XADD s 2 k v; RPUSH new a", [Push(b"s", 1, False), Push(b"new", 0, False)]),
+        ("HSET h b 1; ZREM z missing; RPUSH l c; RPUSH l d", [Push(b"l", 2, False)]),
+        ("ZADD z 2 b", [Push(b"z", 1, True)]),
+        ("redis.call('rpush', 'l', 'c')", [Push(b"l", 2, False)]),
+        ("ZADD z 2 a", []),
+        ("XADD s MAXLEN 1 2 k v", []),
+        ("LPUSH l c; LTRIM l 0 1", []),
+        ("HDEL h a; RPUSH l c", []),
+        ("DEL lock; RPUSH l c", []),
+        ("redis.call('rpush', 'new', redis.call('lpop', 'l'))", []),
+        ("LMOVE l new LEFT LEFT", []),
+        ("HSET h b 1", []),
+        ("RPUSH h a; RPUSH", []),
+        ("error('no')", []),
+    ],
+)
+def test_a_push_lengthens_a_queue_and_removes_nothing(state, write, expected):
+    before = list(state.scan(b"", None))
+    assert find_pushes(calls(write), state, DATA_VERSION) == expected
+    assert list(state.scan(b"", None)) == before
+
+
+def test_a_long_write_is_judged_by_its_name(state, monkeypatch):
+    monkeypatch.setattr(pushes, "TRIAL_WORK_MAX", 1_000)
+    assert find_pushes(calls("RPUSH l" + " a" * 1_000), state, DATA_VERSION) == [Push(b"l", 2, False)]
+    assert find_pushes(calls("while true do type(1) end"), state, DATA_VERSION) == []
+
+
+def test_a_celery_message_shows_whether_a_task_has_sent_it():
+    assert not is_follow_up(b'{"retries": 0, "parent_id": null}')
+    assert is_follow_up(b'{"retries": 1, "parent_id": null}')
+    assert is_follow_up(b'{"retries": 0, "parent_id": "7"}')
