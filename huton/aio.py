@@ -1306,6 +1306,8 @@ class Bucket:
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
         write_behind: bool = False,
+        takeover_after: Seconds | None = 30.0,
+        fail_open: bool = False,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 
@@ -1322,6 +1324,9 @@ class Bucket:
             lease: how long the others wait for a caller that crashed while it was computing.
             timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
             write_behind: return a computed result at once, and store it in the background.
+            takeover_after: how long a computation may take before another caller computes too, in case it hangs. With
+                None, the others wait however long it takes.
+            fail_open: while the cluster has no quorum, compute without the cache instead of raising an error.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -1330,7 +1335,14 @@ class Bucket:
             from huton.bridge.memoize import runners
 
             return self._inner.memoize(
-                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+                ttl=ttl,
+                name=name,
+                key=key,
+                lease=lease,
+                timeout=timeout,
+                write_behind=write_behind,
+                takeover_after=takeover_after,
+                fail_open=fail_open,
             )._with_runners(runners(self._loop))
         except InvalidRequest as invalid:
             invalid.__traceback__ = None
@@ -2672,7 +2684,10 @@ class Job(Generic[V]):
             raise
 
     async def release(self) -> None:
-        """Return the job to its old position in the queue, without counting a try."""
+        """Return the job to its old position in the queue, without counting a try.
+
+        If this process releases the same job more than three times in a row, the job is delayed by 1 to 60 s.
+        """
         return await call(self._loop, self._inner.release)
 
     async def __aenter__(self) -> Job[V]:
@@ -3119,11 +3134,20 @@ class CodedBucket(Generic[V, K]):
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
         write_behind: bool = False,
+        takeover_after: Seconds | None = 30.0,
+        fail_open: bool = False,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:
             return self._raw.memoize(
-                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+                ttl=ttl,
+                name=name,
+                key=key,
+                lease=lease,
+                timeout=timeout,
+                write_behind=write_behind,
+                takeover_after=takeover_after,
+                fail_open=fail_open,
             )._with_coder(self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from huton.api.arguments import (
@@ -487,6 +488,8 @@ class Bucket:
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
         write_behind: bool = False,
+        takeover_after: Seconds | None = 30.0,
+        fail_open: bool = False,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
 
@@ -503,6 +506,9 @@ class Bucket:
             lease: how long the others wait for a caller that crashed while it was computing.
             timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
             write_behind: return a computed result at once, and store it in the background.
+            takeover_after: how long a computation may take before another caller computes too, in case it hangs. With
+                None, the others wait however long it takes.
+            fail_open: while the cluster has no quorum, compute without the cache instead of raising an error.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -515,7 +521,9 @@ class Bucket:
         except InvalidRequest as error:
             raise InvalidRequest(str(error).replace("ttl", "lease", 1)) from None
         expiry_ns, backend = None if ttl is None else ttl_ns(ttl), cast("NodeBackend", self._backend)
-        store = ResultStore(backend, self._name, expiry_ns, lease_ns, check_timeout(timeout))
+        takeover_s = inf if takeover_after is None else ttl_ns(takeover_after, name="takeover_after") / 1e9
+        fail_open = check_flag("fail_open", fail_open)
+        store = ResultStore(backend, self._name, expiry_ns, lease_ns, check_timeout(timeout), takeover_s, fail_open)
         return Memoizer(store, name, key, write_behind=check_flag("write_behind", write_behind))
 
     # ------------------------------------------------------------------ local reads

@@ -406,11 +406,20 @@ class CodedBucket(Generic[V, K]):
         lease: Seconds = 10.0,
         timeout: Seconds | None = None,
         write_behind: bool = False,
+        takeover_after: Seconds | None = 30.0,
+        fail_open: bool = False,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         try:
             return self._raw.memoize(
-                ttl=ttl, name=name, key=key, lease=lease, timeout=timeout, write_behind=write_behind
+                ttl=ttl,
+                name=name,
+                key=key,
+                lease=lease,
+                timeout=timeout,
+                write_behind=write_behind,
+                takeover_after=takeover_after,
+                fail_open=fail_open,
             )._with_coder(self._coder)
         except InvalidRequest as invalid:
             invalid.__traceback__ = None

@@ -65,7 +65,10 @@ class Memoized(Protocol[P, R_co]):
         ...
 
     def skipped_writes(self) -> int:
-        """Return how many results this process did not store, because they were too large or the store was full."""
+        """Return how many results this process did not store, because they were too large or the store was full.
+
+        With ``fail_open``, the results that were computed during an outage count too.
+        """
         ...
 
 

@@ -7,6 +7,10 @@ with the result, so a computation that began before an invalidation cannot store
 If the function fails or its result does not fit, the callers that waited for it stop waiting for each other. Otherwise
 the last of them would wait for as many failures as there are callers.
 
+A computation may hang while its lock is still renewed, so it *steps aside* after a while: it releases the lock, and
+continues. The next caller keeps its marker, so whichever of them finishes first stores the result. A marker is older
+than every computation that relies on it, which is all that invalidation needs.
+
 Except for ``ResultStore.try_get``, everything in this module runs in the node's event loop.
 """
 
@@ -55,7 +59,7 @@ from huton.kv.commands import (
     check_value,
 )
 from huton.kv.conditions import AtRevision, Condition
-from huton.kv.queries import ValueQuery
+from huton.kv.queries import EntryQuery, ValueQuery
 
 __all__ = ["Computation", "ResultStore"]
 
@@ -70,6 +74,14 @@ MARKER_TTL_NS: Final = 24 * 3600 * 10**9
 DELETE_BATCH: Final = 2000
 """How many keys ``ResultStore.invalidate`` deletes in one write."""
 
+TAKEOVERS_MAX: Final = 2
+"""A caller without a timeout waits for this many times ``takeover_after``, and then computes the result itself."""
+
+OUTAGE_ERRORS: Final = (NoLeader, OutcomeUnknown)
+
+PROBE_INTERVAL_S: Final = 0.5
+"""The pause between the background reads that detect the end of an outage."""
+
 _running: Final[WeakValueDictionary[tuple[ThreadGuard, bytes], Computation]] = WeakValueDictionary()
 """The computations that hold or wait for a lock, by their node's guard and the lock's name.
 
@@ -79,13 +91,37 @@ Other callers in the same process wait here, so that each process takes only one
 
 @attrs.frozen
 class ResultStore:
-    """The results in the bucket named *bucket*. The last three attributes are validated arguments of ``memoize``."""
+    """The results in the bucket named *bucket*. The later attributes are validated arguments of ``memoize``."""
 
     backend: NodeBackend
     bucket: bytes
     ttl_ns: int | None
     lease_ns: int
     timeout: float | None
+    takeover_s: float
+    fail_open: bool
+
+    @property
+    def is_bypassed(self) -> bool:
+        """Whether calls compute at once. Otherwise, each of them would first wait for a request to time out."""
+        return self.fail_open and self.backend.held_leases.is_cache_down
+
+    def note_outage(self, key: bytes) -> None:
+        """With ``fail_open``, bypass the cache until *key* can be read."""
+        if self.fail_open and not self.is_bypassed:
+            self.backend.held_leases.is_cache_down = True
+            self.backend.start_soon(self._probe, key)
+
+    async def _probe(self, key: bytes) -> None:
+        try:
+            with suppress(HutonError, trio.ClosedResourceError):
+                while True:
+                    with suppress(*OUTAGE_ERRORS):
+                        await self.backend.query(ValueQuery(self.bucket, key))
+                        return
+                    await trio.sleep(PROBE_INTERVAL_S)
+        finally:
+            self.backend.held_leases.is_cache_down = False
 
     def try_get(self, key: bytes) -> object:
         """Return the result at *key* as bytes, if it exists and can be read without waiting."""
@@ -123,14 +159,14 @@ class Computation:
 
     Attributes:
         has_failed: set by the caller if the attempt raised an exception, as opposed to being cancelled.
-        refusal: why the result is not stored, if it is too large or the store is full.
+        refusal: why the result is not stored, if it is too large, the store is full or the cache is bypassed.
     """
 
     def __init__(self, store: ResultStore, key: bytes, caller: object, unreadable: bytes | None) -> None:
         self.has_failed = False
         self.refusal: RequestError | None = None
         self._unreadable: Final = unreadable
-        self._is_unlocked = False
+        self._is_unlocked = self._has_unlocked_marker = False
         self._has_timed_out = False
         self._store: Final = store
         self._bucket: Final = store.bucket
@@ -145,7 +181,8 @@ class Computation:
         self._guard: ThreadGuard | None = None
         self._marker_revision = 0
         self._has_result = False
-        self._ended: Final = trio.Event()
+        self._has_ended = self._is_saving = False
+        self._stepped_aside: Final = trio.Event()
 
     async def begin(self) -> bytes | None:
         """Return the stored result, possibly after waiting for another caller. Return None if the caller must compute.
@@ -155,6 +192,18 @@ class Computation:
             InvalidRequest: the caller would wait for itself.
             RequestError: the cluster does not reply.
         """
+        try:
+            return await self._get_or_claim()
+        except OUTAGE_ERRORS as error:
+            if not self._store.fail_open:
+                raise
+            self._store.note_outage(self._marker)
+            self.refusal = error.with_traceback(None)
+            self._step_aside()
+            return None
+
+    async def _get_or_claim(self) -> bytes | None:
+        self._check_bypass()
         started = self._backend.clock.now()
         data = await self._read()
         failed: Computation | None = None
@@ -168,14 +217,17 @@ class Computation:
                 self.refusal = failed.refusal
                 return None
             with trio.move_on_after(self._remaining_s(started)):
-                await other._ended.wait()
-            if not other._ended.is_set():
-                raise self._timeout_error()
+                await other._stepped_aside.wait()
+            if not other._stepped_aside.is_set():
+                if self._store.timeout is not None:
+                    raise self._timeout_error()
+                return await self._read()
+            self._check_bypass()
             if (other.has_failed and not other._has_timed_out) or other.refusal is not None:
                 failed = other
             if other._has_result:
                 data = await self._read()
-        if data is not None or self._ended.is_set():
+        if data is not None or self._has_ended:
             return data
         try:
             return await self._claim(started, follows_failure=failed is not None)
@@ -190,34 +242,61 @@ class Computation:
         self._guard = self._backend.guard
         _running[self._guard, self._lock_name] = self
         self._lock = Lock(self._backend, self._lock_name, ttl_ns=self._store.lease_ns, label="memoize", timeout=None)
-        has_waited = not follows_failure and await self._acquire(self._lock, started)
+        try:
+            has_waited, is_tired = not follows_failure and await self._acquire(self._lock, started), False
+        except LockTaken:
+            if self._store.timeout is not None:
+                self._has_timed_out = True
+                raise self._timeout_error() from None
+            has_waited = is_tired = True
         data = await self._read()
         self._has_result = data is not None
         if data is not None:
             return data
-        # A holder that crashed leaves its empty marker. Any other that left no result may have failed.
-        self._is_unlocked = follows_failure or (
-            has_waited and await self._backend.query(ValueQuery(self._bucket, self._marker)) != b""
-        )
-        value, lock = (UNLOCKED, None) if self._is_unlocked else (b"", self._lock)
-        self._marker_revision = await put(
-            self._backend, self._bucket, {self._marker: value}, MARKER_TTL_NS, holding=lock
-        )
+        # A holder that crashed or stepped aside leaves its empty marker. Any other that left no result may have failed.
+        [marker] = await self._backend.query(EntryQuery(self._bucket, (self._marker,)))
+        left_revision = marker.mod_revision if marker is not None and marker.value == b"" else 0
+        self._is_unlocked = follows_failure or is_tired or (has_waited and not left_revision)
+        if left_revision and not follows_failure:
+            self._marker_revision = left_revision
+        else:
+            self._has_unlocked_marker = self._is_unlocked
+            value, lock = (UNLOCKED, None) if self._is_unlocked else (b"", self._lock)
+            self._marker_revision = await put(
+                self._backend, self._bucket, {self._marker: value}, MARKER_TTL_NS, holding=lock
+            )
         if self._is_unlocked:
             await self._lock.release()
+        self._backend.start_soon(self._step_aside_if_slow, self._lock)
         return None
 
+    async def _step_aside_if_slow(self, lock: Lock) -> None:
+        with trio.move_on_after(self._store.takeover_s):
+            await self._stepped_aside.wait()
+        if not (self._stepped_aside.is_set() or self._is_saving):
+            self._is_unlocked = True
+            self._step_aside()
+            with suppress(trio.ClosedResourceError):
+                await lock.release()
+
+    def _step_aside(self) -> None:
+        """Let the other callers in this process proceed."""
+        if not self._stepped_aside.is_set():
+            self._stepped_aside.set()
+            if self._guard is not None:
+                del _running[self._guard, self._lock_name]
+
+    def _check_bypass(self) -> None:
+        if self._store.is_bypassed:
+            raise NoLeader("the cluster has no quorum, so the cache is bypassed")
+
     async def _acquire(self, lock: Lock, started: int) -> bool:
-        """Acquire *lock*, and return whether another caller was holding it."""
+        """Acquire *lock*, and return whether another caller was holding it. Raises ``LockTaken`` after the wait."""
         with suppress(LockTaken):
             await lock.acquire(timeout=0)
             return False
         timeout_s = self._remaining_s(started)
-        try:
-            await lock.acquire(timeout=None if timeout_s == inf else timeout_s)
-        except LockTaken:
-            self._has_timed_out = True
-            raise self._timeout_error() from None
+        await lock.acquire(timeout=None if timeout_s == inf else timeout_s)
         return True
 
     async def save(self, data: bytes) -> None:
@@ -225,7 +304,9 @@ class Computation:
         if self._lock is None or not self._marker_revision:
             return
         unchanged = AtRevision(self._bucket, self._marker, (self._marker_revision,))
+        self._is_saving = True
         try:
+            self._check_bypass()
             conditions = (unchanged,) if self._is_unlocked else (fencing_condition(self._lock), unchanged)
             self._has_result = await self._write(data, conditions)
             if self._is_unlocked and not self._has_result:
@@ -234,6 +315,8 @@ class Computation:
                     await check_fits(self._backend, self._bucket, len(self._key) + len(data))
         except (NoLeader, Overloaded, OutcomeUnknown) as error:
             self._save_error = error
+            if isinstance(error, OUTAGE_ERRORS):
+                self._store.note_outage(self._marker)
         except (InvalidRequest, StorageFull, ValueTooLarge) as error:
             await self._skip(error)
 
@@ -258,7 +341,7 @@ class Computation:
 
         writes = self._backend.held_leases.write_behind
         is_over_limit = len(writes.tasks) >= PENDING_MAX or len(data) > VALUE_BYTES_MAX
-        if is_over_limit or self._is_unlocked or self._ended.is_set():
+        if is_over_limit or self._is_unlocked or self._stepped_aside.is_set():
             await save()
         else:
             writes.start_task(self._backend, save_and_end)
@@ -289,26 +372,36 @@ class Computation:
     def _end(self) -> None:
         if self._guard is not None and self._guard.is_forked:
             return
-        self._ended.set()
-        if self._guard is not None and self._lock is not None:
-            del _running[self._guard, self._lock_name]
+        self._has_ended = True
+        self._step_aside()
+        if self._lock is not None:
             self._backend.start_soon(self._release, self._lock)
 
     async def _release(self, lock: Lock) -> None:
         with suppress(trio.ClosedResourceError):
             if self._marker_revision and not self._has_result:
                 with suppress(RequestError):
+                    if not (self.has_failed or self.refusal or self._has_unlocked_marker):
+                        await self._confirm_no_successor(lock)
                     delete_marker = Expire(self._bucket, self._marker, 0, None, self._marker_revision)
                     await submit(self._backend, delete_marker, ChangeResult)
             await lock.release()
+
+    async def _confirm_no_successor(self, lock: Lock) -> None:
+        """Raise ``LockTaken`` if another caller has taken over, and so relies on this computation's marker."""
+        try:
+            lock.check()
+        except LockLost:
+            await lock.release()
+            await lock.acquire(timeout=0)
 
     async def _read(self) -> bytes | None:
         data = await read_value(self._backend, self._bucket, self._key)
         return None if data == self._unreadable else data
 
     def _remaining_s(self, started: int) -> float:
-        timeout = self._store.timeout
-        return inf if timeout is None else max(0, timeout - (self._backend.clock.now() - started) / 1e9)
+        timeout = TAKEOVERS_MAX * self._store.takeover_s if self._store.timeout is None else self._store.timeout
+        return max(0, timeout - (self._backend.clock.now() - started) / 1e9)
 
     def _timeout_error(self) -> LockTaken:
         return LockTaken(

@@ -220,6 +220,7 @@ def test_misuse_is_refused(cache, embedded) -> None:
         (lambda: memoize(ttl=0), "ttl"),
         (lambda: memoize(lease="long"), "lease"),
         (lambda: memoize(timeout=-1), "timeout"),
+        (lambda: memoize(takeover_after=0), "takeover_after"),
         (lambda: memoize(key="users"), "expected a function"),
         (lambda: memoize(name="n" * 201)(abs), "201 bytes"),
         (lambda: memoize()(lambda: 1), "pass name="),
@@ -424,6 +425,7 @@ def slow_report(node, results: dict[str, str]) -> None:
         return node.name
 
     results[node.name] = report()
+    time.sleep(1)  # The marker is deleted in the background.
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])

@@ -85,3 +85,5 @@ def _defaults() -> Iterator[tuple[Callable[..., Any], str, float]]:
             yield method, "ttl", LEASE_S
         for method in (api.Node.queue, api.Transaction.queue, api.Bucket.memoize, api.CodedBucket.memoize):
             yield method, "lease", LEASE_S
+        for method in (api.Bucket.memoize, api.CodedBucket.memoize):
+            yield method, "takeover_after", LEASE_S

@@ -55,6 +55,7 @@ class Consumer:
         isolation: Isolation = sibling.ledger.isolation if isinstance(sibling, Consumer) else Isolation()
         self.ledger: Final[Ledger] = Ledger(name, backend.clock.now, self._on_change, isolation)
         self.ledger.was_delayed_since = backend.was_delayed_since
+        self.ledger.release_counts = backend.held_leases.release_counts
         self.guard: Final = backend.guard
         self.users = 0
         self._backend = backend
@@ -244,6 +245,14 @@ class Consumer:
             return
         if isinstance(batch.command, TakeJobs):
             self._got_jobs = isinstance(result, TakeResult) and bool(result.jobs)
+        for lease, settlement in zip(batch.leases, batch.command.settlements, strict=True):
+            if lease.repeated_releases and settlement.delay:
+                log.warning(
+                    "%s was released %d times in a row, and will run again in %.0f s; is there a timeout around it?",
+                    lease,
+                    lease.repeated_releases,
+                    settlement.delay / 1e9,
+                )
         ledger.on_reply(batch, result)
         self._reply_count += 1
         self._replied.unpark_all()

@@ -145,7 +145,10 @@ class Job(Generic[V]):
         await self._finish("fail", check_reason(reason))
 
     async def release(self) -> None:
-        """Return the job to its old position in the queue, without counting a try."""
+        """Return the job to its old position in the queue, without counting a try.
+
+        If this process releases the same job more than three times in a row, the job is delayed by 1 to 60 s.
+        """
         await self._finish("release")
 
     async def __aenter__(self) -> Job[V]:

@@ -42,6 +42,12 @@ POSTPONE_MIN_NS: Final = 1_000_000_000
 POSTPONE_MAX_NS: Final = 60_000_000_000
 """The bounds of a job's delay after a refusal. The delay is a quarter of the time for which refusals have lasted."""
 
+PROMPT_RELEASES_MAX: Final = 3
+"""If a process releases a job more often in a row, the job is delayed. The delay doubles within the same bounds."""
+
+RELEASED_JOBS_MAX: Final = 10_000
+"""A process counts the releases of this many jobs. At the limit, it forgets the job that it released first."""
+
 ISOLATION_NS: Final = 300_000_000_000
 """A job that has run for this long no longer delays others. It may hang, or wait for one of them."""
 
@@ -91,6 +97,7 @@ class Lease:
         is_renewing: whether a renewal is waiting to be sent, or for its reply.
         blocked_before: the ledger's ``blocked_ns`` at the take or the last successful renewal.
         is_running: whether a slot of ``Queue.work`` is running the job.
+        repeated_releases: if *ending* delays the job because this process keeps releasing it, how often; otherwise 0.
     """
 
     def __init__(self, ledger: Ledger, delivery: Delivery, sent_at: int) -> None:
@@ -100,6 +107,7 @@ class Lease:
         self.loss_reason = ""
         self.is_done = self.in_doubt = self.is_renewing = self.is_running = False
         self.blocked_before = ledger.blocked_ns
+        self.repeated_releases = 0
         self.error: Exception | None = None
         self.on_done: list[Callable[[Lease], object]] = []
         self.owner: Callable[[], object] | None = None
@@ -169,10 +177,25 @@ class Lease:
     def end(self, settlement: Settlement) -> None:
         """Send *settlement* in the background, unless the delivery has ended or the lease is lost."""
         if self.is_held:
-            self.ending, self._on_loss = settlement, None
-            self.ledger.send(self, settlement)
+            self.ending, self._on_loss = self._back_off(settlement), None
+            self.ledger.send(self, self.ending)
         else:
             self.lose(EXPIRED_REASON)
+
+    def _back_off(self, settlement: Settlement) -> Settlement:
+        """Count a release by the job's holder, and return *settlement* with the delay that the count calls for."""
+        counts = self.ledger.release_counts
+        if settlement.action != "release":
+            counts.pop(settlement.id, None)
+        elif settlement.delay is None and self.owner is not None and self.is_held:
+            count = counts[settlement.id] = counts.pop(settlement.id, 0) + 1
+            if len(counts) > RELEASED_JOBS_MAX:
+                del counts[next(iter(counts))]
+            if count > PROMPT_RELEASES_MAX and self.ledger.version >= FAIR_TRIES_SINCE:
+                self.repeated_releases = count
+                delay = min(POSTPONE_MIN_NS << min(count - PROMPT_RELEASES_MAX - 1, 16), POSTPONE_MAX_NS)
+                return Settlement(settlement.id, settlement.fence, "release", "", delay)
+        return settlement
 
     def release(self) -> None:
         """Return the job to the queue without counting a try, unless the delivery has ended."""
@@ -202,7 +225,7 @@ class Lease:
         was_slow = self.ledger.measure_blocking() - self.blocked_before > self.delivery.lease // BLOCKED_DIVISOR
         was_blocked = not self.is_held and (was_slow or not self.is_renewing)
         self.loss_reason = reason
-        self.ending = (
+        self.ending = self._back_off(
             Settlement(id, fence, "retry", WORKER_BLOCKED, 0) if was_blocked else Settlement(id, fence, "release")
         )
         self.ledger.send(self, self.ending)
@@ -280,6 +303,8 @@ class Ledger:
         is_held_back: whether idle slots may be waiting because of a suspect.
         blocked_ns: by how much the timer has been late in total.
         refused_since: when the first job since the last acknowledgement was postponed, or ``NEVER``.
+        release_counts: how often in a row the process has released a job, by its id. The driver may replace the dict
+            with one that outlives the ledger.
     """
 
     def __init__(
@@ -297,6 +322,7 @@ class Ledger:
         self.waiting = TOGETHER
         self.is_held_back = False
         self.refused_since = NEVER
+        self.release_counts: dict[int, int] = {}
         isolation.ledgers[self] = None
         # Until ``_poll_at``, a take must offer more than ``_futile_offer``.
         self._poll_at, self._futile_offer = 0, TOGETHER
@@ -426,7 +452,7 @@ class Ledger:
         for lease, settlement, is_settled in zip(batch.leases, batch.command.settlements, result.settled, strict=True):
             if settlement.action != "renew":
                 lease.finish(None if is_settled else _refusal(lease))
-                if settlement.action == "release" and settlement.delay:
+                if settlement.action == "release" and settlement.delay and not lease.repeated_releases:
                     self.refused_since = min(self.refused_since, batch.sent_at)
             elif not is_settled:
                 lease.lose(REFUSED_REASON)

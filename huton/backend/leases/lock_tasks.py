@@ -35,13 +35,17 @@ class HeldLeases:
         turns: the queues in which conflicting transactions wait (``huton.backend.transactions.turns.Turns``). These
             queues use locks, which are registered here too. None until ``transact`` first needs the queues.
         consumers: the objects that hold the leases of jobs (``huton.api.queues.consumer``), by the name of the queue.
+        release_counts: see ``huton.backend.leases.job_ledger.Ledger``. An idle consumer ends, but its counts stay.
         write_behind: the cache writes that must finish before the locks are released.
+        is_cache_down: whether memoized functions with ``fail_open`` skip the cache, because the cluster has no quorum.
     """
 
     def __init__(self) -> None:
         self.turns: object = None
         self.consumers: dict[bytes, _Consumer] = {}
+        self.release_counts: Final[dict[int, int]] = {}
         self.write_behind: Final = WriteBehind()
+        self.is_cache_down = False
         self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
         self._writes: dict[trio.Event, None] = {}
         self._closing = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from functools import cached_property, partial
@@ -34,6 +34,7 @@ from huton.contrib.django.encoding import (
     to_ttl,
 )
 from huton.contrib.django.options import CacheOptions, parse_options
+from huton.contrib.django.outages import OUTAGE_ERRORS, is_down, note_outage
 
 __all__ = ["SESSION_PREFIX", "HutonCache", "aget_node", "get_node"]
 
@@ -73,7 +74,8 @@ class HutonCache(BaseCache):
     With the option ``write_behind``, ``set`` returns before its write has completed, and errors are only logged.
 
     Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum. If a value is too large or the store is
-    full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session.
+    full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session. With the option
+    ``fail_open``, they also skip it without a quorum, and reads then miss. Sessions never fail open.
 
     As in Django's own backends, the async methods run key functions and pickling in the request's synchronous thread,
     which owns the database connections.
@@ -121,6 +123,11 @@ class HutonCache(BaseCache):
     # ------------------------------------------------------------------ reads
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        if self.options.fail_open:
+            return self._fail_open([key], default, self._get, key, default, version)
+        return self._get(key, default, version)
+
+    def _get(self, key: Any, default: Any, version: int | None) -> Any:
         bucket, name = self._buckets().sync[_is_session(key)], self._key(key, version)
         if self.options.write_behind:
             self._wait_for_write(name)
@@ -132,15 +139,20 @@ class HutonCache(BaseCache):
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         # Switching threads takes much longer than a hit, so stay in the event loop while no code of the site can run.
-        if not self._has_builtin_key(key, version):
-            return await super().aget(key, default, version)
-        buckets, name = self._bind(await self.options.nodes.aget()), self._key(key, version)
-        if self.options.write_behind and buckets.background.is_pending(name):
+        if not self._has_builtin_key(key, version) or (self.options.fail_open and is_down(self.options)):
             return await super().aget(key, default, version)
         try:
+            buckets, name = self._bind(await self.options.nodes.aget()), self._key(key, version)
+            if self.options.write_behind and buckets.background.is_pending(name):
+                return await super().aget(key, default, version)
             data = await buckets.aio[_is_session(key)].get(name)
         except huton.WrongType:
             return await super().aget(key, default, version)
+        except OUTAGE_ERRORS as error:
+            if not self._may_fail_open([key]):
+                raise
+            note_outage(self.options, error)
+            data = None
         if data is None:
             return default
         with suppress(Exception):
@@ -148,12 +160,16 @@ class HutonCache(BaseCache):
         return await sync_to_async(self._decode)(key, data, default)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        return self._exists(key, self._key(key, version))
+        return bool(self._fail_open([key], False, self._exists, key, self._key(key, version)))
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         return bool(await sync_to_async(self.has_key)(key, version))
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        keys = list(keys)
+        return dict(self._fail_open(keys, {}, self._get_many, keys, version))
+
+    def _get_many(self, keys: list[Any], version: int | None) -> dict[Any, Any]:
         work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
         for is_session, batch in work:
             bucket = self._buckets().sync[is_session]
@@ -175,7 +191,10 @@ class HutonCache(BaseCache):
         name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
         if ttl == 0:
             self._buckets().sync[_is_session(key)].delete(name)
-            return
+        else:
+            self._fail_open([key], None, self._set, key, name, data, ttl)
+
+    def _set(self, key: Any, name: bytes, data: bytes, ttl: float | None) -> None:
         try:
             if not (self.options.write_behind and self._store_behind(key, name, data, ttl)):
                 self._store(key, name, data, ttl)
@@ -186,7 +205,8 @@ class HutonCache(BaseCache):
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         if (value := self.get(key, _MISSING, version)) is not _MISSING:
             return value
-        return self._add_and_get(key, default() if callable(default) else default, timeout, version)
+        value = default() if callable(default) else default
+        return self._fail_open([key], value, self._add_and_get, key, value, timeout, version)
 
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -195,7 +215,7 @@ class HutonCache(BaseCache):
             return value
         # Django's own backends also call *default* in the event loop.
         value = default() if callable(default) else default
-        return await sync_to_async(self._add_and_get)(key, value, timeout, version)
+        return await sync_to_async(self._fail_open)([key], value, self._add_and_get, key, value, timeout, version)
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store *value* unless *key* exists, and return whether it was stored. Only one concurrent caller succeeds."""
@@ -208,11 +228,15 @@ class HutonCache(BaseCache):
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
         """Store *data*, and return the keys whose values did not fit. The old values of those keys are deleted."""
-        work, ttl, skipped = _Batches(self, _encode_values(data), version), self._ttl(timeout), []
+        work, ttl = _Batches(self, _encode_values(data), version), self._ttl(timeout)
+        if ttl == 0:
+            self.delete_many(data, version)
+            return []
+        return list(self._fail_open(data, data, self._set_many, work, ttl))
+
+    def _set_many(self, work: _Batches, ttl: float | None) -> list[Any]:
+        skipped = []
         for is_session, batch in work:
-            if ttl == 0:
-                self._buckets().sync[is_session].delete(*batch)
-                continue
             try:
                 if len(batch) == 1:
                     [(name, value)] = batch.items()
@@ -273,6 +297,21 @@ class HutonCache(BaseCache):
         self._buckets().sync[False].clear()
 
     # ------------------------------------------------------------------ internals
+
+    def _fail_open(self, keys: Iterable[Any], fallback: Any, function: Callable[..., Any], *args: Any) -> Any:
+        """Return ``function(*args)``, or *fallback* if there is no quorum and the cache may do without *keys*."""
+        if self.options.fail_open and is_down(self.options) and self._may_fail_open(keys):
+            return fallback
+        try:
+            return function(*args)
+        except OUTAGE_ERRORS as error:
+            if not self._may_fail_open(keys):
+                raise
+            note_outage(self.options, error)
+            return fallback
+
+    def _may_fail_open(self, keys: Iterable[Any]) -> bool:
+        return self.options.fail_open and not any(_is_session(key) or _is_custom_session(key) for key in keys)
 
     def _store(self, key: Any, name: bytes, data: bytes, ttl: float | None, *, if_absent: bool = False) -> bool:
         """Store *data* under *name*, in parts if necessary. Return False if *if_absent* is true and the key exists."""

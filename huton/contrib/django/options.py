@@ -23,7 +23,7 @@ BUCKET_BYTES_MAX: Final = 64 - len(SESSIONS_SUFFIX)
 IGNORED_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 """Django's options for limiting a cache by its number of keys."""
 
-OWN_OPTIONS: Final = ("bucket", "size_limit", "write_behind", *IGNORED_OPTIONS)
+OWN_OPTIONS: Final = ("bucket", "size_limit", "write_behind", "fail_open", *IGNORED_OPTIONS)
 
 
 @attrs.frozen(eq=False)
@@ -35,12 +35,14 @@ class CacheOptions:
         bucket: the name of the bucket for cached values.
         size_limit: that bucket's limit in bytes; None for no limit.
         write_behind: whether ``set`` returns before its write has completed.
+        fail_open: whether reads miss and ``set`` is skipped while the cluster has no quorum.
     """
 
     nodes: NodeSource
     bucket: str
     size_limit: int | None
     write_behind: bool
+    fail_open: bool
 
     @property
     def sessions_bucket(self) -> str:
@@ -60,9 +62,14 @@ def parse_options(location: object, params: Mapping[str, object]) -> CacheOption
         raise ImproperlyConfigured(
             f"OPTIONS: size_limit: expected a positive number of bytes or None, got {size_limit!r}"
         )
-    if not isinstance(write_behind := options.get("write_behind", False), bool):
-        raise ImproperlyConfigured(f"OPTIONS: write_behind: expected True or False, got {write_behind!r}")
-    return CacheOptions(parse_nodes(location, params, OWN_OPTIONS), bucket, size_limit, write_behind)
+    write_behind, fail_open = _parse_flag(options, "write_behind"), _parse_flag(options, "fail_open")
+    return CacheOptions(parse_nodes(location, params, OWN_OPTIONS), bucket, size_limit, write_behind, fail_open)
+
+
+def _parse_flag(options: Mapping[str, object], name: str) -> bool:
+    if not isinstance(value := options.get(name, False), bool):
+        raise ImproperlyConfigured(f"OPTIONS: {name}: expected True or False, got {value!r}")
+    return value
 
 
 def options_of(params: Mapping[str, object]) -> Mapping[str, object]:
