@@ -785,3 +785,19 @@ class TestPools(PoolSuite):
     def enqueue(self, shop, tmp_path):
         jobs, runs = import_module("tests.tasks.pool_jobs"), Tasks(get_node(), bucket="pools")
         return lambda name: runs.run(getattr(jobs, name).enqueue(str(tmp_path)).id)
+
+
+def test_a_purge_finishes_the_results_of_its_tasks(shop):
+    results = [shop.echo.enqueue(), shop.echo.using(run_after=timezone.now() + timedelta(days=1)).enqueue()]
+    other = shop.echo.using(queue_name="mail").enqueue()
+
+    assert get_node().queue("django.tasks/default").purge() == 2
+
+    for result in results:
+        result.refresh()
+        assert (result.status, result.is_finished, result.finished_at is None) == ("FAILED", True, False)
+        assert "purge" in result.errors[-1].traceback
+        assert issubclass(result.errors[-1].exception_class, Exception)
+        ttls = [entry.ttl for entry in get_node().bucket("django.tasks").scan() if result.id.encode() in entry.key]
+        assert 0 < max(ttls) <= timedelta(days=7).total_seconds()
+    assert run(other).status == "SUCCESSFUL"
