@@ -44,6 +44,8 @@ NOT_LOWERED: Final = {
     *("BANNED_MAX", "DECISIONS_MAX", "EXPIRED_LEASES_MAX", "MEMBERS_KEPT_MAX", "SAMPLES_MAX"),
     # Only the shutdown of a real node reads this limit.
     "RECORDS_MAX",
+    # Only a real node that is nearly full reads this limit. tests/kv/test_pushes.py lowers it.
+    "TRIAL_WORK_MAX",
     # Runs reach this limit without lowering it.
     "SHORT_RESULT_BYTES_MAX",
     # A leader refuses further processes until its term ends, which the checks of liveness would report.
