@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from huton.backend.simulation_hook import process_local as process_local
     from huton.config import Address as Address
     from huton.config import Config as Config
+    from huton.errors import AddressUnavailable as AddressUnavailable
     from huton.errors import AdminRequestRefused as AdminRequestRefused
     from huton.errors import BackupUnavailable as BackupUnavailable
     from huton.errors import CommandFailed as CommandFailed
@@ -135,6 +136,7 @@ if TYPE_CHECKING:
 
 _HOMES = {
     "Address": "huton.config",
+    "AddressUnavailable": "huton.errors",
     "AdminRequestRefused": "huton.errors",
     "AsyncMemoized": "huton.api.memoize",
     "AutopilotStatus": "huton.backend.monitoring.status",

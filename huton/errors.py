@@ -2,6 +2,7 @@
 
 HutonError
     ConfigError             the configuration is invalid: correct the setting that the message names
+        AddressUnavailable  this machine does not have the node's address at the moment: start the node again
         BackupUnavailable   the backup to restore cannot be read at the moment: start the node again
     RequestError            one request failed; nothing else is affected
         InvalidRequest      a name, key, value or argument is invalid: correct the call
@@ -47,6 +48,7 @@ HutonError
 from __future__ import annotations
 
 __all__ = [
+    "AddressUnavailable",
     "AdminRequestRefused",
     "BackupUnavailable",
     "CommandFailed",
@@ -112,6 +114,10 @@ def _restore_error(kind: type[HutonError], args: tuple[object, ...]) -> HutonErr
 
 class ConfigError(HutonError):
     """The configuration is invalid. The message names the setting."""
+
+
+class AddressUnavailable(ConfigError):
+    """This machine does not have the node's address, or no longer has it. The same settings may work later."""
 
 
 class BackupUnavailable(ConfigError):

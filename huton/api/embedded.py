@@ -30,7 +30,7 @@ from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_joi
 from huton.node.key_file import load_cluster_keys
 from huton.node.restore import check_restore, read_origin, save_origin
 from huton.node.system import system_env
-from huton.node.transport.listener import listen, wrap_tls
+from huton.node.transport.listener import listen, watch_address, wrap_tls
 from huton.peers import AddressBook
 from huton.storage.interface import Storage
 from huton.storage.markers import DirectoryIdentity
@@ -118,6 +118,7 @@ async def open_embedded(
                     core.start_soon(keys.reload_on_change, env, core.disconnect_all)
                 if listeners:
                     warn_if_clients_can_join(config)
+                    core.start_soon(watch_address, config, env, address)
                 if download is not None:
                     core.start_soon(_remove_after_restore, backend, env, download)
                 if backups is not None:

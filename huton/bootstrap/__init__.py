@@ -27,6 +27,7 @@ from huton.bootstrap.join import JoinProtocol
 from huton.bootstrap.protocol import BootstrapProtocol
 from huton.bootstrap.responder import BootstrapResponder
 from huton.bootstrap.single_node import SingleNodeBootstrap
+from huton.bootstrap.survey import PeerSurvey
 
 __all__ = [
     "AddressProbed",
@@ -45,6 +46,7 @@ __all__ = [
     "JoinProtocol",
     "MessageReceived",
     "PeerSeen",
+    "PeerSurvey",
     "ProbeAddress",
     "RefuseRequests",
     "SaveClusterInfo",

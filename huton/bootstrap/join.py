@@ -21,6 +21,8 @@ from huton.bootstrap.driver_interface import (
     Saved,
     SendMessage,
 )
+from huton.bootstrap.force_new_cluster import has_replaced
+from huton.bootstrap.survey import CLUSTER_GONE, PeerSurvey
 from huton.raft.types import Configuration, Member, NodeId
 from huton.storage.interface import ClusterInfo
 from huton.wire import JoinAccepted, JoinRefused, JoinRequest, member_name
@@ -36,17 +38,26 @@ class JoinProtocol:
 
     Args:
         me: this node, with the role that it requests: JOINING to become a voter, or LEARNER.
-        cluster_id: the only cluster to join; by default any.
+        cluster_id: the cluster to join; by default any. If an operator recovers it, the node joins the result.
+        is_pinned: whether the operator has configured *cluster_id*, so that no other id is acceptable.
+        survey: if given, the node follows the cluster at its configured addresses, and waits while there are several.
     """
 
     has_promised: Final = False
     may_join: Final = True
 
-    def __init__(self, me: Member, cluster_id: bytes | None = None) -> None:
+    def __init__(
+        self, me: Member, cluster_id: bytes | None = None, *, is_pinned: bool = False, survey: PeerSurvey | None = None
+    ) -> None:
         self._me = me
         self._cluster_id = cluster_id
+        self._is_pinned = is_pinned
+        self._survey = survey
+        self._is_waiting = survey is not None
         self._other_cluster_id: bytes | None = None
         self._members = KnownNodes()
+        # The cluster of each node in ``_members``.
+        self._clusters: dict[NodeId, bytes | None] = {}
         self._next_request_at = 0
         # The result to report once the cluster info has been saved. It is set when the cluster accepts the join
         # request.
@@ -56,7 +67,7 @@ class JoinProtocol:
     def peers(self) -> tuple[Member, ...]:
         """Return the nodes that this node must keep connections to, sorted by id."""
         members = self._members.members()
-        return tuple([members[node] for node in sorted(members)])
+        return tuple([members[node] for node in sorted(members) if self._accepts(self._clusters[node])])
 
     def deadline(self) -> int:
         """Return when ``BootstrapTimeout`` is due, in nanoseconds."""
@@ -69,19 +80,31 @@ class JoinProtocol:
         return f"the name {member_name(node)!r} is taken by the node at {self._me.address}"
 
     def describe_obstacle(self, now: int) -> str | None:
-        """Return what a node that joins a particular cluster is waiting for, or None for any other node."""
+        """Return what this node is waiting for, or None if it has found no cluster yet."""
+        if self._survey is not None and (conflict := self._survey.describe_conflict()) is not None:
+            return conflict
         if self._cluster_id is None:
             return None
-        other = "" if self._other_cluster_id is None else f"; ignoring cluster {self._other_cluster_id.hex()}"
-        return f"cluster {self._cluster_id.hex()} to admit this node{other}"
+        text = f"cluster {self._cluster_id.hex()} to admit this node"
+        if self._other_cluster_id is not None:
+            text += f"; ignoring cluster {self._other_cluster_id.hex()}"
+        if self.peers():
+            return text
+        if self._survey is not None:
+            return f"{text}. {CLUSTER_GONE}"
+        remedy = "change or remove cluster_id" if self._is_pinned else "start this node with a new data directory"
+        return f"{text}. If its own cluster is gone for good, {remedy}"
 
     def step(self, now: int, event: Event) -> list[Effect]:
         """Process *event* at *now* (monotonic nanoseconds), and return the actions to execute in order."""
+        was_waiting = self._is_waiting
+        self._update_target(now, event)
         if isinstance(event, PeerSeen):
-            if self._cluster_id not in (None, event.cluster_id):
+            if not self._accepts(event.cluster_id):
                 self._other_cluster_id = event.cluster_id or self._other_cluster_id
             elif event.member.id != self._me.id and self._members.add(now, event.member):
-                return [self._join_request(event.member.id)]
+                self._clusters[event.member.id] = event.cluster_id
+                return [] if self._is_waiting else [self._join_request(event.member.id)]
         elif isinstance(event, MessageReceived):
             return self._handle_message(event)
         elif isinstance(event, Saved):
@@ -90,9 +113,33 @@ class JoinProtocol:
         elif isinstance(event, BootstrapTimeout) and now >= self._next_request_at:
             self._next_request_at = now + JOIN_INTERVAL_NS
             self._members.expire(now)
-            if self._bootstrapped is None:
-                return [self._join_request(member.id) for member in self.peers()]
-        return []
+            self._clusters = {node: id for node, id in self._clusters.items() if node in self._members}
+            return [*self._join_requests(), *(() if self._survey is None else self._survey.probe_addresses(now))]
+        return self._join_requests() if was_waiting else []
+
+    def _update_target(self, now: int, event: Event) -> None:
+        """Decide which cluster to join, and whether to wait, in the light of *event*."""
+        target = self._cluster_id
+        if self._survey is not None:
+            self._survey.observe(now, event)
+            self._is_waiting = not self._survey.may_join(now)
+            found = self._survey.choose_cluster(now)
+            if found is not None and (target is None or not has_replaced(target, found)):
+                target = found
+        seen = event.cluster_id if isinstance(event, PeerSeen) else None
+        if seen is not None and target is not None and not self._is_pinned and has_replaced(seen, target):
+            target = seen
+        if target == self._other_cluster_id:
+            self._other_cluster_id = None
+        self._cluster_id = target
+
+    def _accepts(self, cluster_id: bytes | None) -> bool:
+        return self._cluster_id in (None, cluster_id)
+
+    def _join_requests(self) -> list[Effect]:
+        if self._is_waiting or self._bootstrapped is not None:
+            return []
+        return [self._join_request(member.id) for member in self.peers()]
 
     def _join_request(self, node: NodeId) -> SendMessage:
         return SendMessage(node, JoinRequest(member=self._me))
@@ -102,11 +149,7 @@ class JoinProtocol:
         if isinstance(reply, JoinRefused) and reply.reason != self._last_refusal:
             self._last_refusal = reply.reason
             return [BootstrapReport(f"{event.sender} cannot admit this node yet: {reply.reason}", urgent=True)]
-        if (
-            isinstance(reply, JoinAccepted)
-            and self._bootstrapped is None
-            and self._cluster_id in (None, reply.cluster_id)
-        ):
+        if isinstance(reply, JoinAccepted) and self._bootstrapped is None and self._accepts(reply.cluster_id):
             cluster_info = ClusterInfo(reply.cluster_id, Configuration(reply.founders, reply.data_version))
             self._bootstrapped = Bootstrapped(cluster_info, reply.members)
             return [SaveClusterInfo(cluster_info)]

@@ -9,7 +9,8 @@ Why a node can never be an initial member of two clusters:
 
 - A decision needs the durable promise of every member, including the proposer.
 - Only the proposer's abort releases a promise. The proposer first durably withdraws its own promise, so it can no
-  longer decide that proposal, and the cluster id is never reused.
+  longer decide that proposal, and the cluster id is never reused. (A promise also ends once an operator has replaced
+  the promised cluster with ``huton recover``. The node then only joins.)
 - A proposer that restarts aborts its undecided proposal. A node that has promised learns the outcome from the
   proposer, or from any member of the new cluster.
 
@@ -42,6 +43,7 @@ from huton.bootstrap.driver_interface import (
     SavePromise,
     SendMessage,
 )
+from huton.bootstrap.force_new_cluster import has_replaced
 from huton.bootstrap.single_node import SingleNodeBootstrap
 from huton.bootstrap.survey import PeerSurvey
 from huton.errors import CorruptRecord, FrameError
@@ -168,6 +170,11 @@ class BootstrapProtocol:
         return self._survey is not None
 
     @property
+    def survey(self) -> PeerSurvey | None:
+        """What a node with autopilot has found at its peers. The ``JoinProtocol`` continues it."""
+        return self._survey
+
+    @property
     def previous_cluster_id(self) -> bytes | None:
         """The id of an existing cluster that mistakes this node for one of its members, or None.
 
@@ -194,12 +201,15 @@ class BootstrapProtocol:
         return f"the name {member_name(node)!r} is taken by the node at {same_name.address}"
 
     def describe_obstacle(self, now: int) -> str | None:
-        """Return what keeps a node with autopilot from forming a cluster, apart from a lack of nodes, or None."""
+        """Return what keeps a node with autopilot from forming or joining a cluster. Return None for other nodes."""
         if self._survey is None:
             return None
         if self._promise is not None:
-            return f"{member_name(self._promise.proposer)} to decide its proposal for a new cluster"
-        return self._survey.describe_obstacle(now, self._peers.members())
+            return (
+                f"{member_name(self._promise.proposer)} to decide its proposal for a new cluster. If that node has "
+                "lost its disk, stop this one and delete its data directory, which holds no data yet"
+            )
+        return self._survey.describe_obstacle(now, self._peers.members(), self._expect)
 
     def step(self, now: int, event: Event) -> list[Effect]:
         """Process *event* at *now* (monotonic nanoseconds), and return the actions to execute in order."""
@@ -232,8 +242,8 @@ class BootstrapProtocol:
         if self._pending_write is not None or self._bootstrapped:
             return
         proposal = self._local_proposal()
-        if self._survey is not None and self._survey.cluster_id is not None:
-            self._advance_to_cluster(self._survey.cluster_id)
+        if self._survey is not None and self._survey.has_found_cluster:
+            self._advance_to_cluster(now, self._survey)
         elif proposal is not None:
             if all(member.id in self._promised_by for member in proposal.members):
                 self._start_write(SaveClusterInfo(cluster_info_from(proposal)))
@@ -254,13 +264,17 @@ class BootstrapProtocol:
                     )
                 )
 
-    def _advance_to_cluster(self, cluster_id: bytes) -> None:
-        """Take the next step towards membership in the existing cluster *cluster_id*."""
+    def _advance_to_cluster(self, now: int, survey: PeerSurvey) -> None:
+        """Take the next step towards membership in a cluster that *survey* has found."""
         if self._promise is None:
-            self._effects.append(JoinCluster(cluster_id))
-        elif self._promise.cluster_id == cluster_id:
+            if (cluster_id := survey.choose_cluster(now)) is not None:
+                self._effects.append(JoinCluster(cluster_id))
+        elif self._promise.cluster_id in survey.clusters():
             # The other initial members, which would announce the decision, may all have been replaced.
             self._start_write(SaveClusterInfo(cluster_info_from(self._promise)))
+        elif any(has_replaced(found, self._promise.cluster_id) for found in survey.clusters()):
+            # The promised cluster has formed, and was recovered without this node.
+            self._start_write(SavePromise(None))
         else:
             self._abort()
 

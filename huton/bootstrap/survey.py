@@ -1,7 +1,8 @@
 """Decide whether an empty node with autopilot joins a cluster, helps to form one, or waits. No I/O.
 
-The node probes every address of its ``peers``. If one of them belongs to a cluster, the node joins that cluster. While
-one is silent, the node takes no part in a bootstrap, because a cluster may be hidden there.
+The node probes every address of its ``peers``. If they belong to one cluster, the node joins it. If they belong to
+several, it waits for an operator. While an address is silent, the node takes no part in a bootstrap, because a cluster
+may be hidden there.
 
 More than ``expect`` empty nodes may start at once, and must still form only one cluster. A node therefore proposes one
 only if every other node that it knows has a larger id and *yields* to it: that node has no silent address either, has
@@ -11,7 +12,7 @@ nodes do not know each other's addresses.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from huton.bootstrap.discovery import FRESH_NS
@@ -23,11 +24,12 @@ from huton.bootstrap.driver_interface import (
     MessageReceived,
     ProbeAddress,
 )
+from huton.bootstrap.force_new_cluster import has_replaced
 from huton.bootstrap.single_node import NO_PEERS_WAIT_NS
 from huton.raft.types import NodeId
 from huton.wire import BootstrapNotice, member_name
 
-__all__ = ["PeerSurvey"]
+__all__ = ["CLUSTER_GONE", "PeerSurvey"]
 
 PROBE_INTERVAL_NS: Final = 500_000_000
 """The pause between two probes of one address."""
@@ -35,16 +37,16 @@ PROBE_INTERVAL_NS: Final = 500_000_000
 REPLY_TTL_NS: Final = 5_000_000_000
 """An address counts as silent if its last reply is older than this."""
 
+SECOND_CLUSTER_WAIT_NS: Final = 2_000_000_000
+"""After a cluster is found, the other addresses have this long to show a second one."""
+
+CLUSTER_GONE: Final = "If that cluster is gone for good, restart this node"
+
 
 class PeerSurvey:
-    """What the empty node *me* has found at the addresses of its peers.
-
-    Attributes:
-        cluster_id: the first cluster found, or None.
-    """
+    """What the empty node *me* has found at the addresses of its peers."""
 
     def __init__(self, me: NodeId) -> None:
-        self.cluster_id: bytes | None = None
         self._me = me
         self._addresses: tuple[str, ...] = ()
         self._resolved_at = 0
@@ -52,6 +54,14 @@ class PeerSurvey:
         # The end of the last probe of each address, and the node that replied to it.
         self._results: dict[str, tuple[int, NodeId | None]] = {}
         self._yielded_at: dict[NodeId, int] = {}
+        # The cluster of the last reply from each address. Silence changes nothing, so an outage decides no conflict.
+        self._clusters: dict[str, bytes | None] = {}
+        self._found_at: int | None = None
+
+    @property
+    def has_found_cluster(self) -> bool:
+        """Whether any address has belonged to a cluster. This process then never forms one."""
+        return self._found_at is not None
 
     def observe(self, now: int, event: Event) -> None:
         """Record what *event* says about the other nodes."""
@@ -60,11 +70,15 @@ class PeerSurvey:
                 self._resolved_at = now
             self._addresses = event.addresses
             self._results = {address: found for address, found in self._results.items() if address in event.addresses}
+            self._clusters = {address: id for address, id in self._clusters.items() if address in event.addresses}
         elif isinstance(event, AddressProbed):
             self._probing.pop(event.address, None)
             if event.address in self._addresses:
                 self._results[event.address] = now, None if event.member is None else event.member.id
-                self.cluster_id = self.cluster_id or event.cluster_id
+                if event.member is not None:
+                    self._clusters[event.address] = event.cluster_id
+                if event.cluster_id is not None and self._found_at is None:
+                    self._found_at = now
         elif isinstance(event, MessageReceived) and isinstance(notice := event.message, BootstrapNotice):
             self._yielded_at = {
                 node: at for node, at in self._yielded_at.items() if node != event.sender and now - at <= FRESH_NS
@@ -79,23 +93,58 @@ class PeerSurvey:
         self._probing.update(dict.fromkeys(due))
         return [ProbeAddress(address) for address in due]
 
+    def clusters(self) -> dict[bytes, str]:
+        """Return the clusters at the addresses, each with one address. A recovered cluster hides its predecessors."""
+        found = {id: address for address, id in self._clusters.items() if id is not None}
+        return {id: found[id] for id in sorted(found) if not any(has_replaced(other, id) for other in found)}
+
+    def may_join(self, now: int) -> bool:
+        """Return whether every address has had its chance to reply, and they belong to at most one cluster."""
+        is_complete = bool(self._addresses) and all(address in self._results for address in self._addresses)
+        has_waited = self._found_at is not None and now - self._found_at >= SECOND_CLUSTER_WAIT_NS
+        return (is_complete or has_waited) and len(self.clusters()) <= 1
+
+    def choose_cluster(self, now: int) -> bytes | None:
+        """Return the cluster to join, or None if there is none or the node must wait."""
+        return next(iter(self.clusters()), None) if self.may_join(now) else None
+
     def is_clear(self, now: int) -> bool:
         """Return whether a node without a cluster replies at every address."""
         # The wait lets the members of a cluster that the names do not list yet reach this node.
         has_waited = bool(self._addresses) and now - self._resolved_at >= NO_PEERS_WAIT_NS
-        return has_waited and self.cluster_id is None and not self._silent(now)
+        return has_waited and not self.has_found_cluster and not self._silent(now)
 
     def may_propose(self, now: int, known: Iterable[NodeId]) -> bool:
         """Return whether this node may propose a cluster. *known* are the nodes that it has recently heard of."""
         return self.is_clear(now) and not self._rivals(now, known)
 
-    def describe_obstacle(self, now: int, known: Iterable[NodeId]) -> str | None:
-        """Return what this node is waiting for, or None if it only needs more nodes."""
+    def describe_conflict(self) -> str | None:
+        """Return what this node is waiting for if the addresses belong to several clusters, otherwise None."""
+        found = [f"{id.hex()} at {address}" for id, address in self.clusters().items()]
+        if len(found) < 2:
+            return None
+        return (
+            f"an operator to choose between the clusters {' and '.join(found)}: set cluster_id, or list only one "
+            "cluster in peers"
+        )
+
+    def describe_obstacle(self, now: int, known: Collection[NodeId], expect: int) -> str:
+        """Return what this node is waiting for, and what an operator can do about it."""
+        if self.has_found_cluster:
+            return self.describe_conflict() or f"the cluster that it has found at peers. {CLUSTER_GONE}"
         if silent := self._silent(now):
-            return f"a reply from {', '.join(silent)}, where a cluster may already exist"
+            return (
+                f"a reply from {', '.join(silent)}, where a cluster may already exist. Start a node there and open its "
+                "port, or remove the address from peers"
+            )
+        if len(known) + 1 < expect:
+            return f"{expect} nodes to form a cluster, of which {len(known) + 1} replied. Start more, or lower expect"
         if rivals := self._rivals(now, known):
-            return f"{', '.join(map(member_name, rivals))} to agree on a new cluster, or for a cluster at peers"
-        return None
+            return (
+                f"{', '.join(map(member_name, rivals))} to agree on a new cluster. If that takes long, give all nodes "
+                "the same peers and expect, and read their logs"
+            )
+        return "the other initial members, to bootstrap the cluster"
 
     def _silent(self, now: int) -> list[str]:
         replied = [address for address, (at, node) in self._results.items() if node and now - at <= REPLY_TTL_NS]

@@ -30,6 +30,7 @@ from huton.bootstrap import (
     JoinProtocol,
     MessageReceived,
     PeerSeen,
+    PeerSurvey,
     ProbeAddress,
     RefuseRequests,
     SaveClusterInfo,
@@ -72,7 +73,9 @@ def bootstrap_protocol_for(
         return BootstrapResponder(me, storage.cluster_info, members, take_over=config.take_over)
     if config.join or ((cluster_id is not None or config.learner) and storage.promise is None):
         role = MemberRole.LEARNER if config.learner or config.autopilot else MemberRole.JOINING
-        return JoinProtocol(attrs.evolve(me, part=role), cluster_id)
+        survey = PeerSurvey(me.id) if cluster_id is None else None
+        is_pinned = config.cluster_id is not None
+        return JoinProtocol(attrs.evolve(me, part=role), cluster_id, is_pinned=is_pinned, survey=survey)
     # No other node can know a newly assigned port, unless a different address is advertised.
     is_new_address = config.bind.port == 0 and config.advertise is None
     return BootstrapProtocol(
@@ -207,7 +210,7 @@ class BootstrapDriver:
         self._enqueue(AddressesResolved(addresses))
 
     def describe_obstacle(self) -> str | None:
-        """Return what a new node with autopilot or a pinned cluster id is waiting for, if the protocol knows."""
+        """Return what a new node is waiting for, if the protocol knows."""
         protocol = self.protocol
         return None if isinstance(protocol, BootstrapResponder) else protocol.describe_obstacle(self._env.clock.now())
 
@@ -266,7 +269,9 @@ class BootstrapDriver:
                         await self._on_bootstrapped()
                     case JoinCluster(cluster_id):
                         log.info("found cluster %s: joining it as a learner", cluster_id.hex())
-                        self.protocol = JoinProtocol(attrs.evolve(self._me, part=MemberRole.LEARNER), cluster_id)
+                        assert isinstance(self.protocol, BootstrapProtocol)
+                        learner = attrs.evolve(self._me, part=MemberRole.LEARNER)
+                        self.protocol = JoinProtocol(learner, cluster_id, survey=self.protocol.survey)
                     case AdmitMember(member):
                         self._admit(member)
                     case ProbeAddress(address):

@@ -151,7 +151,7 @@ class NodeCore:
         self._required_id = required_cluster_id(config) if storage.cluster_info is None else None
         self._address_store = AddressStore(env, storage)
         self._address_book, starts, self._previous_address = load_address_book(storage, self.me)
-        self._peer_callbacks = NodePeerCallbacks(self.event_log, fail=self._fail)
+        self._peer_callbacks = NodePeerCallbacks(self.event_log, fail=self._fail, waits_for_name=config.autopilot)
         self._auth = make_peer_auth(config, env)
         self.peers = Peers(
             self._peer_callbacks,
@@ -291,6 +291,11 @@ class NodeCore:
             return "this node to join its cluster again, after autopilot removed it"
         if self.is_quarantined:
             return "a snapshot from another member, because this member's state differs from the majority's"
+        if not self._peer_callbacks.has_leader and self.peers.is_port_closed(self.env.clock.now()):
+            return (
+                f"the other nodes to connect to {self._address}. This node reaches them, but they do not reach it: "
+                "open that port in the firewall, or set advertise to an address that they can reach"
+            )
         if (obstacle := self._bootstrap.describe_obstacle()) is not None:
             return "; ".join([obstacle, *[f"{peer}: {failure}" for peer, failure in self.peers.failures().items()]])
         gone = [member for member in self._bootstrap.seen_nodes.values() if not self.peers.is_reachable(member.id)]

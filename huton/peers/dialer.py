@@ -72,6 +72,7 @@ class PeerLink:
         next_dial_at: when to dial next; None while there is a connection.
         attempts: the number of attempts since the last successful handshake.
         failure: why the last attempt ended; "" before the first attempt and while connected.
+        is_in_doubt: whether a probe is checking that the connected peer still runs.
     """
 
     def __init__(
@@ -87,6 +88,7 @@ class PeerLink:
         self.next_dial_at: int | None = 0
         self.attempts = 0
         self.failure = ""
+        self.is_in_doubt = False
         self._backoff = backoff
         self._on_up = on_up
         self._on_down = on_down

@@ -79,6 +79,9 @@ class IncomingConnections:
         outgoing: the node's outgoing connections.
         address_book: the member addresses.
         unauthenticated_max: the limit on connections whose peers are not yet identified.
+
+    Attributes:
+        last_dialed_at: when another node last began a handshake with this one, or None.
     """
 
     def __init__(
@@ -91,6 +94,7 @@ class IncomingConnections:
         *,
         unauthenticated_max: int,
     ) -> None:
+        self.last_dialed_at: int | None = None
         self._callbacks = callbacks
         self._identity = identity
         self._clone_detector = identity.clone_detector
@@ -133,9 +137,14 @@ class IncomingConnections:
         if hello is None:
             return
         me = self._identity.me.id
+        if hello.node != me:
+            self.last_dialed_at = now
         try:
             self._identity.check_incoming(now, connection, hello)
         except RemoteError as error:
+            # A dialer that expects a particular node may only have an outdated address.
+            if isinstance(error, WrongCluster) and hello.expected is None and self._callbacks.cluster_id is not None:
+                self._outgoing.other_clusters.record(now, hello.address)
             self._send_handshake_reply(connection, refusal_from_error(error))
             raise
         if hello.expected not in (None, me):

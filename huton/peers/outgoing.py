@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 
 from huton.base.address import is_address
-from huton.errors import FrameError, NotCertified
+from huton.errors import FrameError, NotCertified, WrongCluster
 from huton.peers.addresses import AddressBook
 from huton.peers.auth import HandshakeSide
 from huton.peers.connection import PeerConnection
@@ -18,6 +18,7 @@ from huton.peers.dialer import Backoff, DialPurpose, LivenessProbe, PeerLink, Se
 from huton.peers.driver_interface import Detach, PeerCallbacks
 from huton.peers.handshake import error_from_refusal, expect_payload
 from huton.peers.identity import IdentityCheck
+from huton.peers.other_clusters import OtherClusters
 from huton.peers.relay import Relay
 from huton.peers.startup_check import StartupCheck
 from huton.raft.types import Member, NodeId
@@ -62,6 +63,7 @@ class OutgoingConnections:
         relay: forwards messages through other members to peers that cannot be dialled directly.
         startup_check: holds this node back after a restart, until the peers have had a chance to detect that it runs on
             a copy of a data directory.
+        other_clusters: where this node has met another cluster.
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class OutgoingConnections:
         self.links: Final[dict[NodeId, PeerLink]] = {}
         self.relay: Final = Relay(identity.me.id, callbacks, connections, self.links)
         self.startup_check: Final = StartupCheck()
+        self.other_clusters: Final = OtherClusters()
         self._callbacks = callbacks
         self._identity = identity
         self._clone_detector = identity.clone_detector
@@ -115,6 +118,21 @@ class OutgoingConnections:
         """Close any existing connection to a peer, and dial it again now."""
         self._connections.disconnect(now, link.connection, "reconnecting")
         self.dial_link(now, link)
+
+    def verify_link(self, now: int, node: NodeId) -> None:
+        """Close the connection to *node* unless that peer answers a new one. See ``Peers.verify_link``."""
+        link = self.links.get(node)
+        if link is not None and link.hello is not None and not link.is_in_doubt:
+            link.is_in_doubt = True
+            probe = LivenessProbe(node, partial(self._on_link_verified, link, link.connection))
+            self.dial(now, self._address_book.lookup(node), probe)
+
+    def _on_link_verified(
+        self, link: PeerLink, connection: PeerConnection | None, now: int, hello: Hello | None
+    ) -> None:
+        link.is_in_doubt = False
+        if hello is None:
+            self._connections.disconnect(now, connection, "the peer does not answer")
 
     def _on_link_up(self, now: int, link: PeerLink) -> None:
         assert link.hello is not None
@@ -283,6 +301,8 @@ class OutgoingConnections:
             error = error_from_refusal(hello)
             if connection.is_authenticated or not self._auth.has_secret:
                 self._identity.handle_refusal(error)
+                if isinstance(error, WrongCluster) and isinstance(purpose, Seed) and connection.announced_cluster_id:
+                    self.other_clusters.record(now, connection.address)
             raise error
         if self._auth.has_secret and not connection.is_authenticated:
             raise NotCertified(

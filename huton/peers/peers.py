@@ -43,6 +43,9 @@ __all__ = ["Peers"]
 ADDRESSES_VERSION_MIN: Final = 2
 """The first protocol version in which members gossip their addresses in ADDRESSES frames."""
 
+DIAL_BACK_TIMEOUT_NS: int = 5_000_000_000
+"""The time within which a peer that this node has reached should connect back."""
+
 
 class Peers:
     """The entry point of the peer layer: manages all connections between this node and other nodes.
@@ -77,6 +80,7 @@ class Peers:
         auth: PeerAuth | None = None,
     ) -> None:
         self._callbacks = callbacks
+        self._started_at = now
         self._address_book = address_book
         self._connections = ConnectionTable()
         identity = IdentityCheck(
@@ -162,6 +166,24 @@ class Peers:
     def probe_address(self, now: int, address: str, on_result: Callable[[Hello | str], None]) -> None:
         """Probe *address*; call *on_result* with the node's ``Hello`` or the reason for the failure."""
         self._outgoing.dial(now, address, AddressProbe(on_result))
+
+    def verify_link(self, now: int, node: NodeId) -> None:
+        """Check in the background that the connected *node* still runs, and disconnect it otherwise.
+
+        A connection stays open if the peer hangs, or if its machine vanishes while nothing is being sent.
+        """
+        self._outgoing.verify_link(now, node)
+
+    def other_clusters(self, now: int) -> tuple[str, ...]:
+        """Return the addresses of the nodes of other clusters that the seeds list, or whose seeds list this node."""
+        return self._outgoing.other_clusters.addresses(now)
+
+    def is_port_closed(self, now: int) -> bool:
+        """Return whether this node reaches peers, but none of them reaches it."""
+        reached = [node for node, link in self._links.items() if link.hello is not None]
+        if not reached or any(self._connections.incoming_from(node) for node in reached):
+            return False
+        return now - (self._incoming.last_dialed_at or self._started_at) >= DIAL_BACK_TIMEOUT_NS
 
     def connected(self) -> tuple[NodeId, ...]:
         """Return the sorted ids of the reachable peers."""

@@ -13,6 +13,7 @@ from huton.backend.server_context import ServerContext
 from huton.config import Address
 from huton.errors import ConfigError
 from huton.eventloop.env import Env
+from huton.node.transport.listener import listen_error
 from huton.server.agent_ports import PortExposure
 from huton.server.http.server import serve_http
 from huton.server.redis.server import serve_resp
@@ -140,7 +141,7 @@ async def start_client_ports(
             try:
                 bound = await nursery.start(serve, context, env, address)
             except OSError as error:
-                raise ConfigError(f"{option}: cannot listen on {address}: {error}") from error
+                raise listen_error(option, address, error) from error
             exposures.append(
                 PortExposure(
                     f"{option.upper()} clients are served at {bound}",

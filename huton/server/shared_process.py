@@ -28,7 +28,7 @@ from huton.api.node import Node, serve_shared_stream
 from huton.backend.remote.local_clients import peek_data_version
 from huton.base.text import EscapingFormatter
 from huton.config import Config
-from huton.errors import ConfigError, DirectoryLocked, HutonError, RemoteError, StorageError
+from huton.errors import AddressUnavailable, ConfigError, DirectoryLocked, HutonError, RemoteError, StorageError
 from huton.node.core import NodeCore
 from huton.node.system import accept_with_retry, stream_from_socket, system_env
 from huton.raft.types import DATA_VERSION
@@ -132,6 +132,7 @@ class _SharedNodeProcess:
         # Each client with its ``ClientHello.data_version``, if it has sent one.
         self._clients: dict[trio.socket.SocketType, int | None] = {}
         self._accepting = trio.CancelScope()
+        self._running = trio.CancelScope()
         self._idle_since = 0.0
         self._shutdown_requested = False
         self._shutdown = trio.Event()
@@ -179,7 +180,8 @@ class _SharedNodeProcess:
             if self._predecessor is None:
                 self._start_serving(nursery)
             try:
-                await self._run_node(nursery)
+                with self._running:
+                    await self._run_node(nursery)
                 while self._successor is not None and not await self._hand_over(self._successor):
                     await self._run_node(nursery)
             except Exception as error:
@@ -219,6 +221,10 @@ class _SharedNodeProcess:
                     elif self._core is not None:
                         self._core.is_handing_over = True
             except Exception as error:
+                if isinstance(error, AddressUnavailable) and self._node is not None:
+                    # As after a crash, the standby takes over and the clients reconnect. It chooses the new address.
+                    log.warning("%s", error)
+                    exit_at_once()
                 if not _is_transient(error) or trio.current_time() >= retry_until:
                     raise
                 await trio.sleep(RETRY_DELAY_S)
@@ -355,6 +361,8 @@ class _SharedNodeProcess:
             self._heartbeat.has_loop_run = True
             self._check_directory()
             if self._shutdown.is_set():
+                if self._core is None:
+                    self._running.cancel()  # The node may wait forever for an address.
                 continue
             if self._clients:
                 if self._node is not None:

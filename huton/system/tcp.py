@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import sys
 from socket import gethostname
 from typing import Final, Protocol
 
-__all__ = ["REUSE_ADDRESS", "enable_keepalive", "gethostname", "receive_nowait", "send_nowait", "set_user_timeout"]
+__all__ = [
+    "REUSE_ADDRESS",
+    "enable_keepalive",
+    "gethostname",
+    "is_missing_address",
+    "receive_nowait",
+    "send_nowait",
+    "set_user_timeout",
+]
 
 REUSE_ADDRESS: Final = sys.platform != "win32"
 """Whether a listener should set ``SO_REUSEADDR``. On Windows, that option lets it bind a port that is in use."""
@@ -59,3 +68,8 @@ def enable_keepalive(connection: _HasOptions, idle_s: int) -> None:
 def _set_if_supported(connection: _HasOptions, name: str, value: int) -> None:
     if hasattr(socket, name):
         connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def is_missing_address(error: OSError) -> bool:
+    """Return whether listening failed with *error* because the name has no address, or this machine lacks it."""
+    return isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL

@@ -1,16 +1,31 @@
-"""When an empty node with autopilot may propose a cluster. ``tests/sim/faults/test_bootstrap.py`` runs whole fleets."""
+"""When an empty node may propose a cluster, and which one it joins. ``tests/sim/faults/`` runs whole fleets."""
 
 from __future__ import annotations
 
 import pytest
 
-from huton.bootstrap import AddressesResolved, AddressProbed, MessageReceived
+from huton.bootstrap import (
+    AddressesResolved,
+    AddressProbed,
+    BootstrapProtocol,
+    BootstrapTimeout,
+    JoinCluster,
+    JoinProtocol,
+    MessageReceived,
+    PeerSeen,
+    Saved,
+    SavePromise,
+    SendMessage,
+)
 from huton.bootstrap.single_node import NO_PEERS_WAIT_NS as NOW
-from huton.bootstrap.survey import REPLY_TTL_NS, PeerSurvey
+from huton.bootstrap.survey import REPLY_TTL_NS, SECOND_CLUSTER_WAIT_NS, PeerSurvey
 from huton.raft.types import Member
-from huton.wire import BootstrapNotice
+from huton.wire import BootstrapNotice, BootstrapProposal, encode_bootstrap
 
 A, B = Member("a#1", "127.0.0.2:1"), Member("b#2", "127.0.0.3:1")
+C = Member("c#3", "127.0.0.4:1")
+FIRST, SECOND, RECOVERED = b"lineage1\0\0random", b"lineage2\0\0random", b"lineage1\0\1others"
+LATER = 100 * REPLY_TTL_NS
 
 
 def survey_of_a(known: tuple[Member, ...] = (A,), pledged: bytes | None = None) -> PeerSurvey:
@@ -43,4 +58,99 @@ def test_a_cluster_at_an_address_that_left_the_name_is_not_joined() -> None:
     survey = survey_of_a()
     survey.observe(0, AddressProbed("127.0.0.4:1", B, b"other"))
 
-    assert survey.cluster_id is None
+    assert not survey.has_found_cluster
+
+
+def new_node(*events, promise=None):
+    """Return A, whose peers are B and C, and what it does after *events*."""
+    node = BootstrapProtocol(member=A, expect=3, promise=promise, new_cluster_id=lambda: FIRST, autopilot=True)
+    node.step(0, AddressesResolved((B.address, C.address)))
+    return node, [effect for event in events for effect in node.step(0, event)]
+
+
+def found(member, cluster_id):
+    return AddressProbed(member.address, member, cluster_id)
+
+
+def asked(node, now, *events):
+    """Return the nodes to which a joining *node* sends requests."""
+    effects = [effect for event in (*events, BootstrapTimeout()) for effect in node.step(now, event)]
+    return {effect.to for effect in effects if isinstance(effect, SendMessage)}
+
+
+@pytest.mark.parametrize(
+    ("second", "joined"), [(FIRST, [FIRST]), (None, [FIRST]), (RECOVERED, [RECOVERED]), (SECOND, [])]
+)
+def test_a_node_joins_only_if_the_addresses_agree(second, joined) -> None:
+    _, effects = new_node(found(B, FIRST), found(C, second))
+
+    assert effects == list(map(JoinCluster, joined))
+
+
+def test_an_address_that_hangs_delays_the_join_only_briefly() -> None:
+    node, _ = new_node(found(B, FIRST))
+
+    assert JoinCluster(FIRST) in node.step(SECOND_CLUSTER_WAIT_NS, BootstrapTimeout())
+
+
+@pytest.mark.parametrize("way_out", [AddressesResolved((B.address,)), found(C, None)])
+def test_an_operator_ends_a_conflict_and_an_outage_does_not(way_out) -> None:
+    node, _ = new_node(found(B, FIRST), found(C, SECOND))
+
+    assert node.step(LATER, AddressProbed(C.address, None)) == []
+    assert f"{SECOND.hex()} at {C.address}: set cluster_id" in node.describe_obstacle(LATER)
+    assert node.step(LATER, way_out) == [JoinCluster(FIRST)]
+
+
+def test_a_promise_ends_when_its_cluster_has_been_recovered() -> None:
+    a, b = (Member(f"{name}#{'0' * 32}", "127.0.0.9:1") for name in "xy")
+    promise = encode_bootstrap(BootstrapProposal(cluster_id=FIRST, proposer=a.id, members=(a, b)))
+    node, effects = new_node(found(B, SECOND), found(C, None), promise=promise)
+    assert effects == []
+    assert "delete its data directory" in node.describe_obstacle(0)
+
+    assert node.step(0, found(B, RECOVERED)) == [SavePromise(None)]
+    assert JoinCluster(RECOVERED) in node.step(0, Saved())
+
+
+@pytest.mark.parametrize(
+    ("events", "advice"),
+    [
+        ((found(B, None),), "127.0.0.4:1, where a cluster may already exist. Start a node there"),
+        ((AddressesResolved((B.address,)), found(B, None), PeerSeen(B)), "2 replied. Start more, or lower expect"),
+        ((found(B, None), found(C, None), PeerSeen(B), PeerSeen(C)), "the same peers and expect"),
+        ((found(B, FIRST), AddressesResolved((C.address,))), "gone for good, restart this node"),
+    ],
+)
+def test_a_blocked_bootstrap_names_the_way_out(events, advice) -> None:
+    assert advice in new_node(*events)[0].describe_obstacle(0)
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "is_pinned", "expected"),
+    [(RECOVERED, False, {C.id}), (RECOVERED, True, {B.id}), (SECOND, False, {B.id})],
+)
+def test_a_joining_node_follows_a_recovery_unless_it_is_pinned(cluster_id, is_pinned, expected) -> None:
+    node = JoinProtocol(A, FIRST, is_pinned=is_pinned)
+    assert asked(node, 0, PeerSeen(B, FIRST)) == {B.id}
+
+    assert asked(node, NOW, PeerSeen(C, cluster_id)) == expected
+
+
+def test_a_joining_node_looks_again_if_its_cluster_leaves_the_name() -> None:
+    survey = new_node(found(B, FIRST), found(C, None))[0].survey
+    node = JoinProtocol(A, FIRST, survey=survey)
+    assert asked(node, 0, PeerSeen(B, FIRST)) == {B.id}
+
+    assert asked(node, NOW, found(C, SECOND), PeerSeen(C, SECOND)) == set()
+    assert asked(node, LATER, AddressesResolved((C.address,)), PeerSeen(C, SECOND)) >= {C.id}
+    assert node.peers() == (C,)
+
+
+@pytest.mark.parametrize(("second", "expected"), [(FIRST, {B.id, C.id}), (SECOND, set())])
+def test_a_node_with_join_asks_nobody_until_the_addresses_agree(second, expected) -> None:
+    node = JoinProtocol(A, survey=PeerSurvey(A.id))
+    events = PeerSeen(B, FIRST), PeerSeen(C, second), AddressesResolved((B.address, C.address)), found(B, FIRST)
+    assert asked(node, 0, *events) == set()
+
+    assert asked(node, 0, found(C, second)) == expected

@@ -6,9 +6,11 @@ import shutil
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import attrs
 import pytest
 import trio
 
@@ -16,6 +18,7 @@ import huton
 from huton.config import make_directory_config
 from huton.raft.effects import Removed
 from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.server.harness import read_until
 from tests.support.fake_dns import NAME, FakeDns
 from tests.support.waiting import DEADLINE_S, until
 
@@ -123,6 +126,68 @@ async def test_a_node_with_an_empty_disk_replaces_the_member_of_its_name(tmp_pat
         assert cluster.node("b").bucket("b").get_local("k") == b"old"
 
 
+async def test_a_replacement_waits_while_its_predecessor_runs(tmp_path: Path, dns: FakeDns) -> None:
+    async with voter_and_learner(tmp_path, dns) as cluster:
+        dns.publish(2, 3, 4)
+        cluster.configs["c"] = attrs.evolve(cluster.configs["b"], data_dir=tmp_path / "c")
+        await cluster.start("c")
+        await until_waiting_for(cluster.node("c"), "can be replaced once it has stopped")
+        await cluster.stop("b")
+        await cluster.ready()
+
+        assert cluster.node("c").bucket("b").get_local("k") == b"old"
+
+
+async def test_two_clusters_under_one_name_raise_an_alarm_and_get_no_new_member(
+    tmp_path: Path, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only one of the two lists the other."""
+    monkeypatch.setattr("huton.bootstrap.survey.SECOND_CLUSTER_WAIT_NS", 1 << 60)
+    async with fleet(tmp_path, "abc") as cluster:
+        a, b = (f"127.0.0.{number}:{cluster.configs['a'].peers[0].port}" for number in (2, 3))
+        for name, address in (("a", a), ("b", b)):
+            configure(cluster, name, peers=address, http=str(free_address()))
+        await cluster.start("a", "b")
+        await cluster.ready()
+        assert (await cluster.node("a").metrics()).other_cluster_addresses == ()
+        await cluster.stop("b")
+        configure(cluster, "b", peers=[a, b], bind=b)
+        dns.publish(2, 3, 4)
+        await cluster.start("b")
+        await cluster.start("c")
+
+        await until_waiting_for(cluster.node("c"), "an operator to choose between the clusters")
+        for name, other in (("a", b), ("b", a)):
+            http = cluster.configs[name].http
+            await until(
+                partial(page_has, http, "v1/overview", f"shares this cluster's peers, at {other}."), "the alarm"
+            )
+            await until(partial(page_has, http, "metrics", "huton_other_cluster_addresses 1"), "the metric")
+        dns.publish(2, 4)
+        await cluster.ready()
+        assert cluster.node("c").status().cluster_id == cluster.node("a").status().cluster_id
+
+
+async def page_has(address: huton.Address, path: str, text: str) -> bool:
+    async with await trio.open_tcp_stream(address.host, address.port) as stream:
+        await stream.send_all(f"GET /{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
+        return text.encode() in await read_until(stream)
+
+
+async def test_a_node_that_nobody_can_reach_names_its_port(
+    tmp_path: Path, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("huton.peers.peers.DIAL_BACK_TIMEOUT_NS", 0)
+    dns.publish(2)
+    async with fleet(tmp_path, "ab") as cluster:
+        await cluster.start("a")
+        await cluster.ready()
+        configure(cluster, "b", bind=str(free_address()), advertise=str(closed := free_address()))
+        await cluster.start("b")
+
+        await until_waiting_for(cluster.node("b"), f"connect to {closed}. This node reaches them")
+
+
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
@@ -132,7 +197,6 @@ async def test_a_node_with_an_empty_disk_replaces_the_member_of_its_name(tmp_pat
         ({"cluster_id": "0" * 32, "peers": None}, "set peers or join"),
         ({"insecure": None}, "reachable from other machines"),
         ({"allow_members": "a,b"}, "pass name="),
-        ({}, "has no reachable IP address"),
         ({"restore": "shop.backup"}, "with 'huton restore'"),
     ],
 )

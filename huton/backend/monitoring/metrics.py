@@ -105,6 +105,7 @@ class Metrics:
         differing_members: the names of the connected members whose states differ from this node's.
         state_differences: how often this node has reported such a difference.
         quarantined: whether this node refuses requests while it replaces a state that differs from the majority's.
+        other_cluster_addresses: the nodes of another cluster that this node's ``peers`` list, or that list this node.
     """
 
     status: NodeStatus
@@ -137,6 +138,7 @@ class Metrics:
     differing_members: tuple[str, ...] = ()
     state_differences: int = 0
     quarantined: bool = False
+    other_cluster_addresses: tuple[str, ...] = ()
 
     @property
     def log_free_bytes(self) -> int:

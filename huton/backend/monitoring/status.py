@@ -190,7 +190,7 @@ class StatusDetails:
         unreachable_s: by member name, for how many seconds that member has been unreachable.
         closed: "writable" or "read-only" if the ``huton`` command runs this node on a closed data directory.
         version: the version of huton that the node runs.
-        autopilot, differing_members, quarantined: as in ``Metrics``.
+        autopilot, differing_members, quarantined, other_cluster_addresses: as in ``Metrics``.
     """
 
     not_ready_reason: str | None
@@ -201,6 +201,7 @@ class StatusDetails:
     autopilot: AutopilotStatus | None = None
     differing_members: tuple[str, ...] = ()
     quarantined: bool = False
+    other_cluster_addresses: tuple[str, ...] = ()
 
 
 @attrs.frozen

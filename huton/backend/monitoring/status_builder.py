@@ -146,6 +146,7 @@ def collect_metrics(
         autopilot=_autopilot_status(core),
         differing_members=_differing_members(core),
         quarantined=core.is_quarantined,
+        other_cluster_addresses=core.peers.other_clusters(core.env.clock.now()),
     )
 
 
@@ -283,4 +284,5 @@ def build_status_details(core: NodeCore) -> StatusDetails:
         autopilot=_autopilot_status(core),
         differing_members=_differing_members(core),
         quarantined=core.is_quarantined,
+        other_cluster_addresses=core.peers.other_clusters(core.env.clock.now()),
     )

@@ -19,7 +19,15 @@ from huton.cli.config_file import config_option, print_settings
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, env_option
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import effective_options, make_config, read_settings, setting_options
-from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, MemberRemoved, RemoteError, StorageError
+from huton.errors import (
+    AddressUnavailable,
+    BackupUnavailable,
+    ConfigError,
+    CorruptRecord,
+    MemberRemoved,
+    RemoteError,
+    StorageError,
+)
 from huton.system.files import STDIN_PATH
 
 __all__ = ["agent"]
@@ -172,7 +180,8 @@ def agent(
         observe_restores(show_file_progress)
         run_agent(config, server_addresses, certificates)
     except ConfigError as error:
-        exit_with_error(EXIT_FAILED if isinstance(error, BackupUnavailable) else EXIT_USAGE, str(error))
+        may_pass = isinstance(error, AddressUnavailable | BackupUnavailable)
+        exit_with_error(EXIT_FAILED if may_pass else EXIT_USAGE, str(error))
     except MemberRemoved as error:
         exit_with_error(EXIT_REMOVED, str(error))
     except CorruptRecord as error:

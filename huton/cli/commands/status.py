@@ -81,6 +81,8 @@ def _print_status(node_status: dict[str, Any], unreachable: str) -> None:
         click.echo(escape_controls(f"{label:<10} {'-' if node_status[field] is None else node_status[field]}"))
     if node_status.get("state") == "joining":  # Agents of version 0.1 omit this field.
         click.echo("state      joining: see its log for the nodes that it is waiting for")
+    if addresses := node_status.get("other_cluster_addresses"):
+        click.echo(escape_controls(f"warning    a second cluster shares these peers, at {', '.join(addresses)}"))
     if node_status.get("quarantined"):
         click.echo("state      quarantined: its data differs from the majority's, and is being replaced")
     elif node_status.get("differing_members"):

@@ -92,7 +92,10 @@ class HandshakePolicy:
         if ours is not None and ours == theirs:
             return
         name_conflict = self._bootstrap.protocol.name_conflict(self._clock.now(), hello.node)
-        if name_conflict is None or (hello.joins and self._is_replaceable(hello.node)):
+        if name_conflict is None:
+            return
+        if hello.joins and (predecessor := self._find_predecessor(hello.node)) is not None:
+            self._check_replaceable(predecessor)
             return
         if self._started_after(hello):
             address, name = ascii(hello.address)[1:-1], member_name(self._me.id)
@@ -115,11 +118,22 @@ class HandshakePolicy:
             return False
         return self._clock.now() - self._started_at < hello.run.age_ns
 
-    def _is_replaceable(self, node: NodeId) -> bool:
-        """Return whether the cluster has an unreachable member with the same name as *node*.
-
-        If so, *node* may replace that member.
-        """
+    def _find_predecessor(self, node: NodeId) -> NodeId | None:
+        """Return the member that has the name of the new *node*, or None."""
         responder = self._bootstrap.responder
         same_name = None if responder is None else responder.find_same_name(node)
-        return same_name is not None and same_name.id != self._me.id and not self._peers.is_reachable(same_name.id)
+        return None if same_name is None else same_name.id
+
+    def _check_replaceable(self, member: NodeId) -> None:
+        """Check that *member* is unreachable, so that a new node with its name may replace it.
+
+        Raises:
+            NameTaken: the member seems to be running.
+        """
+        if member != self._me.id and not self._peers.is_reachable(member):
+            return
+        self._peers.verify_link(self._clock.now(), member)
+        raise NameTaken(
+            f"the name {member_name(member)!r} is taken: the member at {self._peers.address(member)} still seems to "
+            "run, and can be replaced once it has stopped. If this is a different node, give it another name"
+        )

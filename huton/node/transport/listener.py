@@ -2,25 +2,39 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Final
 
 import attrs
 import trio
 
 from huton.base.address import Address, is_address, parse_address
 from huton.config import ANY_HOST, NO_ADDRESS, Config, DirectoryConfig, Tls
-from huton.errors import ConfigError
+from huton.errors import AddressUnavailable, ConfigError
 from huton.eventloop.env import Env, Network
-from huton.node.transport.names import resolve_all
-from huton.system.tcp import gethostname
+from huton.node.transport.names import SEARCH_INTERVAL_NS, resolve_all
+from huton.system.tcp import gethostname, is_missing_address
 
-__all__ = ["bound_address", "keep_open", "listen", "wrap_tls"]
+__all__ = ["bound_address", "keep_open", "listen", "listen_error", "watch_address", "wrap_tls"]
+
+log = logging.getLogger("huton.node")
+
+LOG_EVERY_ATTEMPTS: Final = 10
+"""A node that cannot choose its address logs that after every this many attempts."""
+
+ADDRESS_CHECK_INTERVAL_NS: int = 5_000_000_000
+"""How often a node checks that the machine still has the address that the node chose."""
 
 Listeners = list[trio.abc.Listener[trio.abc.Stream]]
 
 
 async def listen(config: Config, env: Env, last_address: str = "") -> tuple[Listeners, Address]:
     """Listen for other members, and return the listeners with the address to advertise.
+
+    A node that chooses its own address waits until it has found one.
 
     Args:
         last_address: the address that the node advertised before its restart, if any.
@@ -32,7 +46,7 @@ async def listen(config: Config, env: Env, last_address: str = "") -> tuple[List
     if isinstance(config, DirectoryConfig) and not config.listens:
         return [], NO_ADDRESS
     if _chooses_bind(config):
-        *preferred, bind = await _own_addresses(config, network, last_address)
+        *preferred, bind = await _wait_for_own_addresses(config, env, last_address)
         for address in preferred:
             with suppress(OSError):  # Another member on this machine has that address.
                 return await network.listen(address.host, address.port), address
@@ -40,13 +54,40 @@ async def listen(config: Config, env: Env, last_address: str = "") -> tuple[List
     if config.advertise is None and host in (ANY_HOST, "::"):
         if not (config.autopilot and config.peers):
             raise ConfigError(f"advertise: peers cannot connect to {bind}; set it to an address that they can reach")
-        own = await _own_addresses(config, network, last_address)
+        own = await _wait_for_own_addresses(config, env, last_address)
         host = min(own, key=lambda each: (":" in each.host) != (":" in bind.host)).host
     try:
         listeners = await network.listen(bind.host, bind.port)
     except OSError as error:
-        raise ConfigError(f"bind: cannot listen on {bind}: {error}") from error
+        raise listen_error("bind", bind, error) from error
     return listeners, config.advertise or Address(host, network.bound_port(listeners[0]))
+
+
+def listen_error(setting: str, address: Address, error: OSError) -> ConfigError:
+    """Return the exception for an *error* while listening on *address*."""
+    kind = AddressUnavailable if is_missing_address(error) else ConfigError
+    return kind(f"{setting}: cannot listen on {address}: {error}")
+
+
+async def watch_address(config: Config, env: Env, advertised: Address) -> None:
+    """Check until cancelled that this machine still has the address that the node chose. Return if it chose none.
+
+    A machine without any address is only offline, and may get the same address back.
+
+    Raises:
+        AddressUnavailable: the machine has another address instead.
+    """
+    if config.advertise is not None or not (_chooses_bind(config) or config.bind.host in (ANY_HOST, "::")):
+        return
+    was_lost = False
+    while True:
+        await env.clock.sleep_until(env.clock.now() + ADDRESS_CHECK_INTERVAL_NS)
+        is_lost = not _is_local(env.network, advertised)
+        if is_lost and was_lost and (found := await _own_addresses(config, env.network, "")):
+            raise AddressUnavailable(
+                f"this machine's address has changed from {advertised.host} to {found[0].host}: start the node again"
+            )
+        was_lost = is_lost
 
 
 def bound_address(config: Config, advertised: Address) -> Address:
@@ -58,16 +99,26 @@ def _chooses_bind(config: Config) -> bool:
     return isinstance(config, DirectoryConfig) and config.chooses_address and config.advertise is None
 
 
+def _is_local(network: Network, address: Address) -> bool:
+    return address.is_loopback or (not address.needs_lookup and network.source_host(address.host) == address.host)
+
+
+async def _wait_for_own_addresses(config: Config, env: Env, last_address: str) -> list[Address]:
+    attempts = count()
+    while not (found := await _own_addresses(config, env.network, last_address)):
+        if next(attempts) % LOG_EVERY_ATTEMPTS == 0:
+            log.warning(
+                "still waiting for a reachable IP address of %s, from which this node derives its own address: check "
+                "the name, or set bind",
+                ", ".join(map(str, config.peers)),
+            )
+        await env.clock.sleep_until(env.clock.now() + SEARCH_INTERVAL_NS)
+    return found
+
+
 async def _own_addresses(config: Config, network: Network, last_address: str) -> list[Address]:
-    """Return the addresses of this machine at which the nodes at ``peers`` can probably reach it, the best first.
-
-    Raises:
-        ConfigError: there is none.
-    """
-
-    def is_local(address: Address) -> bool:
-        return address.is_loopback or (not address.needs_lookup and network.source_host(address.host) == address.host)
-
+    """Return the addresses of this machine at which the nodes at ``peers`` can probably reach it, the best first."""
+    is_local = partial(_is_local, network)
     port = config.peers[0].port
     peers = await resolve_all(network, config.peers)
     if not all(peer.is_loopback for peer in peers):
@@ -81,11 +132,6 @@ async def _own_addresses(config: Config, network: Network, last_address: str) ->
     if not found:
         named = [Address(host, port) for host in await network.resolve(gethostname())]
         found = [address for address in named if is_local(address) and not address.is_loopback]
-    if not found:
-        raise ConfigError(
-            f"peers: {', '.join(map(str, config.peers))} has no reachable IP address, so this node cannot choose its "
-            "own address: check the name, or set bind"
-        )
     return sorted(found, key=lambda address: (str(address) != last_address, ":" in address.host))
 
 

@@ -10,7 +10,7 @@ import trio
 from huton.base.address import Address
 from huton.eventloop.env import Clock, Network
 
-__all__ = ["follow_names", "resolve_all"]
+__all__ = ["SEARCH_INTERVAL_NS", "follow_names", "resolve_all"]
 
 SEARCH_INTERVAL_NS: Final = 1_000_000_000
 """How often names are resolved while a node or a client is looking for members."""

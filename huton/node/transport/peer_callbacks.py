@@ -25,6 +25,7 @@ class NodePeerCallbacks:
     Args:
         event_log: records when peers become reachable or unreachable.
         fail: stops the node with an error.
+        waits_for_name: whether a new node keeps trying while its name is taken, instead of stopping.
 
     Attributes:
         bootstrap: the bootstrap driver. Set after construction, because it depends on the peer layer.
@@ -32,12 +33,13 @@ class NodePeerCallbacks:
         startup_check_passed: set once no reachable peer objects to this node.
     """
 
-    def __init__(self, event_log: EventLog, *, fail: Callable[[RemoteError], None]) -> None:
+    def __init__(self, event_log: EventLog, *, fail: Callable[[RemoteError], None], waits_for_name: bool) -> None:
         self.bootstrap: BootstrapDriver
         self.handshake_policy: HandshakePolicy
         self.startup_check_passed: Final = trio.Event()
         self._event_log = event_log
         self._fail = fail
+        self._waits_for_name = waits_for_name
         self._driver: ReplicaDriver | None = None
         self._admin_requests: AdminRequests
 
@@ -70,7 +72,8 @@ class NodePeerCallbacks:
         # promise, the other nodes may already have formed the cluster with this node as a member. A node that runs
         # twice, or from an outdated copy of its data directory, always stops.
         is_unbound = self.bootstrap.responder is None and not self.bootstrap.protocol.has_promised
-        if isinstance(error, RunsElsewhere | OutdatedCopy) or (isinstance(error, NameTaken) and is_unbound):
+        gives_up = isinstance(error, NameTaken) and is_unbound and not self._waits_for_name
+        if isinstance(error, RunsElsewhere | OutdatedCopy) or gives_up:
             self._fail(error)
 
     def on_admitted(self) -> None:
@@ -79,6 +82,11 @@ class NodePeerCallbacks:
     @property
     def knows_leader(self) -> bool:
         return self._driver is None or self._driver.replica.raft.leader is not None
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether the replica is running and knows a leader."""
+        return self._driver is not None and self.knows_leader
 
     def is_member(self, node: NodeId) -> bool:
         responder, driver = self.bootstrap.responder, self._driver

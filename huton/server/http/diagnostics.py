@@ -77,6 +77,7 @@ def diagnose(
         _diagnose_members(metrics, details, reports) if has_leader else _diagnose_no_leader(metrics, details)
     )
     found = [
+        *_diagnose_other_clusters(metrics),
         *member_diagnoses,
         *_diagnose_differences(metrics),
         *_diagnose_disk(metrics, reports),
@@ -236,6 +237,16 @@ def _diagnose_differences(metrics: Metrics) -> Iterator[Diagnosis]:
             True,
             f"This node's state differs from that of {', '.join(metrics.differing_members)}.",
             "Start all voters, so that a majority can decide. Otherwise remove the member whose data is wrong.",
+        )
+
+
+def _diagnose_other_clusters(metrics: Metrics) -> Iterator[Diagnosis]:
+    if addresses := metrics.other_cluster_addresses:
+        yield Diagnosis(
+            True,
+            f"A second cluster shares this cluster's peers, at {', '.join(addresses)}. The two hold different data.",
+            "Back up both, and choose one. Set its cluster_id on all nodes, and restart the nodes of the other cluster "
+            "with empty data directories. If both are intended, give them separate peers and keys.",
         )
 
 

@@ -121,6 +121,12 @@ def _cluster_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
         [({}, status.applied_index)],
     )
     yield MetricFamily(
+        "huton_other_cluster_addresses",
+        "gauge",
+        "Addresses of another cluster that this node's peers list, or whose nodes list this node.",
+        [({}, len(metrics.other_cluster_addresses))],
+    )
+    yield MetricFamily(
         "huton_member_reachable",
         "gauge",
         "1 if this node can reach the member, otherwise 0.",

@@ -180,6 +180,8 @@ async def get_status(context: ServerContext, request: Request) -> Response:
         ],
     }
     details = context.status_details()
+    if details.other_cluster_addresses:
+        content["other_cluster_addresses"] = details.other_cluster_addresses
     if details.differing_members or details.quarantined:
         content |= {"differing_members": details.differing_members, "quarantined": details.quarantined}
     if (autopilot := details.autopilot) is not None:
