@@ -42,7 +42,9 @@ __all__ = ["Authority", "authorities_of", "issue_client_keys", "member_tls"]
 
 LABEL: Final = b"huton cluster key 1: certificate authority"
 
-NOT_BEFORE: Final = datetime(1960, 1, 1, tzinfo=UTC)
+NOT_BEFORE: Final = datetime(1970, 1, 1, tzinfo=UTC)
+"""The earliest date that rustls can parse."""
+
 NOT_AFTER: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 """No expiry (RFC 5280 §4.1.2.5), so a wrong clock cannot split the cluster. Rotating the key revokes certificates."""
 

@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 import traceback
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +52,18 @@ def failure(dial: ssl.SSLContext, accept: ssl.SSLContext) -> ssl.SSLError | None
 def test_the_format_and_the_derivation_never_change() -> None:
     assert OLD == "huton-cluster1-eHh4eHh4eHh4eHh4eHh4eHh4eHh4eHh4eHh4eHh4eHgZCMyE"
     assert authorities_of(OLD)[0].id == "cad18dca03bda85f"
+
+
+def test_certificates_start_in_1970_and_work_with_those_of_earlier_releases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """rustls cannot parse an earlier date. Release 0.4.0 used 1960, also in its CA certificate and client keys."""
+    new = member_tls(OLD, ["a"])
+    presented = _handshake_in_memory(client_context(CLIENT), new.accept)[0].getpeercert()
+    assert ssl.cert_time_to_seconds(presented["notBefore"]) == 0
+    monkeypatch.setattr("huton.base.key_certificates.NOT_BEFORE", datetime(1960, 1, 1, tzinfo=UTC))
+    old, old_client = member_tls(OLD, ["b"]), client_context(issue_client_keys(OLD))
+
+    assert failure(old.dial, new.accept) is failure(old_client, new.accept) is None
+    assert failure(new.dial, old.accept) is failure(client_context(CLIENT), old.accept) is None
 
 
 def test_keygen_prints_new_keys_and_what_clients_need() -> None:
