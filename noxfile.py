@@ -513,7 +513,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
         gate=Form("--quick bullmq.py taskiq-redis.py pydocket.py faststream.py", 0.2),
         release=Form("", 1.6),
     ),
-    "sentinel": Check("python -m tests.libraries.sentinel {tmp}", release=Form("", 0.4)),
+    "sentinel": Check("python -m tests.libraries.sentinel {tmp}", release=Form("", 0.7)),
     "libraries-killed": Check("python -m tests.libraries --kill {tmp}", nightly=Form("", 30)),
     "django": Check("python -m tests.libraries.suites django {tmp}", release=Form("", 0.3)),
     "redis-py": Check("python -m tests.libraries.suites redis {tmp}", release=Form("", 0.3), needs="pytest-asyncio"),

@@ -183,6 +183,7 @@ class LocalBackend(InProcessBackend):
             None if core.keys is None else core.keys.make_server_context,
             self._is_in_contact,
             partial(setattr, core, "is_broker", True),
+            redis_ports=core.redis_ports,
         )
 
     def _is_in_contact(self) -> bool:

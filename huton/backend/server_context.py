@@ -23,7 +23,7 @@ from huton.eventloop.env import Clock
 from huton.eventloop.reactor import Reactor
 from huton.kv.commands import Acquire
 
-__all__ = ["NodeAdmin", "ServerContext"]
+__all__ = ["NodeAdmin", "OtherRedisPorts", "ServerContext"]
 
 log: Final = logging.getLogger("huton.frontends")
 
@@ -55,6 +55,17 @@ class NodeAdmin(Protocol):
     async def transfer_leadership(self, to: str | None = None) -> None: ...
 
 
+class OtherRedisPorts(Protocol):
+    """The interface of ``huton.node.transport.redis_ports.RedisPorts``, which documents it."""
+
+    has_sentinel_clients: bool
+    on_announced: Callable[[str, Address], None]
+
+    def announce(self, address: Address, *, has_sentinel_clients: bool) -> None: ...
+
+    def serving(self) -> dict[str, Address]: ...
+
+
 @attrs.frozen
 class ServerContext:
     """The parts of a node that its servers use. Created by ``LocalBackend.server_context``.
@@ -76,6 +87,7 @@ class ServerContext:
         make_key_context: returns a TLS context for the given host names, if the node has a cluster key.
         is_in_contact: returns whether the node is open and has recently heard from its cluster.
         become_broker: makes the node keep space for the results of the jobs in Redis collections.
+        redis_ports: the Redis ports of the other members.
     """
 
     admin: NodeAdmin
@@ -95,3 +107,4 @@ class ServerContext:
     make_key_context: Callable[[Sequence[str]], ssl.SSLContext] | None = None
     is_in_contact: Callable[[], bool] = lambda: True
     become_broker: Callable[[], None] = lambda: None
+    redis_ports: OtherRedisPorts = attrs.field(kw_only=True)

@@ -271,13 +271,13 @@ class AdminRequests:
             del self._pending[id]
         return pending.reply
 
-    def _deliver(self, to: NodeId, message: AdminMessage) -> None:
+    def _deliver(self, to: NodeId, message: AdminRequest | AdminReply) -> None:
         if to == self._me:
             self.handle_message(self._me, message)
         else:
             self._send(to, message)
 
-    def handle_message(self, sender: NodeId, message: AdminMessage) -> None:
+    def handle_message(self, sender: NodeId, message: AdminRequest | AdminReply) -> None:
         """Handle an admin request or reply from *sender*."""
         if isinstance(message, AdminReply):
             pending = self._pending.get(message.id)

@@ -46,6 +46,7 @@ from huton.node.transport.handshake_policy import HandshakePolicy, make_peer_aut
 from huton.node.transport.listener import keep_open
 from huton.node.transport.names import follow_names
 from huton.node.transport.peer_callbacks import NodePeerCallbacks
+from huton.node.transport.redis_ports import RedisPorts
 from huton.peers import Peers
 from huton.raft.effects import ChangeFinished, ConfigurationChanged, Removed, RoleChanged, SendSnapshot
 from huton.raft.types import DATA_VERSION, Configuration, Member, NodeId
@@ -85,6 +86,7 @@ class NodeCore:
         bootstrapped: set once the node belongs to a cluster and its replica is running, or the node is closed.
         members: membership operations; available once the replica is running.
         event_log: recent cluster events, for operators.
+        redis_ports: the Redis ports of the other members.
         driver: the replica driver; None before bootstrap. A member that is quarantined, or that autopilot removed,
             keeps its stopped driver, which refuses requests, until a new one has caught up.
         guard: rejects calls from outside the event loop in which the node was created.
@@ -132,6 +134,7 @@ class NodeCore:
         self._admin_requests: AdminRequests
         self.members: MembershipAdmin
         self.event_log: Final = EventLog(env.clock)
+        self.redis_ports: Final[RedisPorts] = RedisPorts(env.clock, lambda: (self.peers, self.transport))
         self._failed = False
         # Why client requests are refused; None while they are accepted.
         self._refusal: str | None = None
@@ -151,7 +154,9 @@ class NodeCore:
         self._required_id = required_cluster_id(config) if storage.cluster_info is None else None
         self._address_store = AddressStore(env, storage)
         self._address_book, starts, self._previous_address = load_address_book(storage, self.me)
-        self._peer_callbacks = NodePeerCallbacks(self.event_log, fail=self._fail, waits_for_name=config.autopilot)
+        self._peer_callbacks = NodePeerCallbacks(
+            self.event_log, self.redis_ports, fail=self._fail, waits_for_name=config.autopilot
+        )
         self._auth = make_peer_auth(config, env)
         self.peers = Peers(
             self._peer_callbacks,

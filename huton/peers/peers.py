@@ -189,6 +189,11 @@ class Peers:
         """Return the sorted ids of the reachable peers."""
         return tuple(sorted(node for node in self._links if self.is_reachable(node)))
 
+    def connected_members(self, version: int) -> list[NodeId]:
+        """Return the nodes of this node's cluster that are directly connected and support protocol *version*."""
+        cluster_id = self._callbacks.cluster_id
+        return [node for node, link in self._links.items() if link.cluster_connection(cluster_id, version) is not None]
+
     def is_reachable(self, node: NodeId) -> bool:
         """Return whether messages can be sent to *node* now."""
         link = self._links.get(node)

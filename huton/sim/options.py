@@ -25,10 +25,10 @@ from huton.sim.option_types import (
     option_key,
     parse_duration,
 )
-from huton.wire import PROTOCOL_VERSION_MAX
 
 __all__ = [
     "MS",
+    "NEWEST_PROTOCOL",
     "PIPELINE_MAX",
     "SECOND",
     "TIERS",
@@ -54,6 +54,9 @@ CHANGE_BYTES: Final = 500
 
 PIPELINE_MAX: Final = 8
 """The maximum number of commands that a simulated Redis client pipelines."""
+
+NEWEST_PROTOCOL: Final = 4
+"""The last protocol version that changed the messages between replicas. The tier "core" has no other frames."""
 
 TIERS: Final = ("core", "wire")
 
@@ -316,7 +319,7 @@ class Options:
     chunk_ns: int = 2 * MS
     data_version: int = min_field(1, 1)
     build_version: int = min_field(1, 1)
-    protocol: int = min_field(1, PROTOCOL_VERSION_MAX)
+    protocol: int = min_field(1, NEWEST_PROTOCOL)
     absent_ns: int = 600 * SECOND
     survey_every: int = min_field(1, 1000)
     thorough: bool = False

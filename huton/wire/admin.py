@@ -1,4 +1,7 @@
-"""Admin requests and replies. A follower forwards an operator's request to the leader, which replies."""
+"""Admin requests and replies. A follower forwards an operator's request to the leader, which replies.
+
+The same frames carry the announcements of Redis ports.
+"""
 
 from __future__ import annotations
 
@@ -7,17 +10,20 @@ from typing import Annotated, Final
 import attrs
 import msgspec
 
+from huton.base.address import is_address
 from huton.raft.types import Index, Member, MemberRole
 from huton.wire.codec import Codec
 from huton.wire.handshake import MEMBER_ADDRESSES_MAX, ValidNodeId, is_valid_member
 
 __all__ = [
+    "REDIS_PORT_VERSION_MIN",
     "AdminChangeMembers",
     "AdminMessage",
     "AdminQueryProgress",
     "AdminReply",
     "AdminRequest",
     "AdminTransferLeadership",
+    "RedisPort",
     "decode_admin",
     "encode_admin",
 ]
@@ -79,6 +85,23 @@ class AdminReply:
     full: Annotated[tuple[ValidNodeId, ...], msgspec.Meta(max_length=MEMBER_ADDRESSES_MAX)] = ()
 
 
+REDIS_PORT_VERSION_MIN: Final = 5
+"""The first protocol version that has ``RedisPort``. An older member would disconnect."""
+
+
+@attrs.frozen(kw_only=True)
+class RedisPort:
+    """Announces that the sender can serve Redis clients now.
+
+    Attributes:
+        address: the ``host:port`` at which clients reach it.
+        has_sentinel_clients: whether the sender has named itself to a Sentinel client.
+    """
+
+    address: Annotated[str, msgspec.Meta(max_length=300)]
+    has_sentinel_clients: bool = False
+
+
 ASSIGNABLE_ROLES: Final = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING)
 """The member roles that an admin request may assign.
 
@@ -86,12 +109,15 @@ The other roles exist only during a joint-consensus change of voters.
 """
 
 AdminRequest = AdminChangeMembers | AdminTransferLeadership | AdminQueryProgress
-AdminMessage = AdminRequest | AdminReply
+AdminMessage = AdminRequest | AdminReply | RedisPort
 
 _CODEC: Final = Codec[AdminMessage](
     "admin message",
-    {1: AdminChangeMembers, 2: AdminTransferLeadership, 3: AdminQueryProgress, 4: AdminReply},
-    {AdminChangeMembers: lambda change: all(is_valid_member(m) and m.part in ASSIGNABLE_ROLES for m in change.put)},
+    {1: AdminChangeMembers, 2: AdminTransferLeadership, 3: AdminQueryProgress, 4: AdminReply, 5: RedisPort},
+    {
+        AdminChangeMembers: lambda change: all(is_valid_member(m) and m.part in ASSIGNABLE_ROLES for m in change.put),
+        RedisPort: lambda port: is_address(port.address) and port.address == port.address.strip(),
+    },
 )
 
 

@@ -9,6 +9,7 @@ sent no nonce never receives a ``Challenge`` or a ``SignedHandshake``.
 
 Protocol 2 adds process ids and member addresses. Protocol 1 nodes ignore those fields and are never sent ADDRESSES or
 RELAY frames. Protocol 3 adds the leader's applied index to write replies. Protocol 4 adds resumable snapshot transfers.
+Protocol 5 adds the announcements of Redis ports.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ __all__ = [
 ]
 
 PROTOCOL_VERSION_MIN: Final = 1
-PROTOCOL_VERSION_MAX: Final = 4
+PROTOCOL_VERSION_MAX: Final = 5
 
 # A member name and a 128-bit incarnation in hex, as in ``Identity.node_id``.
 _NODE_ID: Final = r"\A[A-Za-z0-9._-]{1,64}#[0-9a-f]{32}\Z"

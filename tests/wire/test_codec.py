@@ -92,6 +92,7 @@ from huton.wire import (
     encode_relay,
     encode_snapshot_message,
 )
+from huton.wire.admin import RedisPort
 from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
 from huton.wire.census import CensusKind, CensusQuery, CensusReply
 from huton.wire.comparison import ScanResult, StateReport
@@ -267,6 +268,7 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
         remove=tuples_of(node_ids),
     ),
     AdminTransferLeadership: st.builds(AdminTransferLeadership, id=counts, to=st.none() | node_ids),
+    RedisPort: st.builds(RedisPort, address=st.sampled_from(["h:1", "[::1]:7421"]), has_sentinel_clients=st.booleans()),
     AdminQueryProgress: st.builds(AdminQueryProgress, id=counts),
     AdminReply: st.builds(
         AdminReply,
@@ -376,7 +378,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         1,
         {
             "version_min": 1,
-            "version_max": 4,
+            "version_max": 5,
             "cluster_id": None,
             "node": MEMBER.id,
             "expected": None,
@@ -548,6 +550,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
     ),
     (AdminTransferLeadership(id=1, to=MEMBER.id), 2, {"id": 1, "to": MEMBER.id}),
     (AdminQueryProgress(id=1), 3, {"id": 1}),
+    (RedisPort(address="h:1"), 5, {"address": "h:1", "has_sentinel_clients": False}),
     (
         AdminReply(
             id=1,

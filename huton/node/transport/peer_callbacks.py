@@ -13,8 +13,10 @@ from huton.node.bootstrap import BootstrapDriver
 from huton.node.driver import ReplicaDriver
 from huton.node.event_log import EventLog
 from huton.node.transport.handshake_policy import HandshakePolicy
+from huton.node.transport.redis_ports import RedisPorts
 from huton.raft.types import NodeId
 from huton.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage
+from huton.wire.admin import RedisPort
 
 __all__ = ["NodePeerCallbacks"]
 
@@ -24,6 +26,7 @@ class NodePeerCallbacks:
 
     Args:
         event_log: records when peers become reachable or unreachable.
+        redis_ports: records the Redis ports of the other members.
         fail: stops the node with an error.
         waits_for_name: whether a new node keeps trying while its name is taken, instead of stopping.
 
@@ -33,11 +36,14 @@ class NodePeerCallbacks:
         startup_check_passed: set once no reachable peer objects to this node.
     """
 
-    def __init__(self, event_log: EventLog, *, fail: Callable[[RemoteError], None], waits_for_name: bool) -> None:
+    def __init__(
+        self, event_log: EventLog, redis_ports: RedisPorts, *, fail: Callable[[RemoteError], None], waits_for_name: bool
+    ) -> None:
         self.bootstrap: BootstrapDriver
         self.handshake_policy: HandshakePolicy
         self.startup_check_passed: Final = trio.Event()
         self._event_log = event_log
+        self._redis_ports = redis_ports
         self._fail = fail
         self._waits_for_name = waits_for_name
         self._driver: ReplicaDriver | None = None
@@ -109,7 +115,9 @@ class NodePeerCallbacks:
         self.bootstrap.receive(sender, message)
 
     def receive_admin(self, sender: NodeId, message: AdminMessage) -> None:
-        if self._driver is not None:
+        if isinstance(message, RedisPort):
+            self._redis_ports.receive(sender, message)
+        elif self._driver is not None:
             self._admin_requests.handle_message(sender, message)
 
     def on_peer_reachable(self, peer: NodeId) -> None:

@@ -130,6 +130,7 @@ async def listen(
     auth_timeout_s: float | None = None,
     background_tasks: Sequence[Callable[[], Awaitable[object]]] = (),
     task_status: trio.TaskStatus[Address],
+    on_bound: Callable[[Address], None] = lambda _: None,
 ) -> None:
     """Listen on *address* and run *handle* for each connection, until cancelled.
 
@@ -147,6 +148,7 @@ async def listen(
         auth_timeout_s: how long a connection may stay unauthenticated; ``AUTH_TIMEOUT_S`` by default.
         background_tasks: tasks to run for as long as the listener runs.
         task_status: receives the bound address, with the actual port.
+        on_bound: called with that address first.
 
     Raises:
         OSError: the address cannot be bound.
@@ -206,6 +208,7 @@ async def listen(
         for work in background_tasks:
             nursery.start_soon(work)
         await nursery.start(trio.serve_listeners, serve_connection, listeners)
+        on_bound(Address(address.host, port))
         task_status.started(Address(address.host, port))
 
 

@@ -85,7 +85,10 @@ async def serve_resp(
     client_ids = count(first_client_id(server.random_bits))
     pipeline_budget = PipelineBudget()
     keep_alives = KeepAlives(env.clock)
-    discovery = Discovery(context, advertise or address, timers.call_later, server.deliveries, has_tls=tls is not None)
+    notify = partial(_notify_subscribers, server)
+    discovery = Discovery(
+        context, advertise or address, timers.call_later, server.deliveries, notify, has_tls=tls is not None
+    )
     server.discovery = discovery
 
     async def handle(stream: trio.abc.Stream, slot: ClientSlot) -> None:
@@ -117,7 +120,14 @@ async def serve_resp(
             # Without a password, a pooled connection may legitimately stay idle before its first command.
             auth_timeout_s=AUTH_TIMEOUT_S if server.requires_auth else inf,
             task_status=task_status,
+            on_bound=discovery.start,
         )
+
+
+def _notify_subscribers(server: ServerState, channel: bytes, describe: Callable[[str], bytes]) -> None:
+    for session in list(server.sessions.values()):
+        if session.subscriptions is not None:
+            session.subscriptions.notify(channel, describe(session.addresses[1]))
 
 
 def _disconnect_sentinel_client(env: Env, session: RedisSession, stream: trio.abc.Stream) -> None:

@@ -60,6 +60,8 @@ class RedisSession:
         queued_bucket: the bucket of the last queued SELECT, if any; tracked only for named credentials.
         watched: the keys that the client watches with WATCH, indexed by bucket and key.
         subscriptions: the channels and patterns that the client subscribes to, or None if there are none.
+        has_asked_for_master: whether the client has sent ``SENTINEL GET-MASTER-ADDR-BY-NAME``.
+        keep_alive: sends a keep-alive, if the client accepts those and is waiting for a reply.
     """
 
     def __init__(self, server: ServerState, client_id: int, warn: Callable[[str, str], None] | None = None) -> None:
@@ -83,6 +85,8 @@ class RedisSession:
         self.transport: RedisTransport | None = None
         self.watched: dict[tuple[bytes, bytes], KeyWatch] = {}
         self.subscriptions: Subscriptions | None = None
+        self.has_asked_for_master = False
+        self.keep_alive: Callable[[], None] = _noop
         self._messages_bytes = 0
         self.reset()
 
@@ -175,7 +179,7 @@ class RedisSession:
 
 
 def _noop() -> None:
-    """Do nothing. This is the session's ``wake`` callback until the connection handler starts."""
+    """Do nothing. This is each callback of a session until the connection handler starts."""
 
 
 def _ignore_warning(kind: str, detail: str) -> None:

@@ -7,6 +7,7 @@ from typing import Final, Protocol
 
 from huton.backend.submit import WatchBackend
 from huton.eventloop.coroutines import call_when_done
+from huton.kv.redis.patterns import compile_pattern
 from huton.replica.subscribers import Subscriber
 from huton.server.redis.resp import Reply, encode
 
@@ -69,6 +70,12 @@ class Subscriptions:
             session.push_encoded(push_frame((*head, message.channel, message.data), session.protocol))
         if subscriber.is_lost:
             self._disconnect("it would have missed messages")
+
+    def notify(self, channel: bytes, message: bytes) -> None:
+        """Deliver a *message* of this server itself, which is not in the log, for each subscription that matches."""
+        heads = [(b"pmessage", each) for each in self.subscriber.patterns if compile_pattern(each).matches(channel)]
+        for head in [(b"message",), *heads] if channel in self.subscriber.channels else heads:
+            self._session.push_encoded(push_frame((*head, channel, message), self._session.protocol))
 
     def close(self) -> None:
         """End all subscriptions. Idempotent."""

@@ -51,9 +51,10 @@ from huton.sim.model.disk import SimDisk
 from huton.sim.model.interfaces import Environment
 from huton.sim.model.replica import make_replica
 from huton.sim.model.snapshot_transfer import SimSnapshotTransfer
+from huton.sim.options import NEWEST_PROTOCOL
 from huton.storage.interface import ClockRecord, SnapshotWriter
 from huton.storage.memory import MemoryStorage
-from huton.wire import PROTOCOL_VERSION_MAX, ForwardWrites, PeerMessage, downgrade_message
+from huton.wire import ForwardWrites, PeerMessage, downgrade_message
 from huton.wire.messages import VERSIONED_MESSAGES
 
 __all__ = ["OutcomeCallback", "RequestOutcome", "SimInbox", "SimMember", "SimOutbox"]
@@ -315,10 +316,10 @@ class SimMember:
 
     def upgrade(self) -> bool:
         """Stop the process and upgrade the member to the newest version. Return False if it is already up to date."""
-        if self.build_version >= DATA_VERSION and self.protocol >= PROTOCOL_VERSION_MAX:
+        if self.build_version >= DATA_VERSION and self.protocol >= NEWEST_PROTOCOL:
             return False
         self.crash(surviving_fraction=1.0)
-        self.build_version, self.protocol = DATA_VERSION, PROTOCOL_VERSION_MAX
+        self.build_version, self.protocol = DATA_VERSION, NEWEST_PROTOCOL
         return True
 
     def is_compatible_with(self, other: SimMember) -> bool:

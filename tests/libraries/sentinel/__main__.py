@@ -1,6 +1,7 @@
 """Check that unmodified Sentinel clients keep working while each agent fails in turn, with a password and with TLS.
 
 A client program reads lines, passes each one through its library until that succeeds, and then prints it.
+The last step checks that rustls accepts the certificates of a cluster key.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,15 +22,27 @@ import click
 import redis
 import trustme
 
+import huton.sync
+from huton.base.keys import CLUSTER_KEY, encode_key
 from tests.libraries.environments import Environment, prepare
 from tests.libraries.expectations import Expectation
+from tests.node.cluster import free_address
 from tests.queues.applications import code_blocks
 from tests.queues.brokers import Failure, open_huton
+from tests.support.releases import released_python
 from tests.support.waiting import wait_until
 
 HERE: Final = Path(__file__).parent
-PACKAGES: Final = {"client.py": ("celery[redis]", "rq", "django-redis"), "client.js": ("ioredis",)}
-PROGRAMS: Final = {**dict.fromkeys(("redis-py", "celery", "rq", "django-redis"), "client.py"), "ioredis": "client.js"}
+PACKAGES: Final = {"client.py": ("celery[redis]", "rq", "django-redis", "obstore"), "client.js": ("ioredis", "redis")}
+PROGRAMS: Final = {
+    **dict.fromkeys(("redis-py", "celery", "rq", "django-redis"), "client.py"),
+    **dict.fromkeys(("ioredis", "node-redis"), "client.js"),
+}
+RUSTLS_CLIENT: Final = """
+import sys
+from obstore.store import HTTPStore
+HTTPStore(f"https://127.0.0.1:{sys.argv[1]}", client_options={"root_certificate": sys.argv[2]}).get("health")
+"""
 
 
 @click.command()
@@ -45,6 +59,22 @@ def main(directory: Path, libraries: Sequence[str]) -> None:
     # The proxies that cut off an agent cannot forward TLS.
     _run(environments, ("cut off", "stop"), has_tls=False)
     _run(environments, ("kill",), has_tls=True)
+    if "redis-py" in environments:
+        _check_rustls(environments["redis-py"])
+
+
+def _check_rustls(environment: Environment) -> None:
+    """Request a page with obstore, which uses rustls. Its CA certificate is a current one, or one from 0.4.0."""
+    with tempfile.TemporaryDirectory(prefix="huton-rustls-") as name:
+        directory, key, port = Path(name), encode_key(CLUSTER_KEY, os.urandom(32)), free_address().port
+        # huton does not recognize 127.1 as a loopback address, so it uses TLS.
+        settings = {"bind": free_address(), "http": f"127.1:{port}", "cluster_key": key, "client_token": "SECRET"}
+        with huton.sync.open(directory / "data", shared=False, **settings):
+            for python in ((sys.executable,), released_python("6e0c706b", directory)):
+                command = (*python, "-m", "huton", "keygen", "--ca")
+                ca = subprocess.check_output(command, env={**os.environ, "HUTON_CLUSTER_KEY": key}, text=True)
+                subprocess.run((*environment.command, "-c", RUSTLS_CLIENT, str(port), ca), env={}, check=True)
+    click.echo("rustls accepts the certificates of a cluster key")
 
 
 def _run(environments: Mapping[str, Environment], failures: Sequence[Failure], *, has_tls: bool) -> None:
@@ -56,6 +86,13 @@ def _run(environments: Mapping[str, Environment], failures: Sequence[Failure], *
         (directory / "settings.json").write_text(json.dumps({"ports": ports, "login": login}))
         (directory / "tasks.py").write_text(_celery_application(ports, has_tls=has_tls))
         _wait_ready(ports, login)
+        if "cut off" in failures:
+            with cluster.failed("a", "cut off"), ExitStack() as late:
+                wait_until(lambda: not _names_itself(ports[0], login), "the first agent to lose contact")
+                scripts = {each: found for each, found in environments.items() if PROGRAMS[each] == "client.js"}
+                clients = {each: late.enter_context(_start(each, scripts[each], directory)) for each in scripts}
+                _send(clients, directory, "start while a is cut off")
+            _wait_ready(ports, login)
         clients = {each: stack.enter_context(_start(each, environments[each], directory)) for each in environments}
         _send(clients, directory, "with TLS and a limited credential" if has_tls else "with a password")
         for failure in failures:
@@ -93,13 +130,14 @@ def _celery_application(ports: Sequence[int], *, has_tls: bool) -> str:
     return code.replace("sentinel://", "sentinel://:SECRET@").replace('"master_name"', options)
 
 
-def _wait_ready(ports: Sequence[int], login: Mapping[str, Any]) -> None:
-    def names_itself(port: int) -> bool:
-        with suppress(redis.RedisError), redis.Redis("127.0.0.1", port, retry=None, **login) as client:
-            return not client.sentinel_master("huton")["is_sdown"]
-        return False
+def _names_itself(port: int, login: Mapping[str, Any]) -> bool:
+    with suppress(redis.RedisError), redis.Redis("127.0.0.1", port, retry=None, **login) as client:
+        return not client.sentinel_masters()["huton"]["is_sdown"]
+    return False
 
-    wait_until(lambda: all(map(names_itself, ports)), "the agents are not ready")
+
+def _wait_ready(ports: Sequence[int], login: Mapping[str, Any]) -> None:
+    wait_until(lambda: all(_names_itself(port, login) for port in ports), "the agents are not ready")
 
 
 @contextmanager

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import ssl
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -14,13 +17,15 @@ from redis.sentinel import MasterNotFoundError, Sentinel
 
 from huton.config import parse_address
 from huton.errors import NoLeader
+from huton.eventloop.coroutines import InTask
 from huton.kv import receipts
+from huton.node.transport import redis_ports
 from huton.replica.contact import ContactTracker
-from huton.server.redis import deliveries, discovery
-from huton.server.redis.commands import pops
+from huton.server.redis import deliveries, discovery, keep_alive
+from huton.server.redis.commands import pops, pubsub
 from tests.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers, read_until
-from tests.support.waiting import DEADLINE_S, until, wait_until
+from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -195,3 +200,173 @@ async def test_tls_client_moves_to_the_next_node(tmp_path: Path, monkeypatch: py
             await in_thread(find_node)
             lose_contact(monkeypatch, servers)
             await in_thread(lambda: wait_until(lambda: find_node() == "n2"))
+
+
+# ---------------------------------------------------------------------- several agents
+
+
+@pytest.mark.parametrize(
+    ("configured", "peer", "expected"),
+    [
+        ("0.0.0.0:7421", "web1:7420", "web1:7421"),
+        ("public:6000", "web1:7420", "public:6000"),
+        ("127.0.0.1:7421", "127.0.0.1:7420", "127.0.0.1:7421"),
+        ("127.0.0.1:7421", "web1:7420", "None"),
+    ],
+)
+def test_shared_address(configured: str, peer: str, expected: str) -> None:
+    assert str(discovery.shared_address(parse_address(configured), parse_address(peer))) == expected
+
+
+@asynccontextmanager
+async def three_sentinels(directory: Path, patch: pytest.MonkeyPatch, **settings: Any) -> AsyncIterator[Servers]:
+    patch.setattr(discovery, "ANNOUNCE_INTERVAL_NS", 50_000_000)
+    patch.setattr(redis_ports, "ANNOUNCEMENT_TTL_NS", FOREVER_NS)
+    async with open_servers(directory, size=3, **settings) as servers:
+        for name in servers.resp:
+            known = discovery_of(servers, name)._known
+            await until(lambda known=known: len(known) == 2, "the announcements")
+        yield servers
+
+
+def discovery_of(servers: Servers, name: str) -> discovery.Discovery:
+    ports = servers.cluster.node(name)._backend.core.redis_ports
+    return next(each for each in INSTANCES if each._ports is ports)
+
+
+INSTANCES: list[discovery.Discovery] = []
+
+
+@pytest.fixture(autouse=True)
+def record_instances(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    begin = discovery.Discovery.start
+    monkeypatch.setattr(discovery.Discovery, "start", lambda self, bound: (INSTANCES.append(self), begin(self, bound)))
+    yield
+    INSTANCES.clear()
+
+
+def reply_naming(servers: Servers, name: str) -> str:
+    return f"*2 $9 127.0.0.1 $5 {servers.resp[name].port}"
+
+
+@pytest.mark.slow
+async def test_clients_learn_of_the_other_agents_and_of_their_loss(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The events reach a credential that is limited to buckets, and no other channel."""
+    (credentials := tmp_path / "credentials").write_text('[default]\nsecret = "s"\nrole = "read"\nbuckets = ["0"]')
+    async with three_sentinels(tmp_path, monkeypatch, credentials_file=credentials) as servers:
+        first, second, third = (address.port for address in servers.resp.values())
+        listed = await ask(servers, "AUTH s\r\nSENTINEL sentinels huton")
+        assert re.findall(r"port \$5 (\d+)", listed) == [str(second), str(third)]
+        assert discovery_of(servers, "n1").others("192.0.2.1:7421") == {}
+        assert "NOPERM" in await ask(servers, "AUTH s\r\nPSUBSCRIBE +*")
+
+        async with await start(servers, "AUTH s\r\nSUBSCRIBE 0/news +switch-master", b":2") as jedis:
+            await servers.cluster.stop("n3")
+            switch = f"127.0.0.1 {third} 127.0.0.1 {first}\r\n".encode()
+            events = await read_until(jedis, b"mymaster " + switch)
+        assert events.count(b"message\r\n$14\r\n+switch-master") == events.count(b"message") == 2
+        assert b"\r\nhuton " + switch in events
+        assert str(third) not in await ask(servers, "AUTH s\r\nSENTINEL sentinels huton")
+
+        async with await start(servers, "AUTH s\r\nPSUBSCRIBE +sentinel", b":1") as node_redis:
+            discovery_of(servers, "n1")._known.clear()
+            added = await read_until(node_redis, f"@ mymaster 127.0.0.1 {first}\r\n".encode())
+        assert b"pmessage" in added
+        assert f"sentinel n2 127.0.0.1 {second} @ huton".encode() in added
+
+
+@pytest.mark.slow
+async def test_an_agent_announces_itself_before_its_first_client_depends_on_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(discovery.Discovery, "_exchange_addresses", lambda _: None)
+    async with open_servers(tmp_path, size=2) as servers:
+        await until(lambda: len(servers.node._backend.core.peers.connected_members(0)) == 1, "the connection")
+        with servers.redis() as client:
+            await in_thread(lambda: wait_until(lambda: client.execute_command(*ASK.split())))
+
+        await until(lambda: discovery_of(servers, "n2")._known == {"n1": servers.resp["n1"]}, "the announcement")
+
+
+@pytest.mark.slow
+async def test_a_client_that_polls_gets_one_master_from_all_agents(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def poll(name: str) -> list[int]:
+        with servers.redis(name) as client:
+            return [client.sentinel_get_master_addr_by_name("huton", return_responses=True)[1] for _ in range(2)]
+
+    async def agree() -> bool:
+        first, second = zip(*await in_thread(lambda: [*map(poll, servers.resp)]), strict=True)
+        return list(first) == [each.port for each in servers.resp.values()] and len(set(second)) == 1
+
+    async with three_sentinels(tmp_path, monkeypatch) as servers:
+        await until(agree, "a common master")
+
+
+@pytest.mark.slow
+async def test_an_agent_that_is_cut_off_sends_each_client_elsewhere(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It must not mistake its own isolation for the loss of the others, and call their clients."""
+
+    async def fail(*_: object) -> None:
+        reads.append(None)
+        raise NoLeader("no quorum")
+
+    reads: list[None] = []
+    async with three_sentinels(tmp_path, monkeypatch) as servers:
+        async with await start(servers, "SUBSCRIBE +switch-master", b":1") as jedis:
+            monkeypatch.setattr(discovery, "linearizable_state", fail)
+            monkeypatch.setattr(redis_ports, "ANNOUNCEMENT_TTL_NS", 0)
+            await until(lambda: len(reads) > 10, "the attempts to confirm the loss")
+            await jedis.send_all(b"QUIT\r\n")
+            assert await read_until(jedis) == b"+OK\r\n"
+        lose_contact(monkeypatch, servers)
+
+        guesses = {await ask(servers, ASK) for _ in range(2)}
+        assert guesses == {f"{reply_naming(servers, name)} +OK" for name in ("n2", "n3")}
+        assert await ask(servers, f"CLIENT SETINFO lib-name jedis\r\n{ASK}") == "+OK *-1 +OK"
+        assert "ask another Sentinel" in await ask(servers, "SENTINEL sentinels huton")
+        assert (await ask(servers, "SENTINEL masters")).count("s_down") == 2
+
+
+@pytest.mark.slow
+async def test_an_agent_closes_failing_connections_that_another_may_have_sent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with three_sentinels(tmp_path, monkeypatch) as servers:
+        with servers.redis("n2") as client:
+            await in_thread(lambda: wait_until(lambda: client.execute_command(*ASK.split())))
+        await until(lambda: discovery_of(servers, "n1")._ports.has_sentinel_clients, "the announcement")
+        lose_contact(monkeypatch, servers)
+
+        replies = await ask(servers, "BLPOP q 0")
+    assert "no quorum" in replies
+    assert not replies.endswith("+OK")
+
+
+@pytest.mark.parametrize(("library", "is_kept_alive"), [("redis-py", True), ("ioredis", False)])
+async def test_redis_py_is_kept_alive_while_pubsub_waits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, library: str, is_kept_alive: bool
+) -> None:
+    async def count(*_: object) -> dict[bytes, int]:
+        await InTask(counted.wait)
+        return {b"news": 1}
+
+    counted = trio.Event()
+    monkeypatch.setattr(pubsub, "count_subscribers", count)
+    monkeypatch.setattr(keep_alive, "INTERVAL_NS", 5_000_000)
+    setup = f"HELLO 3\r\nCLIENT SETINFO lib-name {library}\r\nCLIENT SETINFO lib-ver 8.0.0\r\nPING"
+    async with open_servers(tmp_path) as servers, await start(servers, setup, b"+PONG") as stream:
+        await stream.send_all(b"PUBSUB NUMPAT\r\n")
+        for _ in range(2 * is_kept_alive):
+            await read_until(stream, keep_alive.KEEP_ALIVE)
+        await in_thread(lambda: sleep_at_least(0.02))
+        counted.set()
+        reply = await read_until(stream, b":1\r\n")
+
+    assert reply.replace(keep_alive.KEEP_ALIVE, b"") == b":1\r\n"
+    assert is_kept_alive or reply == b":1\r\n"

@@ -16,6 +16,7 @@ from huton.kv.values.messages import CHANNEL_BYTES_MAX, PUBLISH
 from huton.server.redis.calls import submit_call
 from huton.server.redis.command_spec import CommandGroup, CommandKind, LocalCommand, WriteCommand, alone
 from huton.server.redis.commands.connection import unknown_subcommand
+from huton.server.redis.keep_alive import keeping_alive
 from huton.server.redis.resp import Command, EncodedReply, ErrorReply, Reply
 from huton.server.redis.session import RedisSession
 from huton.server.redis.subscriptions import Subscriptions, push_frame
@@ -34,6 +35,11 @@ PATTERNS_MAX: Final = 1_000
 
 SUBSCRIBED_MODE_COMMANDS: Final = frozenset(b"SUBSCRIBE PSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE PING QUIT RESET".split())
 """The commands that a subscribed RESP2 client may send. It could not tell other replies from messages."""
+
+SENTINEL_CHANNELS: Final = frozenset(
+    b"+switch-master switch-master +sentinel +slave +slave-reconf-done [-+]sdown [-+]odown".split()
+)
+"""The channels and patterns to which Sentinel clients subscribe. A credential that is limited to buckets may do so."""
 
 
 def refuse_while_subscribed(command: Command) -> ErrorReply | None:
@@ -54,7 +60,8 @@ async def subscribe(session: RedisSession, command: Command) -> Reply:
     is_pattern = kind == b"psubscribe"
     _check_limits(session, names, is_pattern=is_pattern)
     for name in names if session.permissions.name else ():
-        session.permissions.check_subscription(name, is_pattern=is_pattern)
+        if name not in SENTINEL_CHANNELS:
+            session.permissions.check_subscription(name, is_pattern=is_pattern)
     try:
         # Otherwise a member that lags would deliver messages from before the subscription.
         await linearizable_state(session.backend)
@@ -118,6 +125,11 @@ async def publish(session: RedisSession, command: Command) -> Reply:
 @PUBSUB.register(b"PUBSUB", alone, -2, "Describe the subscriptions in the cluster", FLAGS)
 async def pubsub(session: RedisSession, command: Command) -> Reply:
     """Handle ``PUBSUB CHANNELS [pattern]``, ``PUBSUB NUMSUB [channel ...]`` and ``PUBSUB NUMPAT``."""
+    with keeping_alive(session):  # After a member has failed, the count takes longer than redis-py waits.
+        return await _describe_subscriptions(session, command)
+
+
+async def _describe_subscriptions(session: RedisSession, command: Command) -> Reply:
     backend, subcommand, arguments = session.server.backend, command[1].upper(), command[2:]
     if subcommand == b"CHANNELS" and len(arguments) <= 1:
         channels = await count_subscribers(backend, CensusKind.CHANNELS, arguments)
