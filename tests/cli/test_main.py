@@ -24,6 +24,7 @@ from huton.server.agent import ListenAddresses
 from tests.cli.commands.test_status import wait_for_reason
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
+from tests.support.fake_dns import NAME, FakeDns
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -174,6 +175,21 @@ def test_address_in_use_error_names_option(option: str, agent: Agent, tmp_path: 
     assert result.returncode == 2
     assert f"{option}: cannot listen on {agent.http}" in result.stderr.decode().splitlines()[-1]
     assert b"Traceback" not in result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["bind", pytest.param("resp", marks=pytest.mark.long)])
+def test_a_name_without_an_address_exits_with_a_code_that_is_restarted(
+    option: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    FakeDns(tmp_path / "dns", monkeypatch)
+    addresses = {"bind": "127.0.0.1:0", "resp": "off", "http": "off"} | {option: f"{NAME}:0"}
+    arguments = [f"--{name}={address}" for name, address in addresses.items()]
+
+    result = huton("agent", "--name=a", f"--data-dir={tmp_path / 'data'}", "--bootstrap", "--insecure", *arguments)
+
+    assert result.returncode == 1
+    assert f"{option}: cannot listen on {NAME}:0" in result.stderr.decode().splitlines()[-1]
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 Each machine is an agent, or a program with an embedded or a shared node. It has a new directory, name and address. The
 deployment waits only until each new machine is ready. Programs and one ``connect`` client write throughout.
 
-usage: python -m tests.cluster.fleet [--rounds N] [--peak N] [--grow]
+usage: python -m tests.cluster.fleet [--rounds N] [--peak N] [--grow] [--pin] [--upgrade]
 """
 
 from __future__ import annotations
@@ -32,20 +32,21 @@ from huton.cli.commands.keygen import keygen
 from huton.rpc.shared_directory import SharedDirectory
 from tests.node.cluster import free_address
 from tests.support.fake_dns import NAME, FakeDns
+from tests.support.releases import LAST_RELEASE, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 
 KINDS: Final = ("shared", "embedded", "agent")
 
 
 class Machine:
-    """The processes that *command* starts in *directory*."""
+    """The processes that *python* starts with the arguments *command* in *directory*."""
 
-    def __init__(self, directory: Path, command: Sequence[str]) -> None:
+    def __init__(self, directory: Path, command: Sequence[str], python: Sequence[str] = (sys.executable,)) -> None:
         self._directory = directory
         self._is_shared = "shared" in command
         directory.mkdir(exist_ok=True)
         with (directory / "output").open("ab") as output:
-            self._process = subprocess.Popen([sys.executable, *command], cwd=directory, stdout=output, stderr=output)
+            self._process = subprocess.Popen([*python, *command], cwd=directory, stdout=output, stderr=output)
         self.pid = self._process.pid
 
     def output(self) -> str:
@@ -73,11 +74,12 @@ class Machine:
 
 
 class Fleet:
-    """The machines behind one DNS name. They are killed when *stack* closes."""
+    """The machines behind one DNS name. They are killed when *stack* closes. New ones run ``python``."""
 
     def __init__(self, directory: Path, stack: ExitStack, kinds: Sequence[str], pause_s: float) -> None:
         self.peers = f"{NAME}:{free_address().port}"
         self.started: list[Machine] = []
+        self.python: Sequence[str] = (sys.executable,)
         self._running: dict[int, Machine] = {}
         self._directory, self._stack, self._kinds, self._pause_s = directory, stack, cycle(kinds), pause_s
         self._dns = FakeDns(directory / "dns", stack.enter_context(pytest.MonkeyPatch.context()))
@@ -92,7 +94,8 @@ class Fleet:
         # The machines share one network interface, so each takes whichever address is free.
         self._dns.publish(*self._running, *numbers)
         for number in numbers:
-            machine = self._running[number] = Machine(self._directory / f"m{len(self.started)}", self._next_command())
+            directory = self._directory / f"m{len(self.started)}"
+            machine = self._running[number] = Machine(directory, self._next_command(), self.python)
             self._stack.callback(machine.kill)
             self.started.append(machine)
         for number in numbers:
@@ -157,11 +160,20 @@ def count_up(db: huton.sync.Node, done: threading.Event, pause_s: float) -> tupl
 
 
 def run(
-    directory: Path, *, rounds: int, peak: int, grow: bool, kinds: Sequence[str] = KINDS, pause_s: float = 0.05
+    directory: Path,
+    *,
+    rounds: int,
+    peak: int,
+    grow: bool = False,
+    pin: bool = False,
+    upgrade: bool = False,
+    kinds: Sequence[str] = KINDS,
+    pause_s: float = 0.05,
 ) -> str:
     """Replace all machines *rounds* times, scale to *peak* machines and back, and return a summary.
 
-    With *grow*, the first machine has the directory of a single node.
+    With *grow*, the first machine has the directory of a single node. With *pin*, the later machines get the cluster's
+    id. With *upgrade*, the first three run the last release.
     """
     acknowledged, done = set(), threading.Event()
     with ExitStack() as stack:
@@ -170,10 +182,16 @@ def run(
             with huton.sync.open(directory / "m0" / "data", shared=False, request_timeout=DEADLINE_S) as single:
                 single.bucket("load").set("single", b"x")
             acknowledged.add("single")
+        if upgrade:
+            env, released, *python = released_python(LAST_RELEASE, directory / "released")
+            fleet.python = (env, f"{released}{os.pathsep}{os.environ['PYTHONPATH']}", *python)
         fleet.add(3)
+        assert (str(directory / "released") in fleet.started[0].output()) == upgrade
         db = stack.enter_context(
             huton.sync.connect(fleet.peers, client_key=fleet.client_key, request_timeout=DEADLINE_S)
         )
+        pinned = [f"HUTON_CLUSTER_ID={db.status().cluster_id}"] if pin else []
+        fleet.python = ("/usr/bin/env", *pinned, sys.executable)
         counter = stack.enter_context(ThreadPoolExecutor()).submit(count_up, db, done, pause_s)
         stack.callback(done.set)
         # With a surge, the new machine starts before the old one stops.
@@ -208,7 +226,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--peak", type=int, default=9)
-    parser.add_argument("--grow", action="store_true")
+    for flag in ("--grow", "--pin", "--upgrade"):
+        parser.add_argument(flag, action="store_true")
     with tempfile.TemporaryDirectory() as directory:
         print(run(Path(directory), **vars(parser.parse_args())))
 

@@ -13,9 +13,10 @@ stops = []
 signal.signal(signal.SIGTERM, lambda *_: stops.append(True))
 kind, peers, key = sys.argv[1], sys.argv[2], Path(sys.argv[3]).read_text()
 options = {"shared": False} if kind == "embedded" else {}
+options["cluster_id"] = os.environ.get("HUTON_CLUSTER_ID")
 
 with huton.sync.open("data", peers=peers, expect=3, cluster_key=key, autopilot=True, **options) as db:
-    os.write(1, f"ready: {db.name} has peer address {db.address}\n".encode())
+    os.write(1, f"ready: {db.name} has peer address {db.address}, and runs {huton.__file__}\n".encode())
     while not stops:
         with suppress(huton.NoLeader, huton.OutcomeUnknown):
             name = f"{db.name}/{time.monotonic_ns()}"

@@ -16,13 +16,50 @@ from huton.replica.autopilot import controller
 from huton.rpc.shared_directory import SharedDirectory
 from tests.cluster import fleet
 from tests.node.cluster import free_address
+from tests.support.fake_dns import NAME, FakeDns
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
-def test_a_single_node_grows_into_a_fleet_whose_machines_are_replaced(tmp_path: Path) -> None:
-    fleet.run(tmp_path, rounds=1, peak=3, grow=True, kinds=("embedded",), pause_s=0.3)
+@pytest.mark.parametrize("kind", ["embedded", pytest.param("shared", marks=pytest.mark.long)])
+def test_a_single_node_grows_into_a_fleet_whose_machines_are_replaced(tmp_path: Path, kind: str) -> None:
+    fleet.run(tmp_path, rounds=1, peak=3, grow=True, pin=kind == "shared", kinds=(kind,), pause_s=0.3)
+
+
+@pytest.mark.long
+def test_a_deployment_upgrades_a_fleet_of_the_last_release(tmp_path: Path) -> None:
+    fleet.run(tmp_path, rounds=1, peak=3, upgrade=True, pause_s=0.3)
+
+
+ONLY_LISTED_ADDRESSES_ARE_LOCAL = """
+from huton.node.transport import listener
+listener.ADDRESS_CHECK_INTERVAL_NS = 100_000_000
+listener._is_local = lambda _, address: address.host in Path(os.environ[VARIABLE], NAME).read_text().split()
+"""
+
+
+@pytest.mark.long
+def test_a_shared_node_waits_for_its_address_and_follows_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node that nobody waits for any more must not keep its process."""
+    dns, data, port = FakeDns(tmp_path / "dns", monkeypatch), tmp_path / "data", free_address().port
+    with (tmp_path / "dns" / "sitecustomize.py").open("a") as file:
+        file.write(ONLY_LISTED_ADDRESSES_ARE_LOCAL)
+    settings = {"peers": f"{NAME}:{port}", "expect": 1, "autopilot": True, "insecure": True}
+    settings["request_timeout"] = DEADLINE_S
+    with pytest.raises(TimeoutError):
+        huton.sync.open(data, timeout=5, **settings)
+    wait_until(lambda: "stopped" in (data / "shared.log").read_text())
+
+    dns.publish(2)
+    with huton.sync.open(data, **settings) as db:
+        db.bucket("b").set("k", b"v")
+        dns.publish(3)
+        wait_until(lambda: db.members()[0].address == f"127.0.0.3:{port}", ignoring=huton.RequestError)
+
+        assert db.bucket("b").get("k") == b"v"
 
 
 @pytest.mark.long

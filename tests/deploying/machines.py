@@ -40,6 +40,7 @@ class Machine:
     log: Path
     client: HttpClient
     process: subprocess.Popen[bytes]
+    environment: Mapping[str, str]
 
     def is_serving(self) -> bool:
         assert self.process.poll() is None, self.log.read_text()
@@ -116,7 +117,9 @@ class Machines:
                 cwd=ROOT,
                 env={"PATH": os.environ["PATH"], **environment},
             )
-        machine = Machine(address, log, HttpClient(Address(address, 7422), timeout=DEADLINE_S, **tls), process)
+        machine = Machine(
+            address, log, HttpClient(Address(address, 7422), timeout=DEADLINE_S, **tls), process, environment
+        )
         self.running.append(machine)
         return machine
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import socket
 import ssl
+import subprocess
+import sys
 import urllib.request
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -33,36 +37,43 @@ def pod_of(found: dict[tuple[str, str], Any]) -> dict[str, Any]:
     return pod
 
 
-def environment_of(container: dict[str, Any], pod: str) -> dict[str, str]:
+def environment_of(container: dict[str, Any], pod: str, config_map: dict[str, str] | None = None) -> dict[str, str]:
     """Return a container's environment variables, expanded as Kubernetes would."""
     made: dict[str, str] = {}
     for variable in container["env"]:
-        source = variable.get("valueFrom")
-        assert source in (None, {"fieldRef": {"fieldPath": "metadata.name"}})
-        value = pod if source else variable["value"]
+        match variable.get("valueFrom"):
+            case {"fieldRef": {"fieldPath": field}}:
+                value = {"metadata.name": pod, "metadata.namespace": "shop"}[field]
+            case {"configMapKeyRef": {"key": key, "optional": True}}:
+                if config_map is None:
+                    continue
+                value = config_map[key]
+            case _:
+                value = variable["value"]
         assert isinstance(value, str), f"{variable}: Kubernetes accepts only strings"
         made[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: made[match[1]], value)
     return made
 
 
-def start(hosts: Machines, pod: str) -> Machine:
+def start(hosts: Machines, pod: str, config_map: dict[str, str] | None = None) -> Machine:
     """Start a pod's agent, with test directories as its volumes."""
     (container,) = pod_of(manifests())["spec"]["containers"]
     mounted = {"/data": hosts.secrets.parent / pod, "/secrets": hosts.secrets}
     assert {mount["mountPath"] for mount in container["volumeMounts"]} == set(mounted)
-    environment = environment_of(container, pod)
+    environment = environment_of(container, pod, config_map)
     for name, value in environment.items():
         folder = next((folder for folder in mounted if value and value.startswith(f"{folder}/")), None)
         if value and folder:
             environment[name] = value.replace(folder, str(mounted[folder]), 1)
-    # A pod's DNS name is its own name followed by the service name.
+    # Only this name of a pod resolves in every namespace.
     service = manifests()["StatefulSet", "huton"]["spec"]["serviceName"]
-    return hosts.start(f"{pod}.{service}", container["args"], {**environment, "HUTON_REQUEST_TIMEOUT": str(DEADLINE_S)})
+    environment["HUTON_REQUEST_TIMEOUT"] = str(DEADLINE_S)
+    return hosts.start(f"{pod}.{service}.shop.svc", container["args"], environment)
 
 
 def publish(hosts: Machines, *pods: str) -> None:
     """Make the name of the headless service resolve to *pods*."""
-    hosts.alias("huton", *(f"{pod}.huton" for pod in pods))
+    hosts.alias("huton", *(f"{pod}.huton.shop.svc" for pod in pods))
 
 
 def probe_status(machine: Machine, probe: dict[str, Any]) -> int:
@@ -100,15 +111,19 @@ def test_pods_form_a_cluster_and_survive_a_lost_disk(tmp_path: Path) -> None:
         pods[0].client.set("0", b"greeting", b"hello")
 
         verifying = ssl.create_default_context(cadata=authorities_of(KEY)[0].certificate)
-        for port in (7421, 7422):
+        names = ["huton-clients" + domain for domain in ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")]
+        for port, name in product((7421, 7422), [*names, "huton-0.huton.shop.svc"]):
             with socket.create_connection((pods[0].address, port)) as connection:
-                verifying.wrap_socket(connection, server_hostname="huton-clients").close()
+                verifying.wrap_socket(connection, server_hostname=name).close()
 
+        command = [sys.executable, "-m", "huton", "status", "--data-dir", tmp_path / PODS[0] / "huton", "--json"]
+        status = subprocess.check_output(command, env=pods[0].environment)
+        config_map = {"cluster-id": json.loads(status)["cluster_id"]}
         publish(hosts, *PODS, "huton-3")
         pods[2].kill()
         shutil.rmtree(tmp_path / PODS[2])
         for name in (PODS[2], "huton-3"):
-            pod = start(hosts, name)
+            pod = start(hosts, name, config_map)
             pod.wait_ready()
             assert pod.client.get("0", b"greeting") == b"hello"
         pods[1].process.terminate()
@@ -147,6 +162,9 @@ def test_the_manifests_are_consistent() -> None:
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
 
     assert own["podManagementPolicy"] == "Parallel"
+    # With that policy, a rolling update would not wait for a pod that is down.
+    assert own["updateStrategy"] == {"type": "OnDelete"}
+    assert [each["nodeTaintsPolicy"] for each in pod["spec"]["topologySpreadConstraints"]] == ["Honor"]
     assert own["selector"]["matchLabels"] == labels
     assert own["replicas"] == len(PODS) == int(environment_of(container, "")["HUTON_EXPECT"])
     members = found["Service", own["serviceName"]]["spec"]

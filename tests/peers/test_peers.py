@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from huton.errors import OutdatedCopy, RunsElsewhere
+from huton.errors import OutdatedCopy, RunsElsewhere, WrongCluster
 from huton.peers.connections import DEFAULT_WARNING_KIND
 from huton.raft.messages import PreVote, RequestVoteReply
 from huton.raft.types import Index, Member, NodeId, Term
-from huton.wire import PeerMessage
+from huton.wire import PROTOCOL_VERSION_MAX, PeerMessage
 from tests.peers.world import CLUSTER, SECOND, FakeDisk, FakeNode, PeerWorld
 
 SEEDS = range(1, 11)
@@ -348,3 +348,51 @@ def test_joined_node_redials_before_sending_member_frames() -> None:
     joining.process.execute_effects()
     world.run(1)
     assert "b" in joining.reaches()
+
+
+@pytest.mark.parametrize("has_vanished", [False, True])
+def test_an_idle_link_is_closed_only_if_its_peer_no_longer_answers(has_vanished: bool) -> None:
+    world = PeerWorld(names="ab")
+    world.start()
+    world.run(1)
+    a, b = world.nodes.values()
+    if has_vanished:
+        b.kill(noticed=False)
+    assert a.reaches() == ("b",)
+
+    a.process.peers.verify_link(world.now, b.disk.member.id)
+    a.process.execute_effects()
+    world.run(9)
+
+    assert any("lost the connection" in text for text in a.reports) == has_vanished
+
+
+def test_members_are_listed_only_for_a_protocol_version_that_they_support() -> None:
+    world = PeerWorld(names="ab")
+    world.start()
+    world.run(1)
+    peers = world.nodes["a"].process.peers
+
+    assert peers.connected_members(PROTOCOL_VERSION_MAX) == [world.disks["b"].member.id]
+    assert peers.connected_members(PROTOCOL_VERSION_MAX + 1) == []
+    assert not peers.is_port_closed(world.now + 60 * SECOND)
+
+
+@pytest.mark.parametrize(("seeds", "expected"), [(("b:1",), [("b:1",), ("a:1",)]), ((), [(), ()])])
+def test_another_cluster_counts_only_while_a_seed_leads_to_it(seeds: tuple[str, ...], expected: list[object]) -> None:
+    """A member's old address may pass to any other node."""
+
+    def refuse(_: object) -> None:
+        raise WrongCluster("another cluster")
+
+    world = PeerWorld(names="ab")
+    world.start("a", seeds=seeds)
+    world.start("b")
+    for node in world.nodes.values():
+        node.check_hello = refuse
+    world.run(30)
+    assert [node.process.peers.other_clusters(world.now) for node in world.nodes.values()] == expected
+
+    world.nodes["b"].kill()
+    world.run(11)
+    assert world.nodes["a"].process.peers.other_clusters(world.now) == ()

@@ -94,8 +94,12 @@ NOT_RUN: Final = {
     ("docs/deploying.md", "apiVersion: v1"): "tests/deploying/test_kubernetes.py starts agents from it",
     ("docs/deploying.md", KUBECTL): "it needs Kubernetes",
     (
+        "docs/deploying.md",
+        "namespace=$(kubectl get statefulset huton --output jsonpath='{.metadata.namespace}')",
+    ): "it needs Kubernetes",
+    (
         "docs/membership.md",
-        'huton.sync.open("data", peers="app.internal:7420", expect=3, cluster_key=key, autopilot=True)',
+        'cluster_id = os.environ.get("HUTON_CLUSTER_ID")  # Unset only until the cluster has formed.',
     ): "it needs a DNS name; tests/cluster/test_fleet.py uses these settings",
     ("docs/operating.md", "$ huton verify"): "that output needs a damaged member",
     ("docs/simulator.md", "$ python -m huton.sim shrink failures/2-ack-durable.jsonl"): "that failure needs a mutant",
