@@ -161,7 +161,7 @@ def test_certificates_are_valid_under_any_clock() -> None:
     member = _handshake_in_memory(tls.dial, tls.accept)[0].getpeercert(binary_form=True)
 
     for each in map(x509.load_der_x509_certificate, (member, *_unpack(decode_keys(CLIENT_KEY, CLIENT)[0])[1:])):
-        assert (each.not_valid_before_utc.year, each.not_valid_after_utc.year) == (1960, 9999)
+        assert (each.not_valid_before_utc.year, each.not_valid_after_utc.year) == (1970, 9999)
 
 
 def test_keys_load_without_files_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
