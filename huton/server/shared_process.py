@@ -223,7 +223,6 @@ class _SharedNodeProcess:
             except Exception as error:
                 if isinstance(error, AddressUnavailable) and self._node is not None:
                     # As after a crash, the standby takes over and the clients reconnect. It chooses the new address.
-                    log.warning("%s", error)
                     exit_at_once()
                 if not _is_transient(error) or trio.current_time() >= retry_until:
                     raise

@@ -84,9 +84,9 @@ async def watch_address(config: Config, env: Env, advertised: Address) -> None:
         await env.clock.sleep_until(env.clock.now() + ADDRESS_CHECK_INTERVAL_NS)
         is_lost = not _is_local(env.network, advertised)
         if is_lost and was_lost and (found := await _own_addresses(config, env.network, "")):
-            raise AddressUnavailable(
-                f"this machine's address has changed from {advertised.host} to {found[0].host}: start the node again"
-            )
+            change = f"this machine's address has changed from {advertised.host} to {found[0].host}"
+            log.error("stopping, because %s", change)  # A program's later calls raise only ``Closed``.
+            raise AddressUnavailable(f"{change}: start the node again")
         was_lost = is_lost
 
 
