@@ -287,10 +287,10 @@ def test_the_archive_continues_through_an_upgrade_and_failovers(tmp_path: Path) 
     agents = make_agents("abc", tmp_path)
     current = ("/usr/bin/env", f"HUTON_BACKUP_DIR={tmp_path / 'backups'}", "HUTON_BACKUP_LOG_INTERVAL=0.1")
     current += agents[0].command
-    moments = {}
+    old, moments = installed(LAST_RELEASE, tmp_path / "old"), {}
     with stop_on_exit(agents):
         for agent in agents:
-            agent.command = installed(LAST_RELEASE, tmp_path / "old")
+            agent.command = old
             agent.start()
         for number, agent in enumerate([*agents, *agents]):
             for each in agents:
