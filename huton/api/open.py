@@ -52,6 +52,9 @@ log: Final = logging.getLogger("huton.node")
 NOT_READY_WARNING_S: Final = 5.0
 """How long ``open`` waits for the node to become ready before it logs a warning."""
 
+AUTOPILOT_WARNING_S: Final = 55.0
+"""How much longer it waits if the node has autopilot and already follows a leader."""
+
 
 @explains_misuse
 @asynccontextmanager
@@ -100,6 +103,11 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
 async def _wait_ready(node: Node, config: Config) -> None:
     with trio.move_on_after(NOT_READY_WARNING_S):
         return await node.wait_ready()
+    if config.autopilot:
+        # In a deployment, a new member often waits for autopilot to replace a voter.
+        with trio.move_on_after(AUTOPILOT_WARNING_S), suppress(RequestError):
+            if (await node.metrics()).status.leader is not None:
+                return await node.wait_ready()
     if simulated_process.get() is None:
         if config.autopilot:
             log.warning("%s: still forming or joining the cluster", config.data_dir)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -11,6 +12,7 @@ from huton.backend.submit import WatchBackend, require_version
 from huton.errors import RequestError
 from huton.node.core import NodeCore
 from huton.raft.events import Timeout
+from huton.raft.types import MemberRole, NodeId
 from huton.replica import Replica
 from huton.wire import member_name
 from huton.wire.comparison import COMPARISON_SINCE
@@ -39,16 +41,19 @@ async def verify_members(core: NodeCore, backend: WatchBackend, timeout_s: float
             own = comparison.scans.get(raft.config.id)
             if own is not None and own.index > requested_at:
                 index = own.index
-                if comparison.is_outvoted or not any(comparison.may_finish_scan(peer, index) for peer in raft.peers):
+                # Members also start scans by themselves, and keep only the last result.
+                is_outdated = any(scan.index > index for scan in comparison.scans.values())
+                is_pending = is_outdated or any(comparison.may_finish_scan(peer, index) for peer in raft.peers)
+                if comparison.is_outvoted or not is_pending:
                     break
             driver.check_open()
             await trio.sleep(POLL_INTERVAL_S)
     if not index:
         raise RequestError(f"this member has not scanned its state within {timeout_s:g} s; use a longer timeout")
-    return _summarize(driver.replica, index)
+    return _summarize(driver.replica, index, core.peers.is_reachable)
 
 
-def _summarize(replica: Replica, index: int) -> Verification:
+def _summarize(replica: Replica, index: int, is_reachable: Callable[[NodeId], bool]) -> Verification:
     comparison = replica.comparison
     scans = {node: scan for node, scan in comparison.scans.items() if scan.index == index}
     groups = [[node for node, other in scans.items() if other == scan] for scan in scans.values()]
@@ -57,7 +62,9 @@ def _summarize(replica: Replica, index: int) -> Verification:
     for member in replica.status().configuration.members:
         name, scan = member_name(member.id), scans.get(member.id)
         if scan is None:
-            members.append(MemberDigest(name, "no-reply", None, None))
+            is_removable = replica.config.autopilot is not None and member.part is MemberRole.LEARNER
+            result = "departed" if is_removable and not is_reachable(member.id) else "no-reply"
+            members.append(MemberDigest(name, result, None, None))
         else:
             result = "equal" if member.id in agreeing else "differs" if agreeing else "no-majority"
             members.append(MemberDigest(name, result, scan.records, scan.digest.hex()))

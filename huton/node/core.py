@@ -308,7 +308,8 @@ class NodeCore:
 
     def report_not_ready(self) -> str:
         """Log and return the reason why the node is not ready. Called when ``wait_ready`` is cancelled."""
-        self._readiness_logger.log_if_due()
+        if not self.config.autopilot:  # In a deployment, the first readiness probes always time out.
+            self._readiness_logger.log_if_due()
         return self.not_ready_reason() or "the leader to reply"
 
     async def transfer_before_shutdown(self) -> None:
@@ -554,7 +555,8 @@ class NodeCore:
         self._on_configuration_changed(replica.status().configuration)
         nursery.start_soon(self._run_driver, driver)
         nursery.start_soon(self._snapshot_transfers.run)
-        nursery.start_soon(OutageLogger(self.env.clock, replica.raft, self.peers.is_reachable).run)
+        outages = OutageLogger(self.env.clock, replica.raft, self.peers.is_reachable, voters_only=self.config.autopilot)
+        nursery.start_soon(outages.run)
         nursery.start_soon(clock_store.run)
         nursery.start_soon(scrub, self.env.clock, driver.disk)
         if self.ship_log is not None:

@@ -43,7 +43,12 @@ DECISION_DESCRIPTIONS: Final = {
 def describe_decision(decision: Decision) -> str:
     """Describe what autopilot did, in a sentence without a subject or a full stop."""
     replaces = decision.replaces and member_name(decision.replaces)
-    return DECISION_DESCRIPTIONS[decision.kind].format(member=member_name(decision.member), replaces=replaces)
+    text = DECISION_DESCRIPTIONS[decision.kind]
+    if not decision.member:
+        text = "made {replaces} a learner, because the cluster had too many voters"
+    elif decision.kind is DecisionKind.PROMOTE and replaces:
+        text = "gave {member} the vote of {replaces}, which was out of disk space"
+    return text.format(member=member_name(decision.member), replaces=replaces)
 
 
 @attrs.frozen
@@ -67,12 +72,14 @@ class EventLog:
 
     Attributes:
         elections: the number of completed elections observed.
+        decisions: the number of autopilot's decisions observed.
         differences: how often another member's state was found to differ from this member's.
         unreachable_since: when each unreachable member was lost, in nanoseconds since the Unix epoch.
     """
 
     def __init__(self, clock: Clock) -> None:
         self.elections = 0
+        self.decisions = 0
         self.differences = 0
         self.unreachable_since: Final[dict[NodeId, int]] = {}
         self._clock = clock
@@ -114,8 +121,10 @@ class EventLog:
         if not previous:
             return
         for decision in configuration.decisions:
-            if self._is_leader and decision not in known:
-                log.info("autopilot %s", describe_decision(decision))
+            if decision not in known:
+                self.decisions += 1
+                if self._is_leader:
+                    log.info("autopilot %s", describe_decision(decision))
         for node, role in members.items():
             before = previous.get(node)
             if before is None or ROLE_DESCRIPTIONS.get(role) != ROLE_DESCRIPTIONS.get(before):

@@ -40,20 +40,23 @@ class OutageLogger:
         clock: the node's clock.
         raft: this node's Raft core; only read.
         is_reachable: returns whether this node has a connection to a member.
+        voters_only: ignore learners. Under autopilot, every deployment leaves silent ones behind.
     """
 
-    def __init__(self, clock: Clock, raft: Raft, is_reachable: Callable[[NodeId], bool]) -> None:
+    def __init__(
+        self, clock: Clock, raft: Raft, is_reachable: Callable[[NodeId], bool], *, voters_only: bool = False
+    ) -> None:
         self._clock = clock
         self._raft = raft
         self._is_reachable = is_reachable
+        self._voters_only = voters_only
         self._outages: dict[NodeId, _Outage] = {}
 
     async def run(self) -> NoReturn:
         """Check the members every ``CHECK_INTERVAL_NS``."""
         while True:
             await self._clock.sleep_until(self._clock.now() + CHECK_INTERVAL_NS)
-            # Under autopilot, every deployment leaves silent learners behind, and they need no operator.
-            peers = self._raft.other_voters if self._raft.log.configurations.newest.decisions else self._raft.peers
+            peers = self._raft.other_voters if self._voters_only else self._raft.peers
             self.check(self._clock.now(), peers, [peer for peer in peers if self._is_down(peer)])
 
     def _is_down(self, peer: NodeId) -> bool:

@@ -20,6 +20,10 @@ log = logging.getLogger("huton.node")
 LOG_INTERVAL_NS: Final = 10_000_000_000
 """The minimum interval between two "still waiting" warnings."""
 
+AUTOPILOT_PREFIX: Final = "autopilot: "
+AUTOPILOT_QUIET_NS: Final = 60_000_000_000
+"""Every deployment waits for autopilot, so such a wait causes a warning only this long after the node's start."""
+
 
 def not_ready_reason(
     driver: ReplicaDriver | None,
@@ -50,8 +54,8 @@ def not_ready_reason(
         reason = "the other initial members, to bootstrap the cluster"
     elif driver.replica.status().leader is None:
         reason = "a leader: a majority of the members must be up and reachable"
-    elif driver.replica.autopilot.delays_readiness:
-        reason = "autopilot: this node must catch up, and each voter must reply or be replaced"
+    elif (obstacle := driver.replica.autopilot.obstacle) is not None:
+        reason = AUTOPILOT_PREFIX + obstacle
     else:
         return None
     reasons = dict(failures)
@@ -76,6 +80,7 @@ class ReadinessLogger:
         self._clock = clock
         self._get_reason = get_reason
         self._next_log_at = 0
+        self._quiet_until = clock.now() + AUTOPILOT_QUIET_NS
 
     async def run(self) -> NoReturn:
         """Log why the node is not ready, every ``LOG_INTERVAL_NS`` for as long as it is not ready."""
@@ -88,4 +93,5 @@ class ReadinessLogger:
         now = self._clock.now()
         if now >= self._next_log_at and (reason := self._get_reason()) is not None:
             self._next_log_at = now + LOG_INTERVAL_NS
-            log.warning("still waiting for %s", reason)
+            is_routine = reason.startswith(AUTOPILOT_PREFIX) and now < self._quiet_until
+            log.log(logging.INFO if is_routine else logging.WARNING, "still waiting for %s", reason)

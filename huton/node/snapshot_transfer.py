@@ -305,7 +305,7 @@ class SnapshotTransfers:
     def _check_undisputed(self) -> None:
         """Refuse to copy a state that may be wrong. The copy could give that state a majority."""
         if self._driver.replica.comparison.is_disputed:
-            raise RemoteError("this member's state differs from another voter's, and no majority confirms it")
+            raise RemoteError("this member's state differs from another member's, and no majority confirms it")
 
     async def _serve_repair(self, stream: trio.abc.Stream, to: NodeId, request: SnapshotRequest) -> None:
         """Send the last checkpoint to the member *to*, whose state is corrupt or quarantined.

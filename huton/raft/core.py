@@ -328,6 +328,11 @@ class Raft:
         return self.state.disk_full
 
     @property
+    def is_reserve_exhausted(self) -> bool:
+        """Whether the disk is so full that even a small command may not fit."""
+        return self.state.disk_full and self.state.reserve_bytes <= 0
+
+    @property
     def is_restoring(self) -> bool:
         """Whether a received snapshot has replaced the log, and has yet to replace the state."""
         return self.state.restoring is not None

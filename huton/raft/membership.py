@@ -39,6 +39,7 @@ __all__ = [
     "handle_removal_notice",
     "has_caught_up",
     "is_change_in_progress",
+    "is_quorum_full",
     "maybe_promote_learner",
     "new_progress",
     "notify_non_members",
@@ -62,6 +63,9 @@ NON_MEMBERS_MAX: int = 64
 
 Further nodes have to ask again.
 """
+
+CATCH_UP_FRACTION: Final = 0.75
+"""A round of catching up lasts at most this fraction of an election timeout. It must outlast a learner's round trip."""
 
 ROLE_AFTER_JOINT: Final = {
     MemberRole.VOTER: MemberRole.VOTER,
@@ -152,7 +156,7 @@ def confirm_change(state: RaftState, pending: PendingChange) -> None:
     if not _has_both_quorums(state, pending.new, _responsive_members(state, pending.round)):
         return
     state.pending_change = None
-    # A leadership transfer may have begun, or the disk may have filled up, since the request.
+    # A leadership transfer may have begun since the request.
     reason = _rejection_reason(state, pending.new)
     if reason is None:
         _append_change(state, pending.id, pending.new)
@@ -193,8 +197,6 @@ def _rejection_reason(state: RaftState, new: Configuration) -> FailureReason | N
         return FailureReason.DATA_VERSION_TOO_OLD
     if is_change_in_progress(state):
         return FailureReason.CHANGE_PENDING
-    if state.disk_full:
-        return FailureReason.STORAGE_FULL
     old, voters = state.log.configurations.quorums[0], new.quorums[0]
     if any(not _has_caught_up(state, id) for id in voters if id not in old):
         return FailureReason.NOT_CAUGHT_UP
@@ -216,6 +218,19 @@ def _responsive_members(state: RaftState, round: int = 0) -> dict[NodeId, bool]:
     }
     responsive[state.id] = True
     return responsive
+
+
+def is_quorum_full(state: RaftState) -> bool:
+    """Leader: return whether a voter is full, and the responsive voters that have disk space are no quorum.
+
+    A command could not be committed then. It would block all later entries, including the change that replaces the full
+    voter.
+    """
+    for peer, progress in state.progress.items():
+        if progress.disk_full and peer in state.voters:
+            writable = {id: id == state.id or not state.progress[id].disk_full for id in _responsive_members(state)}
+            return vote_result(state.quorums, writable) is not True
+    return False
 
 
 def _joint_configuration(old: Configuration, new: Configuration) -> Configuration:
@@ -290,9 +305,9 @@ def settle(state: RaftState) -> None:
 def maybe_promote_learner(state: RaftState, now: int) -> None:
     """Leader: promote a joining member to voter if it has caught up. Called on every heartbeat.
 
-    A member has caught up if it has stored everything that was committed one heartbeat ago (thesis §4.2.1: a catch-up
-    round must be shorter than an election). A new leader promotes no member until it has committed an entry of its own
-    term, because it does not know the commit index before then.
+    A member has caught up if it has stored everything that was committed when its current round began (thesis §4.2.1: a
+    catch-up round must be shorter than an election). A new leader promotes no member until it has committed an entry of
+    its own term, because it does not know the commit index before then.
     """
     learners = [member for member in state.configuration.members if member.part >= MemberRole.LEARNER]
     if not learners or state.log.term_at(state.commit_index) != state.current_term:
@@ -300,10 +315,14 @@ def maybe_promote_learner(state: RaftState, now: int) -> None:
     responsive = _responsive_members(state)
     joining = [member for member in learners if member.part is MemberRole.JOINING and member.id in responsive]
     ready = [member for member in joining if _has_caught_up(state, member.id)]
+    round_ns = int(CATCH_UP_FRACTION * state.config.election_timeout_ns) - state.config.heartbeat_interval_ns
     for member in learners:
-        if member.id in state.progress:
-            state.progress[member.id].catch_up_index = state.commit_index
-    if ready and state.pending_change is None and not is_change_in_progress(state) and not state.disk_full:
+        progress = state.progress.get(member.id)
+        if progress is not None and (
+            not progress.catch_up_index or state.cluster_time > progress.catch_up_at + round_ns
+        ):
+            progress.catch_up_index, progress.catch_up_at = state.commit_index, state.cluster_time
+    if ready and state.pending_change is None and not is_change_in_progress(state):
         voter = attrs.evolve(ready[0], part=MemberRole.VOTER)
         members = tuple([voter if member is ready[0] else member for member in state.configuration.members])
         _start_confirmation(state, now, None, attrs.evolve(state.configuration, members=members))

@@ -109,7 +109,8 @@ class Progress:
             moves it at least one election timeout into the past.
         data_version: the newest data version that it can read; 0 before its first reply.
         disk_full: whether it has reported a full disk.
-        catch_up_index: for a learner, the commit index at the last heartbeat, which it must reach to be caught up.
+        catch_up_index, catch_up_at: for a learner, a recent commit index, which it must reach to be caught up, and the
+            cluster time at which that was the commit index.
         latency_sample_index, latency_sample_at: last index and send time of the message being timed; index 0 if none.
         latency_ns: moving average of the time that it takes to store and acknowledge entries; 0 if unknown.
     """
@@ -133,6 +134,7 @@ class Progress:
     data_version: int = 0
     disk_full: bool = False
     catch_up_index: Index = Index(0)
+    catch_up_at: int = 0
     latency_sample_index: Index = Index(0)
     latency_sample_at: int = 0
     latency_ns: int = 0

@@ -10,7 +10,7 @@ from huton.raft.cluster_clock import GAP_NS_MAX
 from huton.raft.effects import Committed, FailureReason, ReadLog, RequestRejected
 from huton.raft.events import LogRead, PeerRestarted, PeerUnreachable, Propose, Receive
 from huton.raft.leader_transfer import send_timeout_now_if_ready
-from huton.raft.membership import confirm_change, new_progress, settle
+from huton.raft.membership import confirm_change, is_quorum_full, new_progress, settle
 from huton.raft.messages import AppendEntries, AppendEntriesReply, Message
 from huton.raft.progress import Progress, ProgressState
 from huton.raft.quorum import acknowledged_by_majority
@@ -59,7 +59,7 @@ def init_leader(state: RaftState, now: int) -> None:
 
 
 def handle_propose(state: RaftState, now: int, event: Propose) -> None:
-    """Leader: append the commands, or reject them if the disk is full or too many bytes are uncommitted.
+    """Leader: append the commands, or reject them if disks are full or too many bytes are uncommitted.
 
     During a leadership transfer the commands are held instead.
     """
@@ -67,9 +67,10 @@ def handle_propose(state: RaftState, now: int, event: Propose) -> None:
         _hold_during_transfer(state, state.transfer, event)
         return
     entries = []
+    is_full = state.disk_full or is_quorum_full(state)
     for id, command in event.requests:
         size = len(command)
-        if state.disk_full and not state.frees_space(command):
+        if is_full and not state.frees_space(command):
             state.effects.append(RequestRejected(id, FailureReason.STORAGE_FULL, state.leader))
             continue
         # Maintenance entries bypass the limit. Otherwise waiting callers would use up all free capacity and starve

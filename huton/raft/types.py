@@ -159,7 +159,10 @@ class Member:
 
 
 class DecisionKind(enum.IntEnum):
-    """What autopilot did to a member, and why. The numbers are stored on disk and sent to peers: never reuse one."""
+    """What autopilot did to a member, and why. The numbers are stored on disk and sent to peers: never reuse one.
+
+    A new kind needs a new data version. See ``Decision`` for the variants of these kinds.
+    """
 
     PROMOTE = 1
     REPLACE_SILENT = 2
@@ -174,8 +177,9 @@ class Decision:
 
     Attributes:
         stamp: the cluster time of the decision.
-        member: the member that was promoted or removed.
-        replaces: the voter that became a learner in exchange, or None.
+        member: the member that was promoted or removed. Empty if the voter *replaces* was surplus, so that it needed
+            no successor; the kind is then ``REPLACE_SILENT``, whatever the voter's state.
+        replaces: the voter that became a learner in exchange, or None. With ``PROMOTE``, its disk was full.
     """
 
     kind: DecisionKind

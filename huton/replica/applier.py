@@ -15,13 +15,16 @@ from huton.replica.driver_interface import Checkpoint, ReplicaConfig
 from huton.replica.revisions import Revisions
 from huton.replica.rolling_hash import RollingHash
 from huton.replica.sessions.table import SessionTable
-from huton.statemachine import StateMachine
+from huton.statemachine import RESERVED_PREFIX, StateMachine
 from huton.storage.checkpoint_batch import CheckpointBatch
 from huton.storage.interface import LiveState
 from huton.storage.overlay import Overlay
 from huton.wire import WriteOutcome
 
 __all__ = ["AppliedState"]
+
+HOLDER_KEY: Final = RESERVED_PREFIX + b"o"
+"""The record with the id of the member that vouches for a checkpoint. Under another id, the state is a copy."""
 
 CHECKPOINT_DIVISOR: Final = 4
 """The work applied since the last checkpoint has several limits, which bound memory use and restart time.
@@ -89,6 +92,7 @@ class AppliedState:
         sessions, revisions: the session table and the revision counter.
         history: the changes made by recent commands.
         rolling_hash: the hash of all applied changes.
+        is_copy: whether the state came from a snapshot, and no comparison has confirmed it since.
         index: the index of the last applied entry.
         checkpointing: metadata of the checkpoint in progress, or None.
         replay: the work applied since the last checkpoint started.
@@ -113,6 +117,8 @@ class AppliedState:
         )
         self.overlay: Final = Overlay(base)
         self.rolling_hash: Final = RollingHash(self.overlay, config.compare_interval_ns)
+        self._id = config.raft.id.encode()
+        self.is_copy = base.get(HOLDER_KEY) not in (None, self._id)
         self.index = recovered.applied
         self.checkpointing: Snapshot | None = None
         self.replay = ReplayCost()
@@ -226,6 +232,7 @@ class AppliedState:
         self.sessions.restore(base)
         self.revisions.restore(base, snapshot.index, snapshot.configuration.version)
         self.rolling_hash.restore(base, snapshot.index, snapshot.configuration)
+        self.is_copy = True
         self.index, self._term, self._cluster_time = snapshot.index, snapshot.term, snapshot.stamp
         self.checkpointing = None
         self.replay, self._sealed_replay = ReplayCost(), ReplayCost()
@@ -271,8 +278,11 @@ class AppliedState:
         configuration = log.configurations.at(self.index)
         self.checkpointing = Snapshot(self.index, self._term, self._cluster_time, configuration)
         self.replay, self._sealed_replay = ReplayCost(), self.replay
+        records = self.rolling_hash.records()
+        if records:
+            records.append((HOLDER_KEY, b"-" if self.is_copy else self._id))
         changes = CheckpointBatch(
-            [*self.rolling_hash.records(), *self.revisions.pop_dirty_records(), *self.sessions.pop_dirty_records()],
+            [*records, *self.revisions.pop_dirty_records(), *self.sessions.pop_dirty_records()],
             self.overlay.seal(),
         )
         return Checkpoint(changes, self.checkpointing, log.summarize(self.index, self._cluster_time))

@@ -91,6 +91,7 @@ class ReplicaConfig:
         autopilot: None disables autopilot.
         compare_interval_ns: how often members compare their states; see ``huton.replica.comparison``. Must be equal on
             all members. With 0, hashes are neither sent nor stored.
+        scan_interval_ns: how often members compare their whole states, if they compare states at all.
     """
 
     raft: RaftConfig
@@ -108,6 +109,7 @@ class ReplicaConfig:
     follower_commit: bool = False
     autopilot: AutopilotConfig | None = None
     compare_interval_ns: int = 0
+    scan_interval_ns: int = 86_400_000_000_000
 
 
 class Forecast(Protocol):

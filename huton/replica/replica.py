@@ -157,8 +157,8 @@ class Replica:
         self.long_entries: Final = LongEntries(config, self.raft, applied, self._requests, self.contact)
         self._census = Census(self.raft, self.contact, self.watchers.channels, self._requests.reachable, epoch)
         self.watchers.census = self._census
-        self.autopilot: Final = Autopilot(config.autopilot, self.raft, self._requests.reachable, epoch)
-        self.comparison: Final = Comparison(config.compare_interval_ns, self.raft, applied, self._requests.reachable)
+        self.comparison: Final = Comparison(config, self.raft, applied, self._requests.reachable)
+        self.autopilot: Final = Autopilot(config.autopilot, self.raft, self.comparison, self._requests.reachable, epoch)
         # This node's proposals that are committed but not yet applied: local attempts and forwarded requests.
         self._committed: dict[Index, RequestId] = {}
         self._effects: list[Effect] = []
@@ -293,7 +293,7 @@ class Replica:
         elif type(message) is PhaseReport:
             self.autopilot.on_report(now, sender, message, self._effects)
         elif type(message) is PhaseApproved:
-            self.autopilot.on_approved(message)
+            self.autopilot.on_approved(sender, message)
         elif type(message) is StateReport:
             self.comparison.on_report(now, sender, message, self._effects)
 
@@ -391,7 +391,7 @@ class Replica:
                 if effect.reason is None:
                     self.autopilot.wake(now)
             case core.SnapshotRestored():
-                self._on_restored(effect.snapshot)
+                self._on_restored(now, effect.snapshot)
             case _:
                 self._effects.append(cast("Effect", effect))
 
@@ -423,6 +423,9 @@ class Replica:
         if self.comparison.tick(now, self._effects):
             self._step_raft(now, core_events.Propose(((INTERNAL_REQUEST_ID, SCAN_ENTRY),)))
             self.comparison.on_proposed()
+        if self.comparison.needs_checkpoint:
+            self.comparison.needs_checkpoint = False
+            self.request_checkpoint()
 
     def _on_rejected(self, effect: core.RequestRejected) -> None:
         """Handle a proposal or a read that the Raft core has rejected.
@@ -486,13 +489,13 @@ class Replica:
         """Return the data version (format of log and state) that is in effect at the log entry *index*."""
         return self.raft.log.configurations.at(index).version
 
-    def _on_restored(self, snapshot: Snapshot) -> None:
+    def _on_restored(self, now: int, snapshot: Snapshot) -> None:
         """Switch to the state of a restored *snapshot*.
 
         Pending writes whose entries the snapshot covers are retried. They are not applied twice, because the snapshot's
         session table has their results.
         """
-        self.comparison.on_restored()
+        self.comparison.on_restored(now)
         self._applied.restore(self._base, snapshot)
         self._deferred_apply = None
         committed, self._committed = self._committed, {}

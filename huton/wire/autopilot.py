@@ -6,6 +6,8 @@ import enum
 
 import attrs
 
+from huton.raft.types import NodeId
+
 __all__ = ["Phase", "PhaseApproved", "PhaseReport"]
 
 
@@ -29,15 +31,26 @@ class PhaseReport:
 
     Attributes:
         epoch: a random id of the sender's process.
+        expect: the number of voters that the sender is configured to keep; 0 from huton 0.4.0.
     """
 
     epoch: int
     phase: Phase
+    expect: int = 0
 
 
 @attrs.frozen(kw_only=True)
 class PhaseApproved:
-    """The leader allows the process ``epoch`` to advance to ``phase``."""
+    """The leader allows the process ``epoch`` to advance to ``phase``. With ``STARTING``, the message only informs.
+
+    Attributes:
+        needs_space: the approval is void if the recipient's disk has become full.
+        obstacle: what a starting recipient is waiting for.
+        silences: the members that have not replied for a while, each with that time in nanoseconds.
+    """
 
     epoch: int
     phase: Phase
+    needs_space: bool = False
+    obstacle: str = ""
+    silences: tuple[tuple[NodeId, int], ...] = ()

@@ -31,6 +31,7 @@ class StateReport:
         hashes: pairs of an index and the rolling hash at that index.
         scan: the sender's last finished scan, if any.
         wants_scan: asks the leader for an entry after ``applied`` that starts a scan.
+        is_copy: whether the sender's state comes from a snapshot, and no scan has confirmed it yet.
     """
 
     applied: int
@@ -39,3 +40,4 @@ class StateReport:
     scan: ScanResult | None
     is_scanning: bool
     wants_scan: bool
+    is_copy: bool = False

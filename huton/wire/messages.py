@@ -186,6 +186,13 @@ def _census_reply_in_range(message: CensusReply) -> bool:
     return _fit_number_bits(message.epoch) and _fit_count_bits(bits)
 
 
+def _approval_in_range(message: PhaseApproved) -> bool:
+    bits = message.epoch
+    for _, silent_ns in message.silences:
+        bits |= silent_ns
+    return _fit_number_bits(bits) and message.obstacle.isprintable()
+
+
 def _state_report_in_range(message: StateReport) -> bool:
     counts, values = message.applied | message.since, 0
     for index, value in message.hashes:
@@ -234,7 +241,7 @@ _CODEC: Final = Codec[PeerMessage](
         CensusQuery: lambda message: _fit_number_bits(message.epoch) and _fit_count_bits(message.id),
         CensusReply: _census_reply_in_range,
         StateReport: _state_report_in_range,
-        PhaseReport: lambda message: _fit_number_bits(message.epoch),
-        PhaseApproved: lambda message: _fit_number_bits(message.epoch),
+        PhaseReport: lambda message: _fit_number_bits(message.epoch | message.expect),
+        PhaseApproved: _approval_in_range,
     },
 )

@@ -51,6 +51,17 @@ def test_not_ready_warning_is_rate_limited(caplog: pytest.LogCaptureFixture) -> 
     assert caplog.messages == ["still waiting for a leader"] * 3
 
 
+def test_wait_for_autopilot_is_a_warning_only_after_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "huton.node")
+    clock = FakeClock()
+    reminder = ReadinessLogger(clock, lambda: "autopilot: a change of voters")
+    for _ in range(7):
+        reminder.log_if_due()
+        clock.time += LOG_INTERVAL_NS
+
+    assert [record.levelname for record in caplog.records] == ["INFO"] * 6 + ["WARNING"]
+
+
 MISSING = "still waiting for the other initial members, to bootstrap the cluster"
 
 

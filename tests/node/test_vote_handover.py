@@ -8,13 +8,15 @@ from pathlib import Path
 import attrs
 import pytest
 import trio
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 from trio.lowlevel import cancel_shielded_checkpoint
 
 from huton.api.node import Node
 from huton.api.open import open_node
 from huton.cli import main
+from huton.cli.client.local_node import LocalNodeClient
 from huton.errors import MemberRemoved
+from huton.storage.lmdb import LmdbStorage
 from tests.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
@@ -32,6 +34,10 @@ async def add(cluster: LocalCluster, *names: str) -> None:
         cluster.configs[name] = attrs.evolve(cluster.configs["n1"], **own)
     await cluster.start(*names)
     await cluster.ready()
+
+
+async def run_command(*arguments: str) -> Result:
+    return await trio.to_thread.run_sync(partial(CliRunner().invoke, main, arguments))
 
 
 def voters(node: Node) -> set[str]:
@@ -52,6 +58,32 @@ async def test_all_voters_stop_at_once_and_the_learners_take_over(tmp_path: Path
         assert voters(node) == {"n4", "n5", "n6"}
         await until(lambda: node.status().failures_tolerated() == 1, "connections to all voters")
         assert "which was stopping" in (await node.metrics()).autopilot.decisions[-1][1]
+        await until(lambda: sum(member.reachable for member in node.members()) == 3, "the departures to be noticed")
+        verified = await run_command("verify", "--data-dir", str(tmp_path / "n4"))
+        assert (verified.exit_code, verified.output.count("departed"), verified.output.count("equal")) == (0, 3, 3)
+        exported = await trio.to_thread.run_sync(LocalNodeClient(tmp_path / "n4", timeout=DEADLINE_S).metrics)
+        assert {"huton_voters 3", "huton_learners 3", "huton_autopilot_ready 1"} <= set(exported.splitlines())
+        assert (await node.metrics()).autopilot.decisions_seen >= 3
+
+
+async def test_node_that_is_too_full_to_vote_says_why_it_is_not_ready(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with local_cluster(tmp_path, autopilot=True) as cluster:
+        await cluster.ready()
+        measure = LmdbStorage.free_space
+        monkeypatch.setattr(
+            LmdbStorage,
+            "free_space",
+            lambda self: attrs.evolve(measure(self), state=-1) if self.identity.name == "n4" else measure(self),
+        )
+        own = {"name": "n4", "data_dir": tmp_path / "n4", "bind": free_address()}
+        cluster.configs["n4"] = attrs.evolve(cluster.configs["n1"], **own)
+
+        await cluster.start("n4")
+
+        core = cluster.node("n4")._backend.core
+        await until(lambda: "autopilot: disk space" in (core.not_ready_reason() or ""), "the reason")
 
 
 async def test_fleet_comes_back_after_a_full_stop(tmp_path: Path) -> None:
@@ -78,8 +110,7 @@ async def test_new_node_is_ready_only_after_it_has_replaced_a_silent_voter(
         await add(cluster, "n4")
 
         assert voters(cluster.node("n4")) == {"n1", "n2", "n4"}
-        arguments = ["status", "--wait", "--data-dir", str(tmp_path / "n4")]
-        result = await trio.to_thread.run_sync(partial(CliRunner().invoke, main, arguments))
+        result = await run_command("status", "--wait", "--data-dir", str(tmp_path / "n4"))
         assert "autopilot  expected voters: 3, ready" in result.output
         assert "gave n4 the vote of n3, which was silent" in result.output
 

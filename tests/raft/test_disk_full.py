@@ -8,12 +8,13 @@ from huton.raft.effects import Apply, FailureReason, Persist, ProposalUndecided,
 from huton.raft.events import Checkpointed, DiskSpaceChanged, PersistDeferred, Persisted, Receive
 from huton.raft.log import MARK_BYTES
 from huton.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
-from huton.raft.types import Entry, EntryKind, Index, NodeId, Role, Term
+from huton.raft.types import Entry, EntryKind, Index, MemberRole, NodeId, Role, Term
 from tests.raft.harness import (
     ELECTION_NS,
     N1,
     N2,
     N3,
+    N4,
     NOW,
     append,
     complete_applies,
@@ -22,6 +23,7 @@ from tests.raft.harness import (
     make_leader,
     make_raft,
     make_working_leader,
+    member_of,
     of_type,
     propose,
     request_vote,
@@ -29,7 +31,7 @@ from tests.raft.harness import (
     win_election,
 )
 from tests.raft.minicluster import Cluster
-from tests.raft.test_membership import make_cluster, run_heartbeats
+from tests.raft.test_membership import done, make_cluster, reason, roles, run_heartbeats
 
 DISK_FULL = DiskSpaceChanged(has_space=False)
 DISK_HAS_SPACE = DiskSpaceChanged(has_space=True)
@@ -308,3 +310,28 @@ def test_full_follower_accepts_commands_that_free_space() -> None:
     raft.step(NOW, DiskSpaceChanged(has_space=False, reserve_bytes=5))
     assert taken(more, less, more, more) == (more, less, more)
     assert taken(more) == ()
+
+
+def test_full_cluster_admits_and_promotes_a_member() -> None:
+    cluster = full_leader(N2, N3)
+
+    cluster.change_members(N1, member_of(N4, MemberRole.JOINING))
+    run_heartbeats(cluster, 4)
+
+    assert roles(cluster, N4)[N4] is MemberRole.VOTER
+
+
+def test_leader_with_space_rejects_commands_that_no_quorum_can_store() -> None:
+    """They would stay in its log, ahead of the change that replaces a full voter."""
+    cluster = make_cluster()
+    for id, expected in ((N2, None), (N3, FailureReason.STORAGE_FULL)):
+        cluster.step(id, DISK_FULL)
+        run_heartbeats(cluster)
+
+        [request] = cluster.propose(N1, 1)
+        cluster.settle()
+
+        assert reason(cluster, request) is expected
+    request = cluster.change_members(N1, member_of(N4, MemberRole.LEARNER))
+    cluster.settle()
+    assert done(cluster, request)

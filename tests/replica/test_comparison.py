@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import Timeout
-from huton.raft.types import DATA_VERSION
+from huton.raft.events import ChangeMembers, Timeout
+from huton.raft.types import DATA_VERSION, Member, MemberRole
 from huton.replica import Replica
+from huton.replica.applier import HOLDER_KEY, AppliedState
 from huton.replica.comparison import scan
 from huton.replica.rolling_hash import RollingHash
 from huton.storage.memory import MemoryState
@@ -85,13 +86,16 @@ def run(cluster: Cluster, *, is_writing: bool = False) -> list[Replica]:
         ("abc", "ddd"),
         ("aabb", "dddd"),
         ("bbaaa", "OO..."),
+        ("bBa", "ddd"),
+        ("bBaaa", "OO..."),
     ],
 )
 def test_only_a_majority_outvotes_a_member(states: str, verdicts: str) -> None:
-    """In *verdicts*, O is outvoted, and d is disputed."""
+    """A capital in *states* is a copy. In *verdicts*, O is outvoted, and d is disputed."""
     cluster = started(len(states))
     for replica, state in zip(cluster.nodes.values(), states, strict=True):
-        commit(replica.overlay, {b"k": state.encode()})
+        commit(replica.overlay, {b"k": state.lower().encode()})
+        replica._applied.is_copy = state.isupper()
 
     replicas = run(cluster, is_writing=True)
 
@@ -123,3 +127,55 @@ def test_scan_depends_neither_on_slices_nor_on_later_writes(size: int, monkeypat
 
     assert results == results[:1] * 2 * size
     assert 20 < results[0].records < 25
+
+
+def test_sole_voter_does_not_outvote_its_learner() -> None:
+    cluster = started(2)
+    leader = cluster.leader()
+    [other] = set(cluster.names) - {leader}
+    cluster.step(leader, ChangeMembers(1, (Member(other, "h:1", MemberRole.LEARNER),)))
+    cluster.deliver()
+    commit(cluster.nodes[leader].overlay, {b"k": b"wrong"})
+
+    replicas = run(cluster, is_writing=True)
+
+    assert cluster.nodes[other].status().configuration.voters == (leader,)
+    assert [(each.comparison.is_outvoted, each.comparison.is_disputed) for each in replicas] == [(False, True)] * 2
+
+
+def plant_dormant(replica: Replica) -> None:
+    commit(replica.overlay, {b"k": b"wrong"})
+    replica.overlay.unhashed.clear()
+
+
+@pytest.mark.parametrize(("wrong", "stays_copy"), [((), False), (("n0", "n2"), True)])
+def test_copy_asks_for_a_scan_and_keeps_the_outcome_across_restarts(wrong: tuple[str, ...], stays_copy: bool) -> None:
+    cluster = started(3)
+    copy = cluster.nodes["n2"]
+    copy._applied.is_copy = True
+    for name in wrong:
+        plant_dormant(cluster.nodes[name])
+
+    replicas = run(cluster)
+
+    assert copy.comparison.is_copy is copy.comparison.is_copy_in_doubt is stays_copy
+    assert not any(replica.comparison.is_outvoted for replica in replicas)
+    stored = MemoryState({HOLDER_KEY: dict(cluster.checkpoints["n2"][-1].changes)[HOLDER_KEY]})
+    restarted = [
+        AppliedState(cluster.nodes[name].config, recovered_state_of(cluster.names), stored, cluster.machines[name])
+        for name in ("n2", "n1")
+    ]
+    assert [each.is_copy for each in restarted] == [stays_copy, True]
+
+
+def test_scheduled_scan_finds_a_dormant_difference() -> None:
+    cluster = started(3)
+    plant_dormant(cluster.nodes["n1"])
+    assert not any(replica.comparison.scans for replica in run(cluster))
+
+    for replica in cluster.nodes.values():
+        replica.raft.state.cluster_time += replica.config.scan_interval_ns
+    replicas = run(cluster)
+
+    assert [replica.comparison.is_outvoted for replica in replicas] == [False, True, False]
+    assert len({send.message.scan.index for _, send in cluster.sent if getattr(send.message, "scan", None)}) == 1

@@ -469,8 +469,12 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         {"epoch": 1, "answers": [[2, 3], [4, None]]},
     ),
     (LongWork(), 15, {}),
-    (PhaseReport(epoch=1, phase=Phase.STOPPING), 16, {"epoch": 1, "phase": 2}),
-    (PhaseApproved(epoch=1, phase=Phase.RUNNING), 17, {"epoch": 1, "phase": 1}),
+    (PhaseReport(epoch=1, phase=Phase.STOPPING, expect=3), 16, {"epoch": 1, "phase": 2, "expect": 3}),
+    (
+        PhaseApproved(epoch=1, phase=Phase.RUNNING, obstacle="o", silences=((NodeId("a"), 4),)),
+        17,
+        {"epoch": 1, "phase": 1, "needs_space": False, "obstacle": "o", "silences": [["a", 4]]},
+    ),
     (
         StateReport(
             applied=2,
@@ -488,6 +492,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
             "scan": {"index": 2, "records": 3, "digest": b"d"},
             "is_scanning": False,
             "wants_scan": True,
+            "is_copy": False,
         },
     ),
     (TimeoutNow(term=Term(1)), 11, {"term": 1}),

@@ -101,6 +101,7 @@ class Metrics:
         queues_omitted: whether the cluster has more queues than that.
         backups: the state of scheduled backups; None if the cluster has never had any, and this node schedules none.
         autopilot: autopilot's recent decisions; None if it is disabled, or this node has no cluster yet.
+        failures_tolerated: as in ``NodeStatus``. Only on the leader does it count full and frozen voters as failed.
         agreed_index: the latest log index at which a majority of the voters confirmed the hash of this node's changes.
         differing_members: the names of the connected members whose states differ from this node's.
         state_differences: how often this node has reported such a difference.
@@ -134,6 +135,7 @@ class Metrics:
     queues_omitted: bool = False
     backups: BackupStatus | None = None
     autopilot: AutopilotStatus | None = None
+    failures_tolerated: int = 0
     agreed_index: int = 0
     differing_members: tuple[str, ...] = ()
     state_differences: int = 0

@@ -131,11 +131,15 @@ class AutopilotStatus:
         ready: whether the leader has told this process that a rolling deployment may go on.
         decisions: the cluster's last 32 decisions, oldest first, as pairs of an age in seconds and a description. They
             are replicated, so they outlive the members that made them.
+        waiting_for: why this process is not ready; None if it is.
+        decisions_seen: the number of decisions that this node has observed since it started.
     """
 
     expect: int
     ready: bool
     decisions: tuple[tuple[float, str], ...]
+    waiting_for: str | None = None
+    decisions_seen: int = 0
 
 
 @public("huton")
@@ -209,7 +213,8 @@ class MemberDigest:
     """One member's part of a ``Verification``.
 
     Attributes:
-        result: "equal", "differs" (from a majority of the voters), "no-majority" or "no-reply".
+        result: "equal", "differs" (from a majority of the voters), "no-majority", "no-reply", or "departed" for an
+            unreachable learner that autopilot will remove.
         records, digest: the number of stored records, and their SHA-256 in hexadecimal; None without a reply.
     """
 

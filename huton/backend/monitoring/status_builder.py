@@ -113,17 +113,23 @@ def collect_metrics(
         connection_stats: the counters of its Redis and HTTP servers.
         warning_log: the log that counts failed authentication attempts.
     """
-    driver, behind = core.driver, {}
+    driver, behind, reports = core.driver, {}, {}
     latencies = [LatencyHistogram()] * 4
     if driver is not None:
         latencies = [driver.commit_latency, driver.read_latency, driver.disk.sync_latency, driver.apply_latency]
         status = driver.replica.status()
         behind = {member_name(node): max(0, status.commit_index - index) for node, index in status.match_index}
+        raft = driver.replica.raft
+        full = raft.disk_full_members()
+        for node, silent_ns in ((status.id, 0), *raft.follower_silence_ns()):
+            reports[member_name(node)] = MemberReport(0, silent_ns / 1e9, node in full)
     commit, read, sync, apply = [
         Histogram(HISTOGRAM_BOUNDS_S, tuple(histogram.counts), histogram.total_ns / 1e9) for histogram in latencies
     ]
+    node_status = build_status(core)
     return Metrics(
-        status=build_status(core),
+        status=node_status,
+        failures_tolerated=node_status.failures_tolerated(reports),
         elections=core.event_log.elections,
         behind=behind,
         commit=commit,
@@ -215,6 +221,8 @@ def _autopilot_status(core: NodeCore) -> AutopilotStatus | None:
     return AutopilotStatus(
         expect=replica.config.autopilot.expect,
         ready=not replica.autopilot.delays_readiness,
+        waiting_for=replica.autopilot.obstacle,
+        decisions_seen=core.event_log.decisions,
         decisions=tuple(
             (max(0, replica.cluster_time - each.stamp) / 1e9, describe_decision(each)) for each in decisions
         ),

@@ -107,6 +107,8 @@ def _print_autopilot(autopilot: dict[str, Any], failures: int) -> None:
     tolerance = "no quorum" if failures < 0 else f"{failures} voter failure{'s' * (failures != 1)}"
     click.echo(f"tolerance  {tolerance}")
     click.echo(f"autopilot  expected voters: {autopilot['expect']}, {'ready' if autopilot['ready'] else 'not ready'}")
+    if autopilot.get("waiting_for"):
+        click.echo(escape_controls(f"{'':<10} waiting for {autopilot['waiting_for']}"))
     for decision in autopilot["decisions"]:
         click.echo(escape_controls(f"{'':<10} {decision['age']:,.0f} s ago: {decision['text']}"))
 
@@ -135,7 +137,7 @@ def _check_ready(client: NodeClient) -> None:
     try:
         client.get(BUCKET_DEFAULT, b"ready?")
         if not client.status().get("autopilot", {}).get("ready", True):
-            raise NoLeader(f"{client.target} is waiting for autopilot to replace a voter")
+            raise NoLeader(f"{client.target} is waiting for autopilot")
     except PermissionDenied:  # The credential is for monitoring, or for other buckets.
         if not client.is_ready():
             raise NoLeader(f"{client.target} cannot complete a read") from None
@@ -151,6 +153,8 @@ def _not_ready_reason(client: NodeClient) -> str | None:
         return f"{node_status['name']} is replacing its data, which differs from the majority's"
     if node_status["cluster_id"] is None:
         return f"{node_status['name']} is not in a cluster yet; see its log for the nodes that it is waiting for"
+    if node_status["leader"] and (obstacle := node_status.get("autopilot", {}).get("waiting_for")):
+        return f"{node_status['name']} is waiting for {obstacle}"
     unreachable = [member["name"] for member in node_status["members"] if not member.get("reachable", True)]
     if unreachable:
         return f"{node_status['name']} cannot reach {', '.join(unreachable)}"

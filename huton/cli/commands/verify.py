@@ -31,7 +31,8 @@ Examples:
   huton verify --timeout 1h --json
 
 \b
-Exit code 1: members differ. Exit code 3: a member sent no result.""",
+Exit code 1: members differ. Exit code 3: a member sent no result.
+With autopilot, an unreachable learner counts as departed, which is no error.""",
 )
 @click.option(
     "--timeout",

@@ -1,7 +1,10 @@
 """Exchange hashes with the other members, and decide whether this member's state is wrong.
 
 Each member judges only itself, and the leader has no special weight. A member is *outvoted* if a majority of the voters
-agree on another hash for the same index. It is *disputed* if a voter differs from it, and no majority takes its side.
+agree on another hash for the same index. It is *disputed* if a member differs from it, and no majority takes its side.
+
+A state that came from a snapshot is a *copy*. It repeats any fault of its source, so it does not count towards these
+majorities until a scan of the whole state has confirmed it. A sole voter needs a learner on its side.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from huton.raft.quorum import vote_result
 from huton.raft.types import LEADER, NodeId
 from huton.replica.applier import AppliedState
 from huton.replica.comparison.scan import StateScan
-from huton.replica.driver_interface import Effect, Send, StatesDiffer
+from huton.replica.driver_interface import Effect, ReplicaConfig, Send, StatesDiffer
 from huton.wire.comparison import COMPARISON_SINCE, ScanResult, StateReport
 
 __all__ = ["Comparison"]
@@ -35,7 +38,7 @@ _Hashes = dict[tuple[int, int], object]
 
 
 class Comparison:
-    """Compares the state of one replica with those of the *reachable* members, every *interval_ns* unless that is 0.
+    """Compares the state of one replica with those of the *reachable* members, at the intervals in *config*.
 
     Attributes:
         due_at: when to call ``tick``; None if there is nothing to do.
@@ -43,16 +46,21 @@ class Comparison:
         differing: the connected members whose states differ from this member's.
         is_outvoted: once set, the driver must stop the replica and replace its state.
         is_disputed: while set, the driver must not give the state to another member.
+        is_copy_in_doubt: whether the state is a copy that the connected voters may still refute, or that differs.
+        needs_checkpoint: set when a scan has judged a copy. The replica clears it, and stores the outcome.
         scans: the last finished scan of each member, including this one.
     """
 
-    def __init__(self, interval_ns: int, raft: Raft, applied: AppliedState, reachable: dict[NodeId, None]) -> None:
-        self.due_at: int | None = None
+    def __init__(self, config: ReplicaConfig, raft: Raft, applied: AppliedState, reachable: dict[NodeId, None]) -> None:
+        self.is_copy_in_doubt = applied.is_copy and config.compare_interval_ns > 0
+        self.needs_checkpoint = False
+        self.due_at: int | None = 0 if self.is_copy_in_doubt else None
         self.agreed_index = 0
         self.differing: tuple[NodeId, ...] = ()
         self.is_outvoted = self.is_disputed = False
         self.scans: dict[NodeId, ScanResult] = {}
-        self._interval_ns = interval_ns
+        self._interval_ns = config.compare_interval_ns
+        self._scan_interval_ns = config.scan_interval_ns
         self._me = raft.config.id
         self._raft = raft
         self._applied = applied
@@ -63,8 +71,16 @@ class Comparison:
         self._report_at = self._repeat_at = 0
         self._scan: StateScan | None = None
         self._wants_scan = False
+        self._scanned_at = 0
+        # The cluster time of the next scheduled scan; 0 until this member knows the cluster time.
+        self._next_scan_at = 0
         # The term in which this member last proposed a scan, and the index of that entry.
         self._proposed = (0, 0)
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether this member's state is a copy that no scan has confirmed yet."""
+        return self._applied.is_copy
 
     def tick(self, now: int, out: list[Effect]) -> bool:
         """Do the work that is due, and return whether the replica must propose ``SCAN_ENTRY``."""
@@ -72,11 +88,13 @@ class Comparison:
             return False
         if self._scan is not None and (result := self._scan.advance()) is not None:
             self.close()
-            self.scans[self._me], self._report_at = result, now
+            self.scans[self._me] = result
+            self._report_at = self._scanned_at = now
         is_report_due = now >= self._report_at
         if is_report_due:
             self._report_at = now + self._interval_ns
             self._forget_silent_members(now)
+            self._wants_scan = self._wants_scan or self._is_scan_needed()
             self._send_report(now, out)
             self._judge(now, out)
         if self._scan is not None:
@@ -103,7 +121,7 @@ class Comparison:
         self._reports[sender], self._heard_at[sender] = report, now
         if report.scan is not None:
             self.scans[sender] = report.scan
-        if self.differing or _differences(_hashes(self._own_report()), _hashes(report)):
+        if self.differing or self.is_copy or _differences(_hashes(self._own_report()), _hashes(report)):
             self._judge(now, out)
         if report.wants_scan and self._raft.role is LEADER:
             self._wake(now)
@@ -124,6 +142,7 @@ class Comparison:
             scan=self.scans.get(self._me),
             is_scanning=self._scan is not None,
             wants_scan=self._wants_scan,
+            is_copy=applied.is_copy,
         )
 
     def _send_report(self, now: int, out: list[Effect]) -> None:
@@ -135,8 +154,14 @@ class Comparison:
     # ------------------------------------------------------------------ the verdict
 
     def is_majority(self, members: Iterable[NodeId]) -> bool:
-        """Return whether *members* include a majority of the voters; during a change, of the old and of the new."""
-        return vote_result(self._raft.quorums, dict.fromkeys(members, True)) is True
+        """Return whether *members*, without copies, are at least two and include a majority of each set of voters."""
+        witnesses = {member: True for member in members if not self._is_copy(member)}
+        return len(witnesses) > 1 and vote_result(self._raft.quorums, witnesses) is True
+
+    def _is_copy(self, member: NodeId) -> bool:
+        if member == self._me:
+            return self.is_copy
+        return member not in self._reports or self._reports[member].is_copy
 
     def _judge(self, now: int, out: list[Effect]) -> None:
         if self.is_outvoted or self._raft.is_restoring:
@@ -157,11 +182,32 @@ class Comparison:
             if any(self._has_majority(everyone, peer, covered) for covered in differences):
                 self.is_outvoted = self.is_disputed = True
             elif not any(self._has_majority(everyone, self._me, covered) for covered in differences):
-                self.is_disputed = self.is_disputed or peer in self._raft.other_voters
+                self.is_disputed = True
         known, self.differing = self.differing, tuple(sorted(first_differences))
         if self.is_outvoted or any(peer not in known for peer in self.differing):
             self._send_report(now, out)  # The others must learn of it too.
             out.append(StatesDiffer(self.differing, min(first_differences.values()), self.is_outvoted))
+            self.needs_checkpoint = self.is_copy
+        if self.is_copy:
+            self._judge_copy(now)
+
+    def _judge_copy(self, now: int) -> None:
+        """Confirm this member's copy if a majority has the same whole state, or if no member has another one."""
+        scan, peers = self.scans.get(self._me), self._raft.peers
+        equal = [self._me, *[peer for peer in peers if scan is not None and self.scans.get(peer) == scan]]
+        if not self.is_outvoted and (len(equal) > len(peers) or self.is_majority(equal)):
+            self._applied.is_copy, self.is_copy_in_doubt, self.needs_checkpoint = False, False, True
+            self._wake(now)
+        elif scan is None or self.differing or self._scan is not None:
+            self.is_copy_in_doubt = True
+        else:
+            # A voter that is far behind may never reach the entry.
+            is_recent = now < self._scanned_at + EXPIRY_INTERVALS * self._interval_ns
+            self.is_copy_in_doubt = any(
+                self.may_finish_scan(voter, scan.index)
+                and (is_recent or (voter in self._reports and self._reports[voter].is_scanning))
+                for voter in self._raft.other_voters
+            )
 
     def _has_majority(self, everyone: dict[NodeId, _Hashes], member: NodeId, covered: tuple[int, int]) -> bool:
         value = everyone[member][covered]
@@ -174,11 +220,38 @@ class Comparison:
         self._wants_scan = True
         self._wake(now)
 
+    def _is_scan_needed(self) -> bool:
+        """Return whether a scan is due by the schedule, or to confirm this member's copy."""
+        raft, scan = self._raft, self.scans.get(self._me)
+        if not raft.peers or raft.leader is None or self._scan is not None:
+            return False
+        if not self._next_scan_at:
+            self._schedule_scan()
+        if raft.cluster_time >= self._next_scan_at:
+            return True
+        if not self.is_copy:
+            return False
+        # A member that has missed the last scan, because it was away or has restarted since, may tip the balance.
+        return scan is None or any(
+            report.applied >= scan.index
+            and not report.is_scanning
+            and (report.scan is None or report.scan.index < scan.index)
+            for peer, report in self._reports.items()
+            if peer in raft.peers
+        )
+
+    def _schedule_scan(self) -> None:
+        """All members choose the same multiple of the interval, so the schedule outlives each of them."""
+        if self._raft.leader is not None:
+            self._next_scan_at = (self._raft.cluster_time // self._scan_interval_ns + 1) * self._scan_interval_ns
+
     def _claim_scan(self) -> bool:
         """Leader: return whether a member wants a scan that is not in the log yet, and the last one has ended."""
         raft = self._raft
         if raft.role is not LEADER or self._applied.revisions.version < COMPARISON_SINCE:
             return False
+        if raft.is_reserve_exhausted:
+            return False  # The entry would not fit, and a failed write ends the leadership.
         reports = [self._own_report(), *self._reports.values()]
         is_wanted = any(each.wants_scan and (raft.current_term, each.applied) >= self._proposed for each in reports)
         if not is_wanted or any(each.is_scanning for each in reports):
@@ -196,6 +269,7 @@ class Comparison:
         if self._interval_ns:
             self.close()
             self._scan, self._wants_scan = StateScan(self._applied), False
+            self._schedule_scan()
             self._wake(now)
 
     def may_finish_scan(self, peer: NodeId, index: int) -> bool:
@@ -203,13 +277,14 @@ class Comparison:
         scan, report = self.scans.get(peer), self._reports.get(peer)
         if peer not in self._heard_at or (scan is not None and scan.index >= index):
             return False
-        return report is None or report.applied < index or report.is_scanning
+        return report is None or report.applied < index or report.is_scanning or report.wants_scan
 
-    def on_restored(self) -> None:
-        """Forget the scans of the state that a snapshot has replaced, and repeat an unfinished one."""
-        self._wants_scan = self._wants_scan or self._scan is not None
+    def on_restored(self, now: int) -> None:
+        """Forget the scans of the state that a snapshot has replaced, and ask for a scan of the copy."""
         self.close()
         self.scans.pop(self._me, None)
+        self.is_copy_in_doubt = self._interval_ns > 0
+        self._wake(now)
 
     def close(self) -> None:
         """End the scan in progress, if any."""

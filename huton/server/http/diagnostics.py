@@ -142,7 +142,8 @@ def _diagnose_no_leader(metrics: Metrics, details: StatusDetails) -> Iterator[Di
         problem,
         (
             f"A quorum needs {needed} of {len(voters)} members. Unreachable from this node: "
-            f"{', '.join(unreachable)}. Restart them or repair the network."
+            f"{', '.join(unreachable)}. Restart them or repair the network. If their disks are lost, "
+            "stop the remaining members and run huton recover."
         ),
     )
 
@@ -166,6 +167,12 @@ def _diagnose_members(
     if details.autopilot is not None and voters < details.autopilot.expect:
         problem = f"The cluster has {voters} of the {details.autopilot.expect} expected voters."
         yield Diagnosis(False, problem, "Start more nodes with the same settings.")
+    elif details.autopilot is not None and voters > details.autopilot.expect:
+        problem = f"The cluster has {voters} voters, but this node expects {details.autopilot.expect}."
+        yield Diagnosis(False, problem, "Give all members autopilot and the same expect. The highest setting counts.")
+    if details.autopilot is not None and details.autopilot.waiting_for is not None:
+        problem = "This node is not ready, so a rolling deployment must wait."
+        yield Diagnosis(False, problem, f"It is waiting for {details.autopilot.waiting_for}.")
     for member in members:
         name, seconds, report = member.name, silences[member.name], reports.get(member.name)
         leader_has_contact = report is not None and report.silent is not None and report.silent < SILENCE_THRESHOLD_S
@@ -192,10 +199,12 @@ def _diagnose_members(
                 ),
             )
         elif name in full and name != metrics.status.name:
+            can_replace = details.autopilot is not None and member.part == "voter"
             yield Diagnosis(
                 failures_tolerated < 0,
                 f"The disk or quota of {name} is full, so it accepts only deletions.{warning}",
-                f"Open the status page of {name} to see which limit it has reached.",
+                f"Open the status page of {name} to see which limit it has reached."
+                + " Autopilot gives its vote to a new node that has space." * can_replace,
             )
         elif report is not None and report.behind > LAG_THRESHOLD_ENTRIES:
             yield Diagnosis(
@@ -236,7 +245,8 @@ def _diagnose_differences(metrics: Metrics) -> Iterator[Diagnosis]:
         yield Diagnosis(
             True,
             f"This node's state differs from that of {', '.join(metrics.differing_members)}.",
-            "Start all voters, so that a majority can decide. Otherwise remove the member whose data is wrong.",
+            "Start all voters, so that a majority can decide. A fresh copy of another member has no say. "
+            "If the difference remains, repair or remove the members whose data is wrong.",
         )
 
 

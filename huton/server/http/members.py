@@ -38,7 +38,7 @@ async def fetch_member_reports(context: ServerContext) -> dict[str, MemberReport
 
 def autopilot_json(status: AutopilotStatus) -> dict[str, object]:
     decisions = [{"age": age, "text": text} for age, text in status.decisions]
-    return {"expect": status.expect, "ready": status.ready, "decisions": decisions}
+    return {"expect": status.expect, "ready": status.ready, "waiting_for": status.waiting_for, "decisions": decisions}
 
 
 async def get_members(context: ServerContext, request: Request) -> Response:

@@ -72,6 +72,7 @@ async def get_metrics(context: ServerContext, request: Request) -> Response:
 def _format_metrics(metrics: Metrics, runs: Sequence[RunCounts], lease_ages: Mapping[bytes, float]) -> Iterator[str]:
     for family in (
         *_cluster_metrics(metrics),
+        *_membership_metrics(metrics),
         *_disk_metrics(metrics),
         *_client_metrics(metrics),
         *_bucket_metrics(metrics),
@@ -167,6 +168,42 @@ def _cluster_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
         "gauge",
         "1 while this node replaces a state that differs from the majority's, otherwise 0.",
         [({}, metrics.quarantined)],
+    )
+
+
+def _membership_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
+    roles = [member.role for member in metrics.status.members]
+    yield MetricFamily("huton_voters", "gauge", "Members that vote.", [({}, roles.count("voter"))])
+    yield MetricFamily(
+        "huton_learners",
+        "gauge",
+        "Members without a vote, including unreachable ones.",
+        [({}, roles.count("learner") + roles.count("joining"))],
+    )
+    yield MetricFamily(
+        "huton_failures_tolerated",
+        "gauge",
+        "Further voters that can fail before writes stop. Only the leader counts full and frozen voters as failed.",
+        [({}, metrics.failures_tolerated)],
+    )
+    autopilot = [] if metrics.autopilot is None else [metrics.autopilot]
+    yield MetricFamily(
+        "huton_autopilot_expected_voters",
+        "gauge",
+        "This node's setting for the number of voters.",
+        [({}, each.expect) for each in autopilot],
+    )
+    yield MetricFamily(
+        "huton_autopilot_ready",
+        "gauge",
+        "1 once this node has let a rolling deployment go on, otherwise 0.",
+        [({}, each.ready) for each in autopilot],
+    )
+    yield MetricFamily(
+        "huton_autopilot_decisions_total",
+        "counter",
+        "Membership changes by autopilot that this node has observed.",
+        [({}, each.decisions_seen) for each in autopilot],
     )
 
 

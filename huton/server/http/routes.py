@@ -212,9 +212,20 @@ async def get_ready(context: ServerContext, _request: Request) -> Response:
     # All members apply a long command at once, so a failure would take the whole cluster out of service.
     if not timeout.cancelled_caught or context.is_ready_but_delayed():
         return json_response(200, {"status": "ok"})
-    raise HttpProblem(
-        503, "not-ready", "this node is not ready to serve requests", headers=[(b"Retry-After", RETRY_AFTER)]
-    )
+    detail = f"this node is not ready to serve requests: it is waiting for {_public_obstacle(context)}"
+    raise HttpProblem(503, "not-ready", detail, headers=[(b"Retry-After", RETRY_AFTER)])
+
+
+def _public_obstacle(context: ServerContext) -> str:
+    """Return why the node is not ready, without the names and addresses that a client needs credentials for."""
+    status, details = context.admin.status(), context.status_details()
+    if details.quarantined:
+        return "a snapshot, because its state differs from the majority's"
+    if not status.members:
+        return "other nodes, to form or join a cluster"
+    if status.leader is None:
+        return "a leader, which needs a majority of the voters"
+    return (details.autopilot and details.autopilot.waiting_for) or "a reply from the leader"
 
 
 PROBE_PATHS: Final = (b"/health", b"/ready")

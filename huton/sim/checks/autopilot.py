@@ -1,4 +1,8 @@
-"""Check autopilot's decisions against the messages that the leader has received, and that it finishes its work."""
+"""Check autopilot against its documented rules, and that it finishes its work.
+
+The checks use neither the policy nor its view of the members. They keep their own records of the replies that each
+leader has accepted, and take settings, disks and deletions from the simulated world.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +12,12 @@ from typing import TYPE_CHECKING, Final
 from huton.raft.events import ChangeMembers, PeerRestarted, PeerUnreachable, Timeout
 from huton.raft.messages import AppendEntriesReply, PreVoteReply
 from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Term
+from huton.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Snapshot, Term
 from huton.replica import PeerReachable, PrepareStop, Receive, Send
 from huton.sim.checks.base import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState
+from huton.statemachine import StateReader
 from huton.wire import PeerMessage
 from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
 
@@ -27,42 +32,56 @@ REPLACE_AFTER_TIMEOUTS: Final = 5
 
 
 class AutopilotRules(Check):
-    """Autopilot keeps the number of voters, acts only on silent or stopping members, and approves nothing early."""
+    """Autopilot has a documented reason for each change, and approves no start or stop early."""
 
     name = "autopilot"
     source = "docs/membership.md"
     sent_types = (PhaseApproved, PreVoteReply)
-    received_types = (AppendEntriesReply, PhaseReport)
+    received_types = (AppendEntriesReply, PhaseReport, PhaseApproved)
     event_types = (Timeout, ChangeMembers, PeerRestarted, PrepareStop, PeerReachable, PeerUnreachable)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         # What the leader of each term has received from each member.
         self._replied_at: dict[tuple[Term, NodeId], int] = {}
+        self._said_full: dict[tuple[Term, NodeId], bool] = {}
         self._reports: dict[tuple[Term, NodeId], PhaseReport] = {}
+        # The setting of each process, by its node and its epoch.
+        self._expects: dict[tuple[NodeId, int], int] = {}
         self._ever_stopped: dict[NodeId, None] = {}
+        self._ever_full: dict[NodeId, None] = {}
         self._connected: dict[NodeId, dict[NodeId, None]] = {}
+        # The processes that are not ready yet, with the index of the last snapshot that they have installed, or 0.
+        self._starting: dict[NodeId, int] = {}
         # The nodes that were lost when each node first started.
         self._lost_before: dict[NodeId, list[NodeId]] = {}
         # The entries in which an operator removed a member.
         self._bans: dict[tuple[Index, Term], tuple[NodeId, ...]] = {}
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
-        ids = self.world.ids
-        self._connected[ids[member.name]] = {}
+        ids, id = self.world.ids, self.world.ids[member.name]
+        self._connected[id], self._starting[id], self._expects[id, member.incarnation] = {}, 0, member.expect
         lost = [ids[name] for name, node in self.world.members.items() if node.lost_reason and node.incarnation]
-        self._lost_before.setdefault(ids[member.name], lost)
+        self._lost_before.setdefault(id, lost)
+
+    def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
+        if self.world.ids[member.name] in self._starting:
+            self._starting[self.world.ids[member.name]] = snapshot.index
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         message, key, progress = event.message, (state.current_term, event.sender), state.progress.get(event.sender)
+        self._check_readiness(member, state)
         if progress is None:
             return
         if isinstance(message, PhaseReport):
             known = self._reports.get(key)
             if known is None or known.epoch != message.epoch or known.phase < message.phase:
                 self._reports[key] = message
-        elif progress.last_contact_at == state.cluster_time:
-            self._replied_at[key] = state.cluster_time
+        elif isinstance(message, AppendEntriesReply) and message.term == key[0]:
+            if message.full:
+                self._ever_full[event.sender] = None
+            if message.round >= progress.restart_round:
+                self._replied_at[key], self._said_full[key] = state.cluster_time, message.full
 
     def on_event(
         self,
@@ -72,7 +91,9 @@ class AutopilotRules(Check):
     ) -> None:
         if isinstance(event, PrepareStop):
             self._ever_stopped[state.id] = None
-        elif isinstance(event, PeerReachable):
+            self._starting.pop(state.id, None)
+        self._check_readiness(member, state)
+        if isinstance(event, PeerReachable):
             self._connected[state.id][event.peer] = None
         elif isinstance(event, PeerUnreachable):
             self._connected[state.id].pop(event.peer, None)
@@ -80,40 +101,76 @@ class AutopilotRules(Check):
             return
         elif isinstance(event, PeerRestarted):
             self._reports.pop((state.current_term, event.peer), None)
+            self._said_full.pop((state.current_term, event.peer), None)
         elif isinstance(event, ChangeMembers):
             if event.ban and state.log.last_cluster_time == state.cluster_time:
                 self._bans.setdefault((state.log.last_index, state.current_term), event.remove)
-        else:
+        elif isinstance(event, Timeout):
             new = state.configuration if state.pending_change is None else state.pending_change.new
             is_new = new.decisions and new.decisions[-1].stamp == state.cluster_time
             if is_new and state.log.term_at(state.commit_index) == state.current_term:
                 for problem in self._decision_problems(state, state.log.configurations.at(state.commit_index), new):
                     raise self.violation(f"{member.name} {problem}")
 
+    # ------------------------------------------------------------------ decisions
+
     def _decision_problems(self, state: RaftState, old: Configuration, new: Configuration) -> Iterator[str]:
         options, names = self.world.options, self.world.names
-        if not len(old.voters) <= len(new.voters) <= max(len(old.voters), options.expect):
-            yield f"goes from {len(old.voters)} to {len(new.voters)} voters, although {options.expect} are expected"
-        if len(old.voters) < len(new.voters) == len(new.members) == 2 < options.expect:
+        before, after = len(old.voters), len(new.voters)
+        settings = {member.id: self._expect_of(state, member.id) for member in old.members}
+        if after > before and after > max(settings.values()):
+            yield f"goes to {after} voters, although no member expects that many"
+        if before < after == len(new.members) == 2 < min(filter(None, settings.values())):
             yield "adds a second voter without a third member"
-        for id in [member.id for member in old.members]:
-            # A broken connection counts as one election timeout of silence.
-            replied_at = self._replied_at.get((state.current_term, id), 0) - options.election_timeout_ns
-            silent_ns = 0 if id == state.id else state.cluster_time - replied_at
+        for id, expect in settings.items():
+            is_leaving = self._is_leaving(state, id)
+            if after < before and not is_leaving and not 0 < expect <= after:
+                yield f"goes to {after} voters, although {names[id]} may expect more"
             if all(member.id != id for member in new.members):
-                if id in old.voters or silent_ns < options.remove_after_ns:
+                if id in old.voters or not self._is_silent(
+                    state, id, options.remove_after_ns // options.election_timeout_ns
+                ):
                     yield f"removes {names[id]}, which is a voter or has replied recently"
             elif id in old.voters and id not in new.voters:
-                if id not in self._ever_stopped and silent_ns < REPLACE_AFTER_TIMEOUTS * options.election_timeout_ns:
-                    yield f"demotes {names[id]}, which has replied recently and is not stopping"
-            elif id in new.voters and id not in old.voters and not self._is_available(state, id):
-                yield f"promotes {names[id]}, which is silent or stopping"
+                if after == before and not (is_leaving or self._is_full(state, id)):
+                    yield f"demotes {names[id]}, which has replied recently, has disk space and is not stopping"
+                gone = [each for each in new.voters if self._is_surely_silent(state, each)]
+                if after < before and gone and id in self._connected[state.id] and not self._is_silent(state, id, 2):
+                    yield f"demotes {names[id]}, but keeps the silent {names[gone[0]]}"
+            elif id in new.voters and id not in old.voters:
+                if not self._is_eligible(state, id, 1) or (state.current_term, id) not in self._said_full:
+                    yield f"promotes {names[id]}, which is silent or stopping"
+                if self._is_full(state, id) and not self._needs_full_voter(state, old, new):
+                    yield f"promotes {names[id]}, which is full, without need"
 
-    def _is_available(self, state: RaftState, id: NodeId) -> bool:
-        return state.progress[id].data_version > 0 and self._is_eligible(state, id, 1)
+    def _needs_full_voter(self, state: RaftState, old: Configuration, new: Configuration) -> bool:
+        """Return whether the change replaces a voter that has left, or adds one to a cluster that cannot write."""
+        for id in old.voters:
+            if id not in new.voters:
+                return self._is_leaving(state, id)
+        return 2 * sum([self._is_full(state, id) for id in old.voters]) >= len(old.voters)
 
-    def _may_become_available(self, state: RaftState, id: NodeId) -> bool:
-        return id in self._connected[state.id] and self._is_eligible(state, id, REPLACE_AFTER_TIMEOUTS)
+    def _is_leaving(self, state: RaftState, id: NodeId) -> bool:
+        return id in self._ever_stopped or self._is_silent(state, id, REPLACE_AFTER_TIMEOUTS)
+
+    def _expect_of(self, state: RaftState, id: NodeId) -> int:
+        """Return the setting of the process of *id* that has last reported to the leader, or 0 without a report."""
+        if id == state.id:
+            return self._expects[id, self.world.members[self.world.names[id]].incarnation]
+        report = self._reports.get((state.current_term, id))
+        return 0 if report is None else self._expects[id, report.epoch]
+
+    def _is_silent(self, state: RaftState, id: NodeId, timeouts: int) -> bool:
+        """Return whether the leader may count *id* as silent. A broken connection adds one election timeout."""
+        silent_ns = state.cluster_time - self._replied_at.get((state.current_term, id), 0)
+        return id != state.id and silent_ns >= (timeouts - 1) * self.world.options.election_timeout_ns
+
+    def _is_surely_silent(self, state: RaftState, id: NodeId) -> bool:
+        silent_ns = state.cluster_time - self._replied_at.get((state.current_term, id), 0)
+        return id != state.id and silent_ns >= self.world.options.election_timeout_ns
+
+    def _is_full(self, state: RaftState, id: NodeId) -> bool:
+        return state.disk_full if id == state.id else self._said_full.get((state.current_term, id), False)
 
     def _is_eligible(self, state: RaftState, id: NodeId, timeouts: int) -> bool:
         """Return whether *id* may vote, and has been silent for fewer than this many election *timeouts*."""
@@ -122,13 +179,29 @@ class AutopilotRules(Check):
             report is not None
             and report.phase < Phase.STOPPING
             and state.cluster_time - progress.last_contact_at < timeouts * self.world.options.election_timeout_ns
-            and not (progress.disk_full or state.disk_full)
         )
+
+    # ------------------------------------------------------------------ approvals
+
+    def _check_readiness(self, member: SimMember, state: RaftState) -> None:
+        assert member.replica is not None
+        if state.disk_full:
+            self._ever_full[state.id] = None
+        if state.id not in self._starting or member.replica.autopilot.delays_readiness:
+            return
+        copied_at, scan = self._starting.pop(state.id), member.replica.comparison.scans.get(state.id)
+        if copied_at and self.world.compares_states and (scan is None or scan.index <= copied_at):
+            raise self.violation(f"{member.name} is ready, but has not compared the state that it has copied")
+        if state.disk_full and not any(
+            2 * sum([id in self._ever_full for id in each.voters]) >= len(each.voters)
+            for each in (self.run_state.initial_configuration, *self.run_state.configurations.values())
+        ):
+            raise self.violation(f"{member.name} is ready with a full disk, although most voters have space")
 
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
         assert member.replica is not None
         message, name = send.message, self.world.names[send.to]
-        if isinstance(message, PhaseApproved):
+        if isinstance(message, PhaseApproved) and message.phase is not Phase.STARTING:
             for problem in self._approval_problems(member.replica.raft.state, send.to, message.phase):
                 raise self.violation(f"{member.name} allows {name} to be {message.phase.name.lower()}, but {problem}")
         elif isinstance(message, PreVoteReply) and message.removed_at:
@@ -150,13 +223,14 @@ class AutopilotRules(Check):
         if phase is Phase.RUNNING:
             if not state.progress[id].match_index:
                 yield "that member has no data yet"
-            if id not in voters and self._is_available(state, id):
+            if id not in voters and self._is_eligible(state, id, 1):
                 for lost in self._lost_before[id]:
                     if lost in voters:
                         yield f"the deleted {names[lost]} is still a voter"
         elif id in voters:
             for peer in state.progress:
-                if peer not in voters and (self._is_available(state, peer) or self._may_become_available(state, peer)):
+                timeouts = REPLACE_AFTER_TIMEOUTS if peer in self._connected[state.id] else 0
+                if peer not in voters and self._is_eligible(state, peer, timeouts):
                     yield f"{names[peer]} could take its vote"
         elif id in (state.configuration if state.pending_change is None else state.pending_change.new).voters:
             yield "is promoting it"
@@ -188,5 +262,7 @@ class AutopilotFinishes(Check):
                 yield f"{node.name} is still a {'voter' if node.name in voters else 'member'}, but {node.lost_reason}"
             if node.replica is not None and node.replica.autopilot.delays_readiness:
                 yield f"{node.name} is not ready"
-        if len(voters) < world.options.expect <= len(nodes):
-            yield f"only {len(voters)} of {len(nodes)} members vote"
+        running = [node.replica.config.autopilot for node in nodes if node.replica is not None]
+        expect = max([settings.expect for settings in running if settings is not None], default=0)
+        if len(voters) != expect <= len(nodes):
+            yield f"{len(voters)} of {len(nodes)} members vote, but {expect} are expected"

@@ -31,7 +31,7 @@ def planted_value(member: SimMember) -> bytes | None:
 
 
 class DivergenceCheck(Check):
-    """Correct members have equal hashes. Only a majority quarantines a member, and a planted difference is repaired.
+    """Correct members have equal hashes. No correct member is quarantined, and a planted difference is repaired.
 
     The hashes are compared in every run, including those in which the members do not exchange them.
     """
@@ -47,6 +47,8 @@ class DivergenceCheck(Check):
         self._hashes: dict[int, tuple[int, int]] = {}
         # The members that have ever held each planted value. A snapshot can copy it before any member has noticed.
         self._holders: dict[bytes, list[str]] = {}
+        # Whether snapshots have given one planted value to all members, so that no correct state was left.
+        self._has_spread = False
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         assert member.replica is not None
@@ -78,19 +80,27 @@ class DivergenceCheck(Check):
         self._check_alerts(member)
 
     def _check_alerts(self, member: SimMember) -> None:
+        for holders in self._holders.values():
+            for configuration in self.run_state.possible_configurations() if len(holders) > 1 else ():
+                self._has_spread |= all(self.world.names[each.id] in holders for each in configuration.members)
         for effect in self.run_state.effects:
             if type(effect) is not StatesDiffer:
                 continue
             assert member.replica is not None
             is_correct = planted_value(member) is None
-            has_spread = any(self.world.is_quorum(holders) for holders in self._holders.values())
+            has_spread = self._has_spread
             if not self._holders:
                 raise self.violation(f"{member.name} reports a difference at entry {effect.index}, but none exists")
             if is_correct and effect.is_outvoted and not has_spread:
-                raise self.violation(f"{member.name} quarantines a correct state, although no majority has another")
-            if not (is_correct or has_spread or member.replica.comparison.is_disputed):
+                raise self.violation(f"{member.name} quarantines a correct state, in favor of copies of a wrong one")
+            is_confirmed = any(self.world.is_quorum(holders) for holders in self._holders.values())
+            if not (is_correct or has_spread or is_confirmed or member.replica.comparison.is_disputed):
                 raise self.violation(f"{member.name} knows that its state differs, but would give it to others")
 
     def pending_work(self) -> str:
-        values = {name: planted_value(member) for name, member in self.world.members.items() if self._holders}
+        values = {
+            name: planted_value(member)
+            for name, member in self.world.members.items()
+            if self._holders and not member.lost_reason
+        }
         return f"a planted difference is not repaired: {values}" if len(set(values.values())) > 1 else ""

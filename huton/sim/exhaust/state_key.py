@@ -114,6 +114,7 @@ FIELDS: Final[Mapping[type, Fields]] = {
         "catch_up_index",
         nested="inflights",
         omitted={
+            "catch_up_at": "Cluster time is always 0.",
             "active": "Only the quorum check reads it, and ``Timer.QUORUM`` clears it first.",
             "reading_since latency_sample_index latency_sample_at latency_ns": LATENCY,
         },

@@ -150,7 +150,11 @@ MESSAGE_FORMATTERS: Final[Mapping[type, Callable[[str, str, Any], str]]] = {
     CensusReply: lambda source, target, message: f"{source} sends {target} its subscriber counts",
     StateReport: lambda source, target, message: f"{source} sends {target} its hashes up to entry {message.applied}",
     PhaseReport: lambda source, target, message: f"{source} tells {target} that it is {message.phase.name.lower()}",
-    PhaseApproved: lambda source, target, message: f"{source} allows {target} to be {message.phase.name.lower()}",
+    PhaseApproved: lambda source, target, message: (
+        f"{source} allows {target} to be {message.phase.name.lower()}"
+        if message.phase
+        else f"{source} tells {target} which members are silent, and what it must wait for"
+    ),
 }
 
 

@@ -22,7 +22,7 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     replica, check = member.replica, world.checks.find(DivergenceCheck)
     if replica is None or check is None or replica.is_applying or not replica.rolling_hash.is_active:
         return False
-    correct = [name for name, other in world.members.items() if other is not member and not planted_value(other)]
+    correct = [name for name, other in world.members.items() if other is not member and _is_correct(other)]
     if planted_value(member) or not world.is_quorum(correct):
         return False
     is_dormant = world.rng.chance(fault.amount, "dormant", fault.id)
@@ -40,9 +40,7 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
         if not check.pending_work():
             return
         world.call_later(OPERATOR_INTERVAL_NS, operate)
-        if is_dormant:
-            verify(world, fault, world.leader() or member)
-        if world.healed and _needs_operator(world):
+        if _needs_operator(world):
             for other in world.members.values():
                 if other.replica is not None and planted_value(other):
                     other.quarantine()
@@ -51,13 +49,25 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     return True
 
 
+def _is_correct(member: SimMember) -> bool:
+    return not member.lost_reason and not planted_value(member)
+
+
 def _needs_operator(world: BaseWorld) -> bool:
-    """Return whether the voter that could settle a dispute needs a snapshot, which the disputed leader withholds."""
-    leader = world.leader()
-    if leader is None or leader.replica is None or not leader.replica.comparison.is_disputed:
+    """Return whether the members report a difference that they cannot settle, and a correct one can repair the rest."""
+    running = [(member, member.replica) for member in world.members.values() if member.replica is not None]
+    correct = [(member.name, replica) for member, replica in running if _is_correct(member)]
+    if not any(replica.comparison.differing for _, replica in correct):
         return False
-    raft = leader.replica.raft
-    return any(progress.match_index < raft.log.base_index for progress in raft.progress.values())
+    leader = world.leader()
+    if world.healed and leader is not None and leader.replica is not None and leader.replica.comparison.is_disputed:
+        raft = leader.replica.raft
+        if any(progress.match_index < raft.log.base_index for progress in raft.progress.values()):
+            return True  # The voter that could settle the dispute needs a snapshot, which the leader withholds.
+    wrong_index = max([replica.raft.applied for member, replica in running if not _is_correct(member)], default=0)
+    witnesses = [name for name, replica in correct if not replica.comparison.is_copy]
+    can_settle = len(witnesses) > 1 and world.is_quorum(witnesses)
+    return not can_settle and any(replica.raft.commit_index >= wrong_index for _, replica in correct)
 
 
 def verify(world: BaseWorld, fault: Fault, member: SimMember) -> bool:

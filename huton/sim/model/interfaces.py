@@ -31,6 +31,7 @@ class MemberProtocol(Protocol):
     replica: Replica | None
     incarnation: int
     build_version: int
+    expect: int
 
     @property
     def name(self) -> str: ...

@@ -214,6 +214,7 @@ class SimMember:
         paused_until: the virtual time until which the process is paused.
         build_version: the newest data format version that the member can read.
         protocol: the protocol version that the member speaks.
+        expect: the autopilot setting of the member's next process.
     """
 
     def __init__(
@@ -232,6 +233,7 @@ class SimMember:
         self.paused_until = 0
         self.build_version = world.options.build_version
         self.protocol = world.options.protocol
+        self.expect = world.options.expect
         self._outbox: SimOutbox
         self._inbox = SimInbox(world, self)
         self._last_id = 0

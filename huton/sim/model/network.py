@@ -113,6 +113,7 @@ class SimNetwork:
         self._link_states: dict[LinkKey, LinkState] = {}
         self._cuts: dict[str, tuple[LinkKey, ...]] = {}
         self._flaky: dict[str, float] = {}
+        self._distances: dict[str, int] = {}
         self._corrupt: dict[str, float] = {}
         self._echo_history: defaultdict[str, deque[tuple[LinkState, PeerMessage]]] = defaultdict(
             lambda: deque(maxlen=ECHO_HISTORY_MAX)
@@ -204,6 +205,8 @@ class SimNetwork:
 
     def _normal_delay(self, link_state: LinkState, fraction: float) -> int:
         delay = 50_000 + int(self._delay_ns * fraction**self._skew)
+        if self._distances:
+            delay += max([self._distances.get(name, 0) for name in link_state.link])
         if link_state.held_until:
             delay += max(0, link_state.held_until - self._clock())
         if self._ordered:
@@ -269,6 +272,10 @@ class SimNetwork:
         for link in links:
             link_state = self._link_state(*link)
             link_state.held_until = max(link_state.held_until, self._clock() + duration_ns)
+
+    def set_distance(self, name: str, delay_ns: int) -> None:
+        """Delay all messages to and from the member *name* by *delay_ns*, for the rest of the run."""
+        self._distances[name] = delay_ns
 
     def make_flaky(self, fault: str, amount: float) -> None:
         """Raise the probabilities of loss, duplication and delay by *amount* until ``heal`` is called."""

@@ -68,6 +68,9 @@ class ObservedMachine(Generic[MemberT]):
 PROGRESS_INTERVAL_NS: Final = 300 * MS
 """The interval between progress notifications to idle watchers, kept short so that a 10 s run sends many."""
 
+SCAN_INTERVAL_NS: Final = 1_000 * MS
+"""The interval between scheduled scans. No other mechanism finds a difference that no write meets."""
+
 
 def make_replica(world: Environment[MemberT], member: MemberT, recovered: RecoveredState) -> Replica:
     """Return the replica for a new process of *member*, which starts from the *recovered* state."""
@@ -103,7 +106,7 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
             for candidate in world.checks.run_state.possible_configurations()[0].members
         ),
     )
-    autopilot = AutopilotConfig(expect=options.expect, remove_after_ns=options.remove_after_ns)
+    autopilot = AutopilotConfig(expect=member.expect, remove_after_ns=options.remove_after_ns)
     machine = ObservedMachine(world, member)
     replica = Replica(
         ReplicaConfig(
@@ -121,6 +124,7 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
             progress_notify_interval_ns=PROGRESS_INTERVAL_NS,
             follower_commit=options.shortcuts,
             compare_interval_ns=2 * options.heartbeat_ns if world.compares_states else 0,
+            scan_interval_ns=SCAN_INTERVAL_NS,
             autopilot=autopilot if options.deployments else None,
         ),
         boot=recovered,

@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import ChangeMembers
-from huton.raft.types import Configuration, Member, MemberRole
+from huton.kv.commands import Set, encode_command
+from huton.raft.events import ChangeMembers, TransferLeadership
+from huton.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.replica import PrepareStop
+from huton.sim.violation import Violation
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -24,12 +26,21 @@ STOP_TIMEOUTS: Final = 4
 SCALE_UP: Final = 6
 """The number of instances that the fleet adds at once, and later stops at once."""
 
+WAIT_TIMEOUTS: Final = 120
+"""Each step of a plan must end within this many election timeouts. The faults of its profile are far shorter."""
+
+OPERATIONS = ("scale", "restart", "ban", "resize", "reuse", "fill", "cramp", "overflow", "move", "unsettle")
+OPERATIONS_PER_RUN: Final = 3
+
+FULL_DISK: Final = "fleet"
+"""The fault id under which the fleet fills disks."""
+
 Steps = Iterator[Callable[[], bool]]
 """A plan, which yields each condition that it waits for."""
 
 
 class Fleet:
-    """Performs ``deployments`` rolling deployments and a few other operations in random order, then ends the faults.
+    """Performs ``deployments`` rolling deployments and a few ``OPERATIONS`` in random order, then ends the faults.
 
     The plan is cut short if the faults end first, or if the spare nodes run out.
 
@@ -48,6 +59,10 @@ class Fleet:
         self._ready: list[SimMember] = []
         # The deadline of each graceful stop.
         self._stopping: dict[str, int] = {}
+        self._expect = world.options.expect
+        # The member whose name each new instance takes over.
+        self._predecessors: dict[str, NodeId] = {}
+        self._operation, self._waiting_since, self._writes = "start", 0, 0
         self._plan = self._run()
         self._condition: Callable[[], bool] | None = lambda: True
         world.call_later(world.options.election_timeout_ns, self._poll)
@@ -59,33 +74,44 @@ class Fleet:
         while len(self._instances) < expect:
             yield from self._start(1)
         yield lambda: len(self._committed().voters) >= expect
-        operations = {"deploy": self._deploy, "scale": self._scale, "restart": self._restart_all, "ban": self._ban}
-        names = ["deploy"] * world.options.deployments + ["scale", "restart", "ban"]
+        operations: dict[str, Callable[[], Steps]] = {
+            "deploy": self._deploy,
+            "scale": self._scale,
+            "restart": lambda: self._restart(list(self._instances)),
+            "ban": self._ban,
+            "resize": self._resize,
+            "reuse": self._reuse_names,
+            "fill": self._fill,
+            "cramp": self._cramp,
+            "overflow": self._overflow,
+            "move": self._move,
+            "unsettle": self._unsettle,
+        }
+        names = sorted(OPERATIONS, key=lambda name: world.rng.fraction("fleet operations", name))[:OPERATIONS_PER_RUN]
+        names += ["deploy"] * world.options.deployments
         while names:
-            name = world.rng.choice(names, "fleet operation", len(names))
+            name = self._operation = world.rng.choice(names, "fleet operation", len(names))
             names.remove(name)
             world.log(f"the fleet starts to {name}")
             yield from operations[name]()
             self.finished.append(name)
 
-    def _deploy(self) -> Steps:
-        """Replace each instance. Its successor starts either before or after it stops."""
-        rng = self._world.rng
-        starts_first = rng.chance(0.5, "starts first")
-        for old in list(self._instances):
+    def _deploy(self, count: int | None = None) -> Steps:
+        """Replace the oldest *count* instances, or all. Each successor starts either before or after the stop."""
+        starts_first = self._world.rng.chance(0.5, "starts first", len(self.finished))
+        if not starts_first:
+            yield self._are_voters_intact
+        for old in self._instances[:count]:
             if starts_first:
                 yield from self._start(1)
-            node = old if old in self._instances else self._instances[0]
-            if rng.chance(0.5, "graceful", node.name):
-                yield from self._stop([node])
-            self._delete(node)
+            yield from self._retire(old)
             if not starts_first:
                 yield from self._start(1)
 
     def _scale(self) -> Steps:
         world = self._world
         yield from self._start(SCALE_UP)
-        while (surplus := len(self._instances) - world.options.expect) > 0:
+        while (surplus := len(self._instances) - self._expect) > 0:
             nodes = sorted(self._instances, key=lambda node: world.rng.fraction("surplus", node.name))[:surplus]
             yield from self._stop(nodes)
             # A fault can prevent the handover, and no policy survives the loss of most voters.
@@ -96,12 +122,98 @@ class Fleet:
                 else:
                     self._delete(node)
 
-    def _restart_all(self) -> Steps:
-        yield from self._stop(list(self._instances))
-        self._ready.clear()
-        for node in self._instances:
+    def _restart(self, nodes: list[SimMember]) -> Steps:
+        yield from self._stop(nodes)
+        self._ready = [node for node in self._ready if node not in nodes]
+        for node in nodes:
+            node.expect = self._expect
             self._world.restart(node)
         yield self._are_all_ready
+
+    def _resize(self) -> Steps:
+        """Change ``expect`` between 3 and 5 in a rolling restart. Surplus instances may keep the old value."""
+        self._expect = 8 - self._expect
+        keeps_surplus = self._world.rng.chance(0.5, "keeps surplus")
+        for node in self._instances[: None if keeps_surplus else self._expect]:
+            yield from self._restart([node])
+        yield from self._start(max(0, self._expect - len(self._instances)))
+        if keeps_surplus:
+            yield self._has_expected_voters
+        while surplus := self._instances[self._expect :]:
+            yield from self._stop(surplus)
+            for node in surplus:
+                if self._world.is_quorum([each.name for each in self._instances if each not in surplus]):
+                    self._delete(node)
+                else:
+                    self._world.restart(node)
+        yield self._has_expected_voters
+
+    def _has_expected_voters(self) -> bool:
+        return all(len(each.voters) == self._expect for each in self._world.checks.run_state.possible_configurations())
+
+    def _reuse_names(self) -> Steps:
+        """Replace each instance with one of the same name, whose admission removes its predecessor."""
+        yield self._are_voters_intact
+        for old in list(self._instances):
+            yield lambda: bool(self._spares)
+            self._predecessors[self._spares[0].name] = self._world.ids[old.name]
+            yield from self._retire(old)
+            yield from self._start(1)
+
+    def _fill(self) -> Steps:
+        """Add an instance, and fill the disk of a voter, which must then lose its vote."""
+        yield from self._start(1)
+        node = next(node for node in self._instances if self._is_voter(node))
+        node.disk.fill(FULL_DISK)
+        yield lambda: not self._is_voter(node)
+        node.disk.release_space(FULL_DISK)
+        yield from self._restart([node])
+        yield from self._retire(node)
+
+    def _cramp(self) -> Steps:
+        """Replace an instance with one whose disk is too small, until an operator enlarges it."""
+        yield lambda: bool(self._spares)
+        disk = self._spares[0].disk
+        disk.fill(FULL_DISK)
+        self._world.call_later(25 * self._world.options.election_timeout_ns, lambda: disk.release_space(FULL_DISK))
+        yield from self._deploy(1)
+
+    def _overflow(self) -> Steps:
+        """Replace two instances while all disks are full."""
+        for node in self._world.members.values():
+            node.disk.fill(FULL_DISK)
+        yield from self._deploy(2)
+        for node in self._world.members.values():
+            node.disk.release_space(FULL_DISK)
+
+    def _move(self) -> Steps:
+        """Replace an instance with a distant one under steady writes. A round trip takes three heartbeats."""
+        yield lambda: bool(self._spares)
+        self._world.network.set_distance(self._spares[0].name, 3 * self._world.options.heartbeat_ns // 2)
+        self._write()
+        yield from self._deploy(1)
+
+    def _write(self) -> None:
+        world, leader = self._world, self._world.leader()
+        if self._operation == "move" and not world.healed:
+            self._writes += 1
+            if leader is not None:
+                leader.submit(encode_command(Set(b"fleet", b"writes", b"%d" % self._writes)), lambda _: None)
+            world.call_later(world.options.heartbeat_ns, self._write)
+
+    def _unsettle(self) -> Steps:
+        """Replace an instance, and keep changing the leader until the old instance is no longer a member."""
+        yield from self._deploy(1)
+        self._transfer_leadership()
+        world = self._world
+        yield lambda: not any(world.members[world.names[each.id]].lost_reason for each in self._committed().members)
+
+    def _transfer_leadership(self) -> None:
+        world, leader = self._world, self._world.leader()
+        if self._operation == "unsettle" and not world.healed:
+            if leader is not None:
+                leader.receive(TransferLeadership(leader.new_request(lambda _: None), None), "operators")
+            world.call_later(3 * world.options.election_timeout_ns, self._transfer_leadership)
 
     def _ban(self) -> Steps:
         """Add an instance, and remove a learner as an operator would."""
@@ -110,7 +222,7 @@ class Fleet:
 
     def _remove_learner(self) -> bool:
         world, leader = self._world, self._world.leader()
-        if len(self._instances) <= world.options.expect:
+        if len(self._instances) <= self._expect:
             return True
         if leader is not None and leader.replica is not None and leader.paused_until <= world.now:
             configuration = leader.replica.raft.state.configuration
@@ -122,8 +234,13 @@ class Fleet:
 
     def _start(self, count: int) -> Steps:
         yield lambda: len(self._spares) >= count
-        self._instances += [self._spares.pop(0) for _ in range(count)]
+        for _ in range(count):
+            self._add_instance()
         yield self._are_all_ready
+
+    def _add_instance(self) -> None:
+        self._instances.append(self._spares.pop(0))
+        self._instances[-1].expect = self._expect
 
     def _are_all_ready(self) -> bool:
         return all(node in self._ready for node in self._instances)
@@ -134,6 +251,13 @@ class Fleet:
             if node.replica is not None:
                 node.receive(PrepareStop())
         yield lambda: not self._stopping
+
+    def _retire(self, old: SimMember) -> Steps:
+        """Stop or kill *old*, and delete it. If autopilot has removed it meanwhile, take another instance."""
+        node = old if old in self._instances else self._instances[0]
+        if self._world.rng.chance(0.5, "graceful", node.name):
+            yield from self._stop([node])
+        self._delete(node)
 
     def _delete(self, node: SimMember) -> None:
         node.crash()
@@ -157,9 +281,12 @@ class Fleet:
         for node in list(self._instances):
             self._run_node(node)
         while self._condition is not None and self._condition():
-            self._condition = next(self._plan, None)
+            self._condition, self._waiting_since = next(self._plan, None), world.now
         if self._condition is None:
             world.heal()
+        elif world.now > self._waiting_since + WAIT_TIMEOUTS * world.options.election_timeout_ns and self._spares:
+            waiting = [node.name for node in self._instances if node not in self._ready]
+            raise Violation("autopilot-finishes", f"the fleet cannot {self._operation}; not ready: {waiting}")
         world.call_later(world.options.election_timeout_ns // 5, self._poll)
 
     def _run_node(self, node: SimMember) -> None:
@@ -168,7 +295,7 @@ class Fleet:
                 self._delete(node)
             elif self._spares and not self._stopping:
                 self._delete(node)
-                self._instances.append(self._spares.pop(0))
+                self._add_instance()
         elif node.lost_reason:
             self._join(node)
         elif node.replica is not None and not node.replica.autopilot.delays_readiness and node not in self._ready:
@@ -181,7 +308,15 @@ class Fleet:
             world.restart(node)
         elif leader is not None and leader.paused_until <= world.now:
             learner = Member(id, world.links.address(node), MemberRole.LEARNER)
-            leader.receive(ChangeMembers(leader.new_request(lambda _: None), (learner,)), "operators")
+            namesakes = [each.id for each in self._committed().members if each.id == self._predecessors.get(node.name)]
+            leader.receive(ChangeMembers(leader.new_request(lambda _: None), (learner,), tuple(namesakes)), "operators")
+
+    def _are_voters_intact(self) -> bool:
+        """One ready instance permits one stop, and the last operation may have used that up."""
+        return not any(self._world.members[self._world.names[id]].lost_reason for id in self._committed().voters)
+
+    def _is_voter(self, node: SimMember) -> bool:
+        return self._world.ids[node.name] in self._committed().voters
 
     def _committed(self) -> Configuration:
         return self._world.checks.run_state.possible_configurations()[0]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from huton.node.event_log import describe_decision
 from huton.raft.configurations import BANNED_MAX, DECISIONS_MAX, decode_configuration, encode_configuration
 from huton.raft.events import ChangeMembers
 from huton.raft.types import Configuration, Decision, DecisionKind, Member, MemberRole
 from huton.replica import Receive
-from huton.replica.autopilot.policy import MEMBERS_KEPT_MAX, ClusterView, MemberView, decide, is_ready, may_stop
+from huton.replica.autopilot.policy import MEMBERS_KEPT_MAX, ClusterView, MemberView, decide, find_obstacle, may_stop
 from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
 from tests.replica.cluster import Cluster
 
@@ -22,8 +23,14 @@ STATES = {
     "gone": DOWN | {"silent_ns": 300},
     "lagging": {"is_caught_up": False},
     "stopping": {"is_stopping": True},
-    "manual": {"may_vote": False},
-    "unknown": {"may_vote": None},
+    "manual": {"may_vote": False, "expect": 0},
+    "unknown": {"may_vote": None, "expect": 0},
+    "full": {"is_full": True},
+    "five": {"expect": 5},
+    "one": {"expect": 1},
+    "retired": {"is_stopping": True, "expect": 5},
+    "missed": DOWN | {"silent_ns": 3, "earlier_silent_ns": 297},
+    "rumored": DOWN | {"silent_ns": 2, "earlier_silent_ns": 900},
 }
 
 
@@ -31,17 +38,34 @@ def view(voters: str, learners: str, expect: int = 3) -> ClusterView:
     """Return a cluster with the voters v0, v1, ... and the learners l0, l1, ... in these states. v0 leads."""
 
     def members(prefix: str, states: str) -> tuple[MemberView, ...]:
-        return tuple(MemberView(id=f"{prefix}{n}", **STATES[state]) for n, state in enumerate(states.split()))
+        fields = [{"expect": expect} | STATES[state] for state in states.split()]
+        return tuple(MemberView(id=f"{prefix}{n}", **each) for n, each in enumerate(fields))
 
     both = {"voters": members("v", voters), "learners": members("l", learners)}
-    return ClusterView(now=0, expect=expect, failed_ns=5, remove_ns=300, leader="v0", **both)
+    return ClusterView(now=0, expect=expect, timeout_ns=3, failed_ns=5, remove_ns=300, leader="v0", **both)
 
 
 @pytest.mark.parametrize(
     ("voters", "learners", "expected"),
     [
         ("up up up", "up failed", None),
-        ("up up up up up", "up", None),
+        ("up up up up up", "up", ("REPLACE_SILENT", "", "v1")),
+        ("up up full retired late", "up", ("REPLACE_SILENT", "", "v4")),
+        ("up up full retired", "", ("REPLACE_SILENT", "", "v3")),
+        ("up up up up up", "five", None),
+        ("up up up up unknown", "", None),
+        ("up up up manual", "", None),
+        ("one up one", "one", None),
+        ("up up up", "five", ("PROMOTE", "l0", None)),
+        ("full full up", "full up", ("PROMOTE", "l1", "v1")),
+        ("full full full", "full", None),
+        ("up up failed", "full up", ("REPLACE_SILENT", "l1", "v2")),
+        ("full full stopping", "full", ("REPLACE_STOPPING", "l0", "v2")),
+        ("up", "full up", None),
+        ("full full", "full", ("PROMOTE", "l0", None)),
+        ("up up missed", "up", ("REPLACE_SILENT", "l0", "v2")),
+        ("up up rumored", "up rumored", None),
+        ("up up up", "rumored missed", ("REMOVE_SILENT", "l1", None)),
         ("up up restarting", "up", None),
         ("up up gone", "lagging stopping manual unknown restarting", None),
         ("up up failed", "gone lagging up", ("REPLACE_SILENT", "l2", "v2")),
@@ -66,27 +90,55 @@ def test_decision(voters: str, learners: str, expected: object) -> None:
 @pytest.mark.parametrize(
     ("voters", "learners", "expected"),
     [
-        ("up up up", "up", True),
-        ("up up up", "lagging", False),
-        ("up up quiet", "up", False),
-        ("up up failed", "up", False),
-        ("up up stopping", "up", False),
-        ("up up", "up", False),
-        ("up", "up", True),
-        ("up failed up", "", True),
+        ("up up up", "up", None),
+        ("up up up", "lagging", "catch up"),
+        ("up up quiet", "up", "a voter to reply"),
+        ("up up failed", "up", "a change of voters"),
+        ("up up stopping", "up", "a change of voters"),
+        ("up up", "up", "a change of voters"),
+        ("up", "up", None),
+        ("up failed up", "", None),
+        ("up unknown late up", "", "a voter to reply"),
+        ("up up up", "full", "disk space"),
+        ("up up full", "", "disk space"),
+        ("up full full", "full", None),
+        ("full", "", None),
     ],
 )
-def test_readiness_of_the_newest_member(voters: str, learners: str, expected: bool) -> None:
+def test_readiness_of_the_newest_member(voters: str, learners: str, expected: str | None) -> None:
     cluster = view(voters, learners)
 
-    assert is_ready(cluster, (cluster.voters + cluster.learners)[-1], waited_ns=1) is expected
+    obstacle = find_obstacle(cluster, (cluster.voters + cluster.learners)[-1], waited_ns=1)
+
+    assert expected in obstacle if expected else obstacle == ""
+
+
+def test_surplus_voter_stops_only_without_its_vote() -> None:
+    cluster = view("up up up retired", "")
+
+    assert not may_stop(cluster, cluster.voters[3])
+
+
+@pytest.mark.parametrize(
+    ("decision", "text"),
+    [
+        (decide(view("up up full", "up")), "gave l0 the vote of v2, which was out of disk space"),
+        (decide(view("up up up up", "")), "made v1 a learner, because the cluster had too many voters"),
+    ],
+)
+def test_variants_of_decisions_survive_their_encoding(decision: Decision, text: str) -> None:
+    stored = encode_configuration(Configuration((Member("a", "h:1"),), 10, decisions=(decision,)))
+
+    assert describe_decision(decode_configuration(stored).decisions[0]) == text
 
 
 @pytest.mark.parametrize("learner", STATES)
 def test_stopping_voter_waits_only_for_a_possible_successor(learner: str) -> None:
     cluster = view("up up stopping", learner)
 
-    assert may_stop(cluster, cluster.voters[2]) is (learner not in ("up", "quiet", "late", "lagging", "unknown"))
+    assert may_stop(cluster, cluster.voters[2]) is (
+        learner in ("restarting", "failed", "gone", "stopping", "manual", "retired")
+    )
 
 
 def test_leader_without_autopilot_delays_no_member() -> None:

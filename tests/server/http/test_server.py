@@ -299,6 +299,8 @@ async def test_health_and_readiness_probes(tmp_path: Path, monkeypatch: pytest.M
             answers = [client.request("GET", path) for path in ("/health", "/ready?from=anywhere")]
             assert [status for status, _, _ in answers] == [200, wanted]
             assert answers[0][2] == b'{"status":"ok"}\n'
+            assert (b"it is waiting for " in answers[1][2]) == (wanted == 503)
+            assert b"127.0.0.1" not in answers[1][2]
             assert client.request("HEAD", "/ready")[0] == wanted
             assert client.request("GET", "/health", b"anything")[0] == 413
 

@@ -280,6 +280,24 @@ def test_autopilot_reports_missing_voters_but_not_silent_learners() -> None:
     assert metrics.status.failures_tolerated() == 0
 
 
+def test_page_names_the_way_out_if_most_voters_are_gone() -> None:
+    metrics = healthy(leader=None, members=(member("n1"), member("n2", reachable=False), member("n3", reachable=False)))
+
+    [found] = diagnose(metrics, EMPTY_DETAILS, {}, [MetricsSample(0, 0, metrics)])
+
+    assert "huton recover" in found.remedy
+
+
+def test_autopilot_reports_surplus_voters_and_why_it_delays_a_deployment() -> None:
+    metrics = healthy(members=(member("n1"), member("n2"), member("n3")))
+    autopilot = AutopilotStatus(expect=1, ready=False, decisions=(), waiting_for="disk space")
+
+    found = diagnose(metrics, attrs.evolve(EMPTY_DETAILS, autopilot=autopilot), {}, [MetricsSample(0, 0, metrics)])
+
+    assert found[0].problem == "The cluster has 3 voters, but this node expects 1."
+    assert found[1].remedy == "It is waiting for disk space."
+
+
 def test_failed_members_are_diagnosed() -> None:
     """The diagnosis uses the leader's report, or else this node's last contact."""
     n1, n2, n3, n4, n5 = [member(f"n{number}") for number in range(1, 6)]
