@@ -254,8 +254,15 @@ class Fleet:
 
     def _retire(self, old: SimMember) -> Steps:
         """Stop or kill *old*, and delete it. If autopilot has removed it meanwhile, take another instance."""
+        world = self._world
+        is_graceful = world.rng.chance(0.5, "graceful", old.name)
+        if is_graceful and world.rng.chance(0.4, "slow successor", old.name):
+            # The newest instance is connected, but late with its replies when the stop begins.
+            newest, late_at = self._instances[-1], world.now + world.options.election_timeout_ns
+            newest.paused_until = max(newest.paused_until, late_at + world.options.election_timeout_ns)
+            yield lambda: world.now > late_at
         node = old if old in self._instances else self._instances[0]
-        if self._world.rng.chance(0.5, "graceful", node.name):
+        if is_graceful:
             yield from self._stop([node])
         self._delete(node)
 
