@@ -557,7 +557,7 @@ class Settings(TypedDict, total=False):
     backup_url: str | None
     backup_interval: Seconds
     backup_keep: int
-    backup_log_interval: Seconds | None
+    backup_log_interval: Seconds
     election_timeout: Seconds
     heartbeat_interval: Seconds
     request_timeout: Seconds

@@ -100,6 +100,7 @@ def test_every_limit_travels_with_a_pickled_node() -> None:
         "autopilot_remove_after",
         "backup_interval",
         "backup_keep",
+        "backup_log_interval",
         "request_timeout",
     }
 

@@ -71,6 +71,7 @@ GUARANTEES: Final[Mapping[str, str]] = {
     "bootstrap-ends": "After the faults end, empty nodes form a cluster, and the remaining nodes can join it.",
     "progress": "The cluster makes progress and does not livelock.",
     "watched-to-the-end": "Every watcher eventually receives every change.",
+    "archive": "A continuous backup restores each moment that it reports as shipped, for as long as it is kept.",
     "session-owners": "A member accepts a session only from the credential that opened it.",
     "job-api": "A call on a queue submits the command that its arguments describe, and returns its result.",
     "pop-wakeup": "A client does not keep waiting while its member has an element for it.",

@@ -52,12 +52,13 @@ class ArchiveWorkload:
     Attributes:
         objects, listed: the content of each object in the archive, and what its name says.
         begun_at: the highest entry at which a process has begun an archive, because it had seen no object.
+        open: the number of serving members with a write that they have not shipped.
     """
 
     def __init__(self, world: BaseWorld) -> None:
         self.objects: Final[dict[str, bytes]] = {}
         self.listed: Final[dict[str, Archived]] = {}
-        self.begun_at = 0
+        self.begun_at = self.open = 0
         self._world = world
         self._draws = 0
         self._rules = ShippingRules(
@@ -74,14 +75,6 @@ class ArchiveWorkload:
         self._catalog = Catalog(())
         self._checks = 0
         world.call_later(0, self._check)
-
-    @property
-    def open(self) -> int:
-        """1 while a serving member has a write that it has not shipped."""
-        serving = self._world.serving_members()
-        return int(
-            any(each.is_alive and each.shipper.lag_ns() for name, each in self._processes.items() if name in serving)
-        )
 
     def draw(self, bound: int) -> int:
         self._draws += 1
@@ -115,6 +108,8 @@ class ArchiveWorkload:
                 raise Violation("archive", f"the shipper of {name} failed: {error!r}")
             if process.is_alive and not process.shipper.lag_ns() and end < process.last_write:
                 raise Violation("archive", f"{name} reports no lag, but entry {process.last_write} cannot be restored")
+        serving = [self._processes[name] for name in world.serving_members() if name in self._processes]
+        self.open = len([process for process in serving if process.is_alive and process.shipper.lag_ns()])
         self._checks += 1
         if catalog.ranges and self._checks % RESTORE_EVERY == 0:
             self._restore(catalog)
