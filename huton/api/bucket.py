@@ -57,7 +57,7 @@ from huton.kv.commands import (
     check_range,
     check_revision,
 )
-from huton.kv.limits import KEY_BYTES_MAX, check_size_limit
+from huton.kv.limits import KEY_BYTES_MAX, check_size_limit, describe_value
 from huton.kv.machine import KeyValue
 from huton.kv.queries import CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, UsageQuery, ValueQuery
 
@@ -522,7 +522,8 @@ class Bucket:
             raise InvalidRequest(str(error).replace("ttl", "lease", 1)) from None
         expiry_ns, backend = None if ttl is None else ttl_ns(ttl), cast("NodeBackend", self._backend)
         takeover_s = inf if takeover_after is None else ttl_ns(takeover_after, name="takeover_after") / 1e9
-        fail_open = check_flag("fail_open", fail_open)
+        if type(fail_open) is not bool:  # A string such as "no" must not turn the option on.
+            raise InvalidRequest(f"fail_open is {describe_value(fail_open)}: expected True or False")
         store = ResultStore(backend, self._name, expiry_ns, lease_ns, check_timeout(timeout), takeover_s, fail_open)
         return Memoizer(store, name, key, write_behind=check_flag("write_behind", write_behind))
 

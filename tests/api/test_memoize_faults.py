@@ -99,6 +99,12 @@ def test_invalidation_reaches_every_computation_of_a_takeover(huton_cluster: Syn
     assert (len(outcomes), huton_cluster.bucket("cache").count()) == (2, 0)
 
 
+@pytest.mark.parametrize("value", ["no", 1, None])
+def test_fail_open_must_be_a_bool(huton_cluster: SyncCluster, value) -> None:
+    with pytest.raises(huton.InvalidRequest, match=r"fail_open is .*: expected True or False"):
+        huton_cluster.bucket("cache").memoize(ttl=60, fail_open=value)
+
+
 def test_fail_open_computes_during_an_outage_and_caches_again_afterwards(huton_cluster: SyncCluster) -> None:
     def program(node):
         count = iter(range(100))
