@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from functools import cached_property, partial
@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
+from django.contrib.sessions.backends import cached_db
 from django.core.cache import DEFAULT_CACHE_ALIAS, caches
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache, default_key_func
 from django.core.exceptions import ImproperlyConfigured
@@ -34,7 +35,7 @@ from huton.contrib.django.encoding import (
     to_ttl,
 )
 from huton.contrib.django.options import CacheOptions, parse_options
-from huton.contrib.django.outages import OUTAGE_ERRORS, is_down, note_outage
+from huton.contrib.django.outages import OUTAGE_ERRORS, is_down, note_outage, skipped_in_outages
 
 __all__ = ["SESSION_PREFIX", "HutonCache", "aget_node", "get_node"]
 
@@ -75,7 +76,8 @@ class HutonCache(BaseCache):
 
     Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum. If a value is too large or the store is
     full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session. With the option
-    ``fail_open``, they also skip it without a quorum, and reads then miss. Sessions never fail open.
+    ``fail_open``, they also skip it without a quorum, and reads then miss. Sessions never fail open, so the option
+    also keeps the copies of the ``cached_db`` engine out of the cache.
 
     As in Django's own backends, the async methods run key functions and pickling in the request's synchronous thread,
     which owns the database connections.
@@ -100,10 +102,14 @@ class HutonCache(BaseCache):
     def skipped_writes(self) -> int:
         """Return how many values this process did not store, because they were too large or the store was full.
 
-        With ``write_behind``, wait for the pending writes, and also count those that failed for any other reason.
+        With ``write_behind``, wait for the pending writes, and also count those that failed for any other reason. With
+        ``fail_open``, also count the writes that were skipped during an outage.
         """
-        self._buckets().background.wait()
-        return self._buckets().failures["store"]
+        count = skipped_in_outages()[self.options.nodes.location, self.options.bucket]
+        if self.options.nodes.is_open:  # Opening the node would fail during an outage.
+            self._buckets().background.wait()
+            count += self._buckets().failures["store"]
+        return count
 
     def close(self, **kwargs: Any) -> None:
         """Wait for the pending writes of ``write_behind``. Django calls this method at the end of each request."""
@@ -123,9 +129,9 @@ class HutonCache(BaseCache):
     # ------------------------------------------------------------------ reads
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        if self.options.fail_open:
-            return self._fail_open([key], default, self._get, key, default, version)
-        return self._get(key, default, version)
+        if not self.options.fail_open:
+            return self._get(key, default, version)
+        return default if self._is_excluded(key) else self._fail_open([key], default, self._get, key, default, version)
 
     def _get(self, key: Any, default: Any, version: int | None) -> Any:
         bucket, name = self._buckets().sync[_is_session(key)], self._key(key, version)
@@ -139,7 +145,8 @@ class HutonCache(BaseCache):
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         # Switching threads takes much longer than a hit, so stay in the event loop while no code of the site can run.
-        if not self._has_builtin_key(key, version) or (self.options.fail_open and is_down(self.options)):
+        is_bypassed = self.options.fail_open and (is_down(self.options) or self._is_excluded(key))
+        if is_bypassed or not self._has_builtin_key(key, version):
             return await super().aget(key, default, version)
         try:
             buckets, name = self._bind(await self.options.nodes.aget()), self._key(key, version)
@@ -160,7 +167,8 @@ class HutonCache(BaseCache):
         return await sync_to_async(self._decode)(key, data, default)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        return bool(self._fail_open([key], False, self._exists, key, self._key(key, version)))
+        name = self._key(key, version)
+        return not self._is_excluded(key) and bool(self._fail_open([key], False, self._exists, key, name))
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         return bool(await sync_to_async(self.has_key)(key, version))
@@ -189,10 +197,12 @@ class HutonCache(BaseCache):
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
-        if ttl == 0:
+        if self._is_excluded(key):
+            self._discard(key, name)
+        elif ttl == 0:
             self._buckets().sync[_is_session(key)].delete(name)
         else:
-            self._fail_open([key], None, self._set, key, name, data, ttl)
+            self._write_or_skip([key], None, self._set, key, name, data, ttl)
 
     def _set(self, key: Any, name: bytes, data: bytes, ttl: float | None) -> None:
         try:
@@ -206,7 +216,7 @@ class HutonCache(BaseCache):
         if (value := self.get(key, _MISSING, version)) is not _MISSING:
             return value
         value = default() if callable(default) else default
-        return self._fail_open([key], value, self._add_and_get, key, value, timeout, version)
+        return self._write_or_skip([key], value, self._add_and_get, key, value, timeout, version)
 
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -215,7 +225,7 @@ class HutonCache(BaseCache):
             return value
         # Django's own backends also call *default* in the event loop.
         value = default() if callable(default) else default
-        return await sync_to_async(self._fail_open)([key], value, self._add_and_get, key, value, timeout, version)
+        return await sync_to_async(self._write_or_skip)([key], value, self._add_and_get, key, value, timeout, version)
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store *value* unless *key* exists, and return whether it was stored. Only one concurrent caller succeeds."""
@@ -232,7 +242,7 @@ class HutonCache(BaseCache):
         if ttl == 0:
             self.delete_many(data, version)
             return []
-        return list(self._fail_open(data, data, self._set_many, work, ttl))
+        return list(self._write_or_skip(data, data, self._set_many, work, ttl))
 
     def _set_many(self, work: _Batches, ttl: float | None) -> list[Any]:
         skipped = []
@@ -283,7 +293,10 @@ class HutonCache(BaseCache):
         return bucket.expire(name, ttl)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
-        return self._buckets().sync[_is_session(key)].delete(self._key(key, version)) > 0
+        name = self._key(key, version)
+        if self._is_excluded(key):
+            return self._discard(key, name)
+        return self._buckets().sync[_is_session(key)].delete(name) > 0
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         for is_session, batch in _Batches(self, dict.fromkeys(keys, b""), version):
@@ -309,6 +322,29 @@ class HutonCache(BaseCache):
                 raise
             note_outage(self.options, error)
             return fallback
+
+    def _write_or_skip(self, keys: Collection[Any], fallback: Any, function: Callable[..., Any], *args: Any) -> Any:
+        """Like ``_fail_open``, for a *function* that stores *keys*. Count them if it is skipped."""
+        if (result := self._fail_open(keys, _MISSING, function, *args)) is not _MISSING:
+            return result
+        skipped_in_outages()[self.options.nodes.location, self.options.bucket] += len(keys)
+        return fallback
+
+    def _is_excluded(self, key: Any) -> bool:
+        """Return whether *key* is a copy of a ``cached_db`` session, which a cache that fails open never serves.
+
+        That engine changes its database first, ignores a failed ``set``, and trusts any copy. After an outage, an old
+        copy would therefore undo each update and logout that happened during it.
+        """
+        return self.options.fail_open and _is_session_copy(key)
+
+    def _discard(self, key: Any, name: bytes) -> bool:
+        """Try to delete a copy of a session. Processes without ``fail_open``, as in a deployment, still use it."""
+
+        def delete() -> bool:
+            return self._exists(key, name) and self._buckets().sync[_is_session(key)].delete(name) > 0
+
+        return bool(self._fail_open([key], False, delete))
 
     def _may_fail_open(self, keys: Iterable[Any]) -> bool:
         return self.options.fail_open and not any(_is_session(key) or _is_custom_session(key) for key in keys)
@@ -555,6 +591,13 @@ def _is_custom_session(key: object) -> bool:
 
     store = import_module(settings.SESSION_ENGINE).SessionStore
     return issubclass(store, SessionStore) and isinstance(key, str) and key.startswith(store.cache_key_prefix)
+
+
+def _is_session_copy(key: object) -> bool:
+    """Return whether *key* belongs to the ``cached_db`` engine, or to the site's subclass of it."""
+    store = getattr(sys.modules.get(settings.SESSION_ENGINE), "SessionStore", None)
+    prefix = store.cache_key_prefix if store and issubclass(store, cached_db.SessionStore) else CACHED_DB_PREFIX
+    return isinstance(key, str) and key.startswith((CACHED_DB_PREFIX, prefix))
 
 
 def _encode_values(data: Mapping[Any, Any]) -> dict[Any, bytes]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 from django.conf import settings
+from django.contrib.sessions.backends import cached_db
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -46,13 +46,18 @@ def check_caches(**_: object) -> list[checks.CheckMessage]:
     return messages
 
 
-def valid_caches() -> dict[str, CacheOptions]:
-    """Return the options of the caches that use ``HutonCache`` and have valid settings, by alias."""
+def valid_caches(on_invalid: Callable[[str, Exception], None] = lambda _name, _error: None) -> dict[str, CacheOptions]:
+    """Return the options of the caches that use ``HutonCache`` and have valid settings, by alias.
+
+    *on_invalid* is called with the name and the error of each cache that has an invalid setting.
+    """
     valid = {}
     for alias, params in settings.CACHES.items():
         if _uses_huton(params):
-            with suppress(ImproperlyConfigured):
+            try:
                 valid[alias] = parse_options(params.get("LOCATION", ""), params)
+            except ImproperlyConfigured as error:
+                on_invalid(f"CACHES[{alias!r}]", error)
     return valid
 
 
@@ -119,4 +124,11 @@ def _check_sessions(name: str, options: CacheOptions) -> Iterator[checks.CheckMe
     if issubclass(store, SessionStore) and store.load is SessionStore.load:
         problem = "SESSION_ENGINE treats a failed read as a missing session, so an outage logs users out."
         hint = "Use 'huton.contrib.django.sessions', or derive your engine from it. The existing sessions remain valid."
-        yield checks.Warning(problem, hint, name, "huton.W005")
+        yield checks.Warning(problem, hint, name, "huton.W006")
+    if issubclass(store, cached_db.SessionStore) and not options.fail_open:
+        problem = (
+            "SESSION_ENGINE keeps the cached copy of a session if a write to the cache fails, so an outage can undo an "
+            "update or a logout."
+        )
+        hint = "Use 'django.contrib.sessions.backends.db', or set 'fail_open' in OPTIONS. The sessions remain valid."
+        yield checks.Warning(problem, hint, name, "huton.W007")

@@ -48,6 +48,11 @@ class NodeSource:
         return _test_worker() is not None
 
     @property
+    def is_open(self) -> bool:
+        """Whether this process has opened the node."""
+        return self._slot().node is not None
+
+    @property
     def starts_with_server(self) -> bool:
         """Whether a web server opens the node before its first use."""
         location = self.location

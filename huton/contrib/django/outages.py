@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections import Counter
 from contextlib import suppress
 from typing import Final
 
@@ -16,7 +17,7 @@ import huton
 from huton.contrib.django.locations import Location
 from huton.contrib.django.options import CacheOptions
 
-__all__ = ["OUTAGE_ERRORS", "is_down", "note_outage"]
+__all__ = ["OUTAGE_ERRORS", "is_down", "note_outage", "skipped_in_outages"]
 
 log = logging.getLogger("huton.contrib.django")
 
@@ -25,6 +26,9 @@ OUTAGE_ERRORS: Final = (huton.NoLeader, huton.OutcomeUnknown)
 PROBE_INTERVAL_S: Final = 0.5
 
 _probes: Final = huton.process_local(dict[Location, threading.Thread])
+
+skipped_in_outages: Final = huton.process_local(Counter[tuple[Location, str]])
+"""Returns how many writes this process has skipped, by location and bucket."""
 
 
 def is_down(options: CacheOptions) -> bool:

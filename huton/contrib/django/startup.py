@@ -69,13 +69,18 @@ def _call_after(owner: object, name: str, action: Callable[[], None]) -> None:
 
 
 def _start_nodes() -> None:
-    sources = [options.nodes for options in valid_caches().values()]
-    sources += [options.nodes for options in valid_task_backends()]
+    sources = [options.nodes for options in valid_caches(_log_invalid).values()]
+    sources += [options.nodes for options in valid_task_backends(_log_invalid)]
     deadline = time.monotonic() + START_WAIT_S
     for source in {source.location: source for source in sources if source.starts_with_server}.values():
         attempted = threading.Event()
         threading.Thread(target=_open, args=(source, attempted), name="huton-django-start", daemon=True).start()
         attempted.wait(deadline - time.monotonic())
+
+
+def _log_invalid(name: str, error: Exception) -> None:
+    """Report an invalid setting, because a web server runs no system checks."""
+    log.error("cannot start the node of %s, because a setting is invalid: %s", name, error)
 
 
 def _open(source: NodeSource, attempted: threading.Event) -> None:

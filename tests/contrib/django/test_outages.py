@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
+from types import SimpleNamespace
 
 import pytest
+from django.contrib.sessions.backends import cached_db, db
 from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
 
 import huton
-from huton.contrib.django import HutonCache
+from huton.contrib.django import HutonCache, outages
 from huton.contrib.django.cache import SESSION_PREFIX
+from huton.contrib.django.locations import Location
 from huton.testing import SyncCluster
 
 SESSION = f"{SESSION_PREFIX}secret"
@@ -40,10 +45,12 @@ def test_only_the_first_call_of_an_outage_waits_and_the_cache_returns(huton_clus
         assert first_call(cache) is None
 
         began, cache = time.monotonic(), new_cache()
+        before = cache.skipped_writes()
         cache.set("key", "skipped")
         assert (cache.get("key", 0), cache.has_key("key"), cache.get_many(iter(["key"]))) == (0, False, {})
         assert (cache.get_or_set("key", lambda: 1), cache.set_many({"a": 1, "b": 2})) == (1, ["a", "b"])
         assert (asyncio.run(cache.aget("key", 2)), asyncio.run(cache.aget_or_set("key", 3))) == (2, 3)
+        assert cache.skipped_writes() - before == 5
         assert time.monotonic() - began < 0.1
 
         time.sleep(6)
@@ -64,6 +71,7 @@ def test_sessions_deletions_and_atomic_writes_never_fail_open(huton_cluster: Syn
             lambda: asyncio.run(cache.aget(SESSION)),
             lambda: cache.set(SESSION, {}),
             lambda: cache.delete("key"),
+            lambda: cache.set("key", 1, 0),
             lambda: cache.add("lock", 1),
             lambda: new_cache(fail_open=False).get("key"),
         ):
@@ -71,6 +79,73 @@ def test_sessions_deletions_and_atomic_writes_never_fail_open(huton_cluster: Syn
                 call()
 
     run_with_outage(huton_cluster, program, 60)
+
+
+def test_skipped_writes_are_counted_while_the_node_cannot_open(monkeypatch):
+    def fail(_):
+        raise huton.NoLeader("no member answers")
+
+    monkeypatch.setattr(Location, "open", fail)
+    monkeypatch.setattr(outages, "_probe", lambda _: None)
+    cache = HutonCache("unreachable:7420", {"OPTIONS": {"fail_open": True}})
+
+    cache.set_many({"a": 1, "b": 2})
+
+    assert cache.skipped_writes() == 2
+
+
+@pytest.fixture
+def rows(monkeypatch):
+    """Replaces the table of Django's database session engines."""
+    table = {}
+
+    def read(store):
+        data = table.get(store.session_key)
+        return data and SimpleNamespace(session_data=data, expire_date=None)
+
+    def save(store, _must_create):
+        table[store.session_key] = store.encode(store._session)
+
+    monkeypatch.setattr(db.SessionStore, "_get_session_from_db", read)
+    monkeypatch.setattr(db.SessionStore, "save", save)
+    monkeypatch.setattr(db.SessionStore, "delete", lambda _, key: table.pop(key))
+    return table
+
+
+@pytest.mark.parametrize("prefix", [cached_db.KEY_PREFIX, "mine."])
+def test_an_outage_undoes_no_update_or_logout_of_cached_db(huton_cluster: SyncCluster, monkeypatch, rows, prefix):
+    store = type("SessionStore", (cached_db.SessionStore,), {"cache_key_prefix": prefix})
+    monkeypatch.setitem(sys.modules, "my_engine", SimpleNamespace(SessionStore=store))
+
+    def session(key, fail_open=True):
+        opened = store(key)
+        opened._cache = new_cache(fail_open)
+        return opened
+
+    def save(key, fail_open=True, **values):
+        opened = session(key, fail_open)
+        opened.update(values)
+        opened.save()
+
+    def program(_node):
+        # These copies date from before the option was set.
+        save("shopping", fail_open=False, cart=1)
+        save("departing", fail_open=False, user="ada")
+        time.sleep(3)
+        save("shopping", cart=2)
+        session("departing").flush()
+
+        time.sleep(15)
+        cache = new_cache()
+        assert cache.add("quorum", True)
+        assert asyncio.run(cache.aget(f"{prefix}departing")) is None
+        assert f"{prefix}departing" not in cache
+        assert (session("shopping").load(), session("departing").load()) == ({"cart": 2}, {})
+        assert session("shopping", fail_open=False).load() == {"cart": 2}
+        assert cache.skipped_writes() == 0
+
+    with override_settings(SESSION_ENGINE="my_engine"):
+        run_with_outage(huton_cluster, program, 15)
 
 
 def test_the_option_must_be_a_flag():

@@ -14,6 +14,7 @@ from django.test import override_settings
 import huton
 from huton.config import Address
 from huton.contrib.django import nodes, startup
+from huton.contrib.django.task_backend import checks as task_checks
 from tests.contrib.django.servers import User, running, start
 from tests.contrib.django.test_servers import GUNICORN, LONG, RUNSERVER, UVICORN
 from tests.support.agents import free_addresses
@@ -104,6 +105,21 @@ def test_each_shared_directory_starts_once(opened: list[str]) -> None:
         startup._start_nodes()
 
     assert opened == ["/a"]
+
+
+def test_invalid_settings_are_logged(
+    opened: list[str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(task_checks, "version_problem", lambda: None)
+    tasks = {"jobs": {"BACKEND": task_checks.BACKEND, "LOCATION": "/c", "OPTIONS": {"colour": 1}}}
+
+    with caches(("/a", {"bind": "127.0.0.1:7420", "expect": 2}), ("/b", {})), override_settings(TASKS=tasks):
+        startup._start_nodes()
+
+    [cache, backend] = caplog.messages
+    assert "CACHES['0']" in cache and "name" in cache
+    assert "TASKS['jobs']" in backend and "colour" in backend
+    assert opened == ["/b"]
 
 
 def test_a_test_module_may_import_the_application(opened: list[str]) -> None:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 import django
@@ -48,13 +47,18 @@ def check_task_backends(**_: object) -> list[checks.CheckMessage]:
     return messages
 
 
-def valid_task_backends() -> list[TaskOptions]:
-    """Return the options of the task backends that use ``HutonTaskBackend`` and have valid settings."""
+def valid_task_backends(on_invalid: Callable[[str, Exception], None]) -> list[TaskOptions]:
+    """Return the options of the task backends that use ``HutonTaskBackend`` and have valid settings.
+
+    *on_invalid* is called with the name and the error of each backend that has an invalid setting.
+    """
     valid = []
-    for params in getattr(settings, "TASKS", {}).values():
+    for alias, params in getattr(settings, "TASKS", {}).items():
         if _uses_huton(params.get("BACKEND", "")) and not version_problem():
-            with suppress(ImproperlyConfigured):
+            try:
                 valid.append(parse_task_options(params))
+            except ImproperlyConfigured as error:
+                on_invalid(f"TASKS[{alias!r}]", error)
     return valid
 
 
