@@ -30,7 +30,7 @@ from huton.node.cross_thread import CrossThreadReader, GuardedStorage
 from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
 from huton.node.event_log import EventLog
-from huton.node.job_admission import check_space_for_jobs
+from huton.node.job_admission import RefusalLog, check_space_for_jobs
 from huton.node.key_file import ClusterKeys
 from huton.node.outage_log import OutageLogger
 from huton.node.read_snapshots import ReadSnapshot, ReadSnapshots
@@ -524,9 +524,8 @@ class NodeCore:
             },
             reads_max=replica.config.requests_max,
         )
-        replica.writes.queue.admit = partial(
-            check_space_for_jobs, replica, driver.disk.recent_free_space, lambda: self.is_broker
-        )
+        check_space = partial(check_space_for_jobs, replica, driver.disk.recent_free_space, lambda: self.is_broker)
+        replica.writes.queue.admit = RefusalLog(self.env.clock, check_space).admit
         self._snapshot_transfers = SnapshotTransfers(
             self.env, self._storage, driver, self.transport.connect, self.peers.protocol_version
         )

@@ -7,11 +7,13 @@ every member stores the same data.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Final
 
 from huton.base.text import quote_bytes
 from huton.errors import CommandFailed, StorageError, StorageFull
+from huton.eventloop.env import Clock
 from huton.kv.commands import Command, TransactionCommand, decode_command
 from huton.kv.conditions import LeaseHeld
 from huton.kv.pushes import find_pushes, is_follow_up
@@ -22,7 +24,12 @@ from huton.kv.scripts.operation import ScriptCall
 from huton.replica import Replica
 from huton.storage.interface import FreeSpace
 
-__all__ = ["check_space_for_jobs"]
+__all__ = ["RefusalLog", "check_space_for_jobs"]
+
+log = logging.getLogger("huton.node")
+
+LOG_INTERVAL_NS: Final = 60_000_000_000
+"""The shortest time between two warnings about refused jobs."""
 
 FINISH_BYTES: Final = 16 << 10
 """The space that is kept for each unfinished job of a queue, up to a limit."""
@@ -37,6 +44,28 @@ PUSH_TAGS: Final = tuple([kind.__struct_config__.tag for kind in (Call, ScriptCa
 """The second byte of the encoded commands that can push."""
 
 _ALL_TAGS: Final = frozenset(CHECKED_TAGS + PUSH_TAGS)
+
+
+class RefusalLog:
+    """Warns about the jobs that *check* refuses, because a client that retries them reports nothing."""
+
+    def __init__(self, clock: Clock, check: Callable[[bytes, int], None]) -> None:
+        self._clock = clock
+        self._check = check
+        self._count = 0
+        self._silent_until: int | None = None
+
+    def admit(self, command: bytes, pending_bytes: int) -> None:
+        """Call *check*. Log its ``StorageFull``, unless another was logged within ``LOG_INTERVAL_NS``."""
+        try:
+            self._check(command, pending_bytes)
+        except StorageFull as error:
+            self._count += 1
+            now = self._clock.now()
+            if self._silent_until is None or now >= self._silent_until:
+                self._silent_until = now + LOG_INTERVAL_NS
+                log.warning("refused a push or put (%d so far): %s", self._count, str(error))
+            raise
 
 
 def check_space_for_jobs(

@@ -84,10 +84,11 @@ def test_a_backlog_that_filled_the_store_drains(tmp_path, push, finish):
         eventually(lambda: push(client, 0))
 
 
-def test_a_broker_keeps_room_for_results_and_for_the_jobs_that_jobs_add(tmp_path):
+def test_a_broker_keeps_room_for_results_and_for_the_jobs_that_jobs_add(tmp_path, caplog):
     """RQ keeps a finished job with its result for a while, so its backlog grows as it drains."""
     with open_client(tmp_path, broker=True) as client:
         count = fill(lambda number: client.pipeline().hset(f"job:{number}", "data", JOB).rpush("q", number).execute())
+        assert "refused a push or put (1 so far): the disk or quota has no room for more elements in 'q'" in caplog.text
         client.lpush("q", b'{"parent_id": "7"}' + JOB)
         for number in range(count):
             eventually(lambda number=number: client.hset(f"job:{number}", "result", bytes(12_000)))
