@@ -246,7 +246,7 @@ class State(_Record):
         job, fence: the current job's id and fencing token; 0 until a worker has started it.
         progress: the fields of a ``Progress``.
         waiting: the kind and the name of the step that the run waits for. Of several, the one that ends first.
-        waiting_for: if that is a timeout of asyncio or trio, the name of a step within it.
+        waiting_for: if that is a timeout of asyncio or trio, the kind and the name of a step within it.
         wakes_at: when that wait ends at the latest.
         attempt: the number of the latest try, if it differs from *delivery* because the run has had a new job.
         timers: the kind, the name and the deadline of each wait that has one, in the order of the deadlines.
@@ -289,7 +289,7 @@ class State(_Record):
     has_progressed: bool | None = None
     handled: list[str] | None = None
     blocked_on: list[str] | None = None
-    waiting_for: str | None = None
+    waiting_for: list[Any] | None = None
 
     @property
     def is_held(self) -> bool:
@@ -428,7 +428,7 @@ def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
         started_at=state.started_at,
         finished_at=state.finished_at,
         progress=Progress(*state.progress) if state.progress else None,
-        waiting_for=(state.waiting_for or state.waiting[1]) if state.waiting else None,
+        waiting_for=(state.waiting_for or state.waiting)[1] if state.waiting else None,
         wakes_at=state.wakes_at,
         parent=state.parent[0] if state.parent else None,
         steps=sorted(steps, key=lambda step: step.at),

@@ -174,7 +174,7 @@ class RunStore:
             state,
             status="SLEEPING" if is_asleep else "WAITING",
             waiting=list(first),
-            waiting_for=None if tuple(first) in steps else steps[0][1],
+            waiting_for=None if tuple(first) in steps else list(steps[0]),
             wakes_at=wakes_at,
             timers=timers or None,
             deliveries=deliveries if len(waits) > 1 and not is_asleep else None,

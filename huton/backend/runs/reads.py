@@ -194,7 +194,7 @@ def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
         done, total, message = _convert(state.progress, tuple[float, float | None, str])
         progress = {"done": done, "total": total, "message": _cut(message)}
     if state.waiting:
-        kind, name = _convert(state.waiting, tuple[str, str])
+        kind, name = _convert(state.waiting_for or state.waiting, tuple[str, str])
         waiting = {"kind": _cut(kind), "name": _cut(name), "until": state.wakes_at}
     limit = OVERDUE_S if state.timeout is None else state.timeout + OVERDUE_GRACE_S
     return {
