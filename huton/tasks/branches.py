@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from math import inf
 from typing import Any, Final, NoReturn, TypeVar
 
+from huton.runs.records import Step
 from huton.runs.store import Waits
 from huton.tasks.attempt import Attempt
 from huton.tasks.history import LAST, History, Order
@@ -182,6 +183,10 @@ class Branches:
         self.was_alone = False
         if self._attempt.is_over:
             self._leave()
+
+    def reach(self, step: Step) -> None:
+        """Report that the workflow continues with the outcome *step*, whose turn has come."""
+        self._timeouts.show(step.at)
 
     def _leave(self) -> NoReturn:
         if isinstance(task := self._runtime.current_task(), asyncio.Task):

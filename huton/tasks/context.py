@@ -156,6 +156,8 @@ class _Steps:
             reacts_to = len(attempt.raised) if is_reaction else 0
             if branches is not None:
                 await branches.turn(found[0])
+                if found[1].error != list(STEP_CANCELLED):  # ``_step`` lets a timeout expire for that.
+                    branches.reach(found[1])
             attempt.handled = max(attempt.handled, reacts_to)
             return found[1]
         if branches is not None:
@@ -184,6 +186,7 @@ class _Steps:
         step, error = await (run() if branches is None else branches.step(run, may_cancel))
         if branches is not None:
             await branches.turn(order_of(step, self._history.revision))
+            branches.reach(step)
         if error is not None:
             attempt.failures.append(step)
             attempt.raised.append((error, step))
@@ -350,7 +353,8 @@ class _Steps:
         order, step = self._history.first(waits)
         if (branches := self._branches_for(runtime)) is not None:
             await branches.turn(order, waits)
-            step = step or self._history.first(waits)[1]
+            if step := step or self._history.first(waits)[1]:
+                branches.reach(step)
         if step is None:
             self._attempt.waits.update(waits)
             self._attempt.is_over = True
@@ -522,7 +526,7 @@ class AsyncContext(_Steps):
     async def _run(self, workflow: Callable[[AsyncContext], Awaitable[T]]) -> T:
         if current_runtime() is ASYNCIO and is_adopted():
             self._attempt.coroutines = {}
-        timeouts = Timeouts(self._attempt, self._history, [name for _, name, _ in self._timers])
+        timeouts = Timeouts(self._attempt, self._history, {name: at for _, name, at in self._timers})
         branches = Branches(self._attempt, self._history, timeouts, self._look)
         self._branches[threading.current_thread()] = branches
         return await branches.conduct(partial(workflow, self))

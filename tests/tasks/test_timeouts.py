@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
 import trio
 
 import huton
+from huton.backend.runs import reads
+from huton.runs.records import State, keys_of
 from huton.tasks import TaskFailed, Tasks, timeouts
 from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import simulated, start_worker
@@ -58,6 +60,41 @@ async def with_fail_after(seconds, wait):
     return None
 
 
+async def with_as_completed(seconds, wait):
+    for first in asyncio.as_completed([task := asyncio.ensure_future(wait())], timeout=seconds):
+        with suppress(TimeoutError):
+            return await first
+    task.cancel()
+    return None
+
+
+async def with_async_stack(seconds, wait):
+    with suppress(TimeoutError):
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(asyncio.timeout(seconds))
+            return await wait()
+    return None
+
+
+async def with_stack(seconds, wait):
+    with suppress(trio.TooSlowError), ExitStack() as stack:
+        stack.enter_context(trio.fail_after(seconds))
+        return await wait()
+    return None
+
+
+async def with_nursery(seconds, wait):
+    results = [None]
+
+    async def branch():
+        results.append(await wait())
+
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.deadline = trio.current_time() + seconds
+        nursery.start_soon(branch)
+    return results[-1]
+
+
 LIMITS = {
     with_timeout: "asyncio",
     with_wait_for: "threads",
@@ -65,7 +102,40 @@ LIMITS = {
     with_wrapper: "threads",
     with_move_on_after: "trio",
     with_fail_after: "trio",
+    with_as_completed: "threads",
+    with_async_stack: "threads",
+    with_stack: "trio",
+    with_nursery: "trio",
 }
+
+# How a workflow moves a deadline of 5 s after the events at 2 s and 4 s, and when the timeout then expires.
+MOVES = {
+    "reset": (lambda old, now: now + 5, 9),
+    "extend": (lambda old, now: old + 3, 11),
+    "shorten": (lambda old, now: now + 1, 3),
+    "shorten by": (lambda old, now: old - 2, 3),
+    "shorten into the past": (lambda old, now: old - 4, 2),
+    "leave at least": (lambda old, now: max(old, now + 2), 6),
+    "leave at most": (lambda old, now: min(old, now + 4), 5),
+}
+
+
+async def move_on_events(worker, move, events):
+    """Await each of *events* within one timeout of 5 s, and *move* its deadline after each. Return how many came."""
+    count = 0
+    if worker == "trio":
+        with trio.move_on_after(5) as scope:
+            for event in events:
+                await event()
+                scope.deadline, count = move(scope.deadline, trio.current_time()), count + 1
+        return count
+    with suppress(TimeoutError):
+        async with asyncio.timeout(5) as timeout:
+            for event in events:
+                await event()
+                timeout.reschedule(move(timeout.when(), asyncio.get_running_loop().time()))
+                count += 1
+    return count
 
 
 def run_with_worker(tasks, worker, client):
@@ -157,6 +227,89 @@ def test_a_timeout_beside_a_running_step_expires_in_every_replay(limit):
     run_with_worker(tasks, LIMITS[limit], client)
 
     assert seen == [None, None, "done"] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["asyncio", "trio"])
+def test_a_moved_deadline_holds_in_every_replay(worker):
+    tasks, outcomes = Tasks("unused"), {name: [] for name in MOVES}
+
+    @tasks.workflow(tries=1)
+    async def flow(context, name):
+        began = await context.step("begin", time.time)
+        count = await move_on_events(worker, MOVES[name][0], [partial(context.event, each) for each in "abc"])
+        outcomes[name].append((count, round(await context.step("end", time.time) - began)))
+        await context.sleep("rest", 3)
+
+    def client():
+        runs = [flow.enqueue(name) for name in MOVES]
+        for event in "ab":
+            time.sleep(2)
+            for run in runs:
+                run.send(event)
+        for run in runs:
+            run.result(timeout=15)
+
+    run_with_worker(tasks, worker, client)
+
+    assert outcomes == {name: [(1 if end < 4 else 2, end)] * 2 for name, (_, end) in MOVES.items()}
+
+
+@pytest.mark.slow
+@simulated
+def test_a_deadline_moves_as_of_its_event_although_the_old_one_passes_without_a_worker(tasks):
+    @tasks.workflow(tries=1)
+    async def flow(context, name):
+        count = await move_on_events("asyncio", MOVES[name][0], [partial(context.event, each) for each in "abc"])
+        await context.sleep("rest", 1)
+        return count
+
+    began, runs = time.time(), [flow.enqueue(name) for name in ("reset", "extend")]
+    tasks.work(burst=True)
+    for event in "ab":
+        time.sleep(2)
+        for run in runs:
+            run.send(event)
+    time.sleep(3)
+    tasks.work(burst=True)
+
+    assert [round(run.info().wakes_at - began) for run in runs] == [9, 11]
+    start_worker(tasks)
+    assert [run.result(10) for run in runs] == [2, 2]
+
+
+@simulated
+def test_a_timeout_that_is_switched_off_does_not_expire(tasks):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        async with asyncio.timeout(2) as timeout:
+            await context.event("a")
+            timeout.reschedule(None)
+            return await context.event("b")
+
+    run = flow.enqueue()
+    tasks.work(burst=True)
+    for event in "ab":
+        run.send(event, event)
+        time.sleep(3)
+        tasks.work(burst=True)
+
+    assert run.result(0) == "b"
+
+
+@simulated
+def test_a_summary_names_the_step_within_a_timeout(tasks):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        await asyncio.wait_for(context.sleep("night", 60), 5)
+
+    with huton.sync.open("unused") as node, tasks.use(node):
+        run = flow.enqueue()
+        tasks.work(burst=True)
+        state = State.decode(node.bucket("tasks").get(keys_of(run.id)[1]))
+
+    summary = reads._summarize(run.id, state, time.time())
+    assert summary["waiting"] == {"kind": "sleep", "name": "night", "until": state.wakes_at}
 
 
 @simulated
