@@ -64,6 +64,11 @@ class JoinProtocol:
         self._bootstrapped: Bootstrapped | None = None
         self._last_refusal = ""
 
+    @property
+    def survey(self) -> PeerSurvey | None:
+        """What this node has found at its configured addresses, if it follows them."""
+        return self._survey
+
     def peers(self) -> tuple[Member, ...]:
         """Return the nodes that this node must keep connections to, sorted by id."""
         members = self._members.members()
@@ -88,8 +93,10 @@ class JoinProtocol:
         text = f"cluster {self._cluster_id.hex()} to admit this node"
         if self._other_cluster_id is not None:
             text += f"; ignoring cluster {self._other_cluster_id.hex()}"
+            if has_replaced(self._other_cluster_id, self._cluster_id):
+                text += ", which was recovered from it and has a new id"
         if self.peers():
-            return text
+            return f"{text}. That needs a quorum: if most voters have lost their disks, run huton recover on a survivor"
         if self._survey is not None:
             return f"{text}. {CLUSTER_GONE}"
         remedy = "change or remove cluster_id" if self._is_pinned else "start this node with a new data directory"

@@ -125,7 +125,7 @@ class PeerSurvey:
             return None
         return (
             f"an operator to choose between the clusters {' and '.join(found)}: set cluster_id, or list only one "
-            "cluster in peers"
+            "cluster in peers. A silent cluster still counts: if one is gone for good, restart this node"
         )
 
     def describe_obstacle(self, now: int, known: Collection[NodeId], expect: int) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from huton.bootstrap.force_new_cluster import has_replaced
 from huton.bootstrap.protocol import decode_promise
 from huton.config import Config, DirectoryConfig
 from huton.errors import ConfigError, WrongCluster, WrongIdentity
@@ -45,7 +46,12 @@ def check_cluster_id(config: Config, storage: Storage) -> None:
         return
     stored = storage.cluster_info or (decode_promise(storage.promise) if storage.promise else None)
     if stored is not None and (found := stored.cluster_id.hex()) != config.cluster_id:
-        raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
+        remedy = (
+            "A recovery has changed the second half of the id: set cluster_id to the new id on all nodes"
+            if has_replaced(stored.cluster_id, bytes.fromhex(config.cluster_id))
+            else "Correct cluster_id, or use another data directory"
+        )
+        raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}. {remedy}")
     if stored is None and not (config.peers or config.join):
         raise ConfigError(f"cluster_id: {config.data_dir} is new and may only join that cluster: set peers or join")
 

@@ -214,6 +214,12 @@ class BootstrapDriver:
         protocol = self.protocol
         return None if isinstance(protocol, BootstrapResponder) else protocol.describe_obstacle(self._env.clock.now())
 
+    def conflicting_addresses(self) -> tuple[str, ...]:
+        """Return one address of each cluster, if this node is new and has found several."""
+        survey = None if isinstance(self.protocol, BootstrapResponder) else self.protocol.survey
+        clusters = {} if survey is None else survey.clusters()
+        return tuple(sorted(clusters.values())) if len(clusters) > 1 else ()
+
     def receive(self, sender: NodeId, message: BootstrapMessage) -> None:
         """Queue a bootstrap message from *sender*."""
         self._enqueue(MessageReceived(sender, message))

@@ -306,6 +306,10 @@ class NodeCore:
         gone = [member for member in self._bootstrap.seen_nodes.values() if not self.peers.is_reachable(member.id)]
         return not_ready_reason(self.driver, self.peers.failures(), gone, refusal=self._refusal, config=self.config)
 
+    def conflicting_addresses(self) -> tuple[str, ...]:
+        """Return one address of each cluster, if this node is new and has found several."""
+        return self._bootstrap.conflicting_addresses()
+
     def report_not_ready(self) -> str:
         """Log and return the reason why the node is not ready. Called when ``wait_ready`` is cancelled."""
         if not self.config.autopilot:  # In a deployment, the first readiness probes always time out.

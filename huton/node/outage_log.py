@@ -57,7 +57,8 @@ class OutageLogger:
         while True:
             await self._clock.sleep_until(self._clock.now() + CHECK_INTERVAL_NS)
             peers = self._raft.other_voters if self._voters_only else self._raft.peers
-            self.check(self._clock.now(), peers, [peer for peer in peers if self._is_down(peer)])
+            down = [peer for peer in peers if self._is_down(peer)]
+            self.check(self._clock.now(), peers, down, has_leader=self._raft.leader is not None)
 
     def _is_down(self, peer: NodeId) -> bool:
         # A frozen process keeps its connections open. Only the leader notices such a member, because its replies stop.
@@ -67,11 +68,16 @@ class OutageLogger:
             return not self._is_reachable(peer)
         return raft.cluster_time - progress.last_contact_at >= raft.config.election_timeout_ns
 
-    def check(self, now: int, peers: Sequence[NodeId], down: Sequence[NodeId]) -> None:
+    def check(self, now: int, peers: Sequence[NodeId], down: Sequence[NodeId], *, has_leader: bool = True) -> None:
         """Log the members that are still unreachable, and the members that have become reachable again.
 
         *down* lists the members of *peers* that are unreachable at the time *now*.
         """
+        remedy = (
+            "restart it, or replace or remove it"
+            if has_leader
+            else "restart it. There is no leader: if most voters have lost their disks, run huton recover"
+        )
         for peer in [peer for peer in self._outages if peer not in down]:
             if self._outages.pop(peer).warned_at is not None and peer in peers:
                 log.warning("member %s is reachable again", member_name(peer))
@@ -81,7 +87,8 @@ class OutageLogger:
             if now >= due:
                 outage.warned_at = now
                 log.warning(
-                    "member %s has been unreachable for at least %d s: restart it, or replace or remove it",
+                    "member %s has been unreachable for at least %d s: %s",
                     member_name(peer),
                     (now - outage.since) // 1_000_000_000,
+                    remedy,
                 )

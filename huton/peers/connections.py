@@ -27,7 +27,7 @@ WARNING_KINDS: Final[dict[type[RemoteError], str]] = {
     FrameError: "invalid huton protocol data",
     NotCertified: "an unauthorized peer",
     WrongCluster: "a node of another cluster",
-    NameTaken: "a name that is taken",
+    NameTaken: "a name conflict in a handshake",
     RunsElsewhere: "a copy of a member",
     OutdatedCopy: "a copy of a member",
 }

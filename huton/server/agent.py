@@ -147,7 +147,6 @@ async def _report_ready(node: Node) -> None:
     """Wait until the node is ready, then log that and notify the service manager."""
     await node.wait_ready()
     status = node.status()
-    log.info(
-        "ready: 1 of %d members in cluster %s, leader is %s", len(status.members), status.cluster_id, status.leader
-    )
-    await notify("READY=1", f"STATUS=ready: 1 of {len(status.members)} members")
+    summary = f"ready: member of a cluster of {len(status.members)}"
+    log.info("%s with id %s, leader is %s", summary, status.cluster_id, status.leader)
+    await notify("READY=1", f"STATUS={summary}")

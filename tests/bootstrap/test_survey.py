@@ -99,6 +99,7 @@ def test_an_operator_ends_a_conflict_and_an_outage_does_not(way_out) -> None:
 
     assert node.step(LATER, AddressProbed(C.address, None)) == []
     assert f"{SECOND.hex()} at {C.address}: set cluster_id" in node.describe_obstacle(LATER)
+    assert "if one is gone for good, restart this node" in node.describe_obstacle(LATER)
     assert node.step(LATER, way_out) == [JoinCluster(FIRST)]
 
 

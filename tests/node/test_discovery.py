@@ -15,8 +15,10 @@ import pytest
 import trio
 
 import huton
+from huton.api.node import make_server_context
 from huton.config import make_directory_config
 from huton.raft.effects import Removed
+from huton.server.http.routes import _public_obstacle
 from tests.node.cluster import LocalCluster, free_address, local_cluster
 from tests.server.harness import read_until
 from tests.support.fake_dns import NAME, FakeDns
@@ -52,6 +54,11 @@ async def until_waiting_for(node: huton.Node, text: str) -> None:
     await until(lambda: text in node._backend.core.not_ready_reason(), text)
 
 
+def public_obstacle(node: huton.Node) -> str:
+    """Return the reason that ``/ready`` gives."""
+    return _public_obstacle(make_server_context(node))
+
+
 async def test_twice_the_expected_nodes_form_one_cluster_once_no_address_is_silent(
     tmp_path: Path, dns: FakeDns
 ) -> None:
@@ -60,6 +67,7 @@ async def test_twice_the_expected_nodes_form_one_cluster_once_no_address_is_sile
         await cluster.start()
         for node in cluster.nodes.values():
             await until_waiting_for(node, f"a reply from 127.0.0.6:{node.address.port}, where")
+            assert public_obstacle(node) == "a reply from every address in its peers"
         dns.publish(2, 3, 4, 5)
         await cluster.ready()
 
@@ -104,6 +112,7 @@ async def test_a_pinned_node_belongs_to_no_other_cluster(tmp_path: Path, dns: Fa
         pinned_elsewhere = cluster.configs["b"]
         await cluster.start("b")
         await until_waiting_for(cluster.node("b"), f"ignoring cluster {cluster_id}")
+        assert "another id" in public_obstacle(cluster.node("b"))
         await cluster.stop("b")
         configure(cluster, "b", cluster_id=cluster_id.upper())
         await cluster.start("b")
@@ -132,6 +141,7 @@ async def test_a_replacement_waits_while_its_predecessor_runs(tmp_path: Path, dn
         cluster.configs["c"] = attrs.evolve(cluster.configs["b"], data_dir=tmp_path / "c")
         await cluster.start("c")
         await until_waiting_for(cluster.node("c"), "can be replaced once it has stopped")
+        assert "the same name" in public_obstacle(cluster.node("c"))
         await cluster.stop("b")
         await cluster.ready()
 
@@ -157,6 +167,8 @@ async def test_two_clusters_under_one_name_raise_an_alarm_and_get_no_new_member(
         await cluster.start("c")
 
         await until_waiting_for(cluster.node("c"), "an operator to choose between the clusters")
+        assert public_obstacle(cluster.node("c")) == "an operator to choose between two clusters"
+        assert (await cluster.node("c").metrics()).other_cluster_addresses == (a, b)
         for name, other in (("a", b), ("b", a)):
             http = cluster.configs[name].http
             await until(
@@ -186,6 +198,7 @@ async def test_a_node_that_nobody_can_reach_names_its_port(
         await cluster.start("b")
 
         await until_waiting_for(cluster.node("b"), f"connect to {closed}. This node reaches them")
+        assert "its peer port" in public_obstacle(cluster.node("b"))
 
 
 @pytest.mark.parametrize(

@@ -45,3 +45,15 @@ def test_warning_skips_short_outages_is_rate_limited_and_ends_on_removal(caplog:
         monitor.check(outage_log.REPEAT_INTERVAL_NS + now, [peer], [peer])
     monitor.check(4 * outage_log.REPEAT_INTERVAL_NS, [], [])
     assert len(caplog.records) == 2
+
+
+@pytest.mark.parametrize(("has_leader", "remedy"), [(True, "replace or remove it"), (False, "run huton recover")])
+def test_warning_suggests_a_membership_change_only_with_a_leader(caplog, has_leader, remedy) -> None:
+    monitor = outage_log.OutageLogger(None, None, None)
+    peer = NodeId("n3#" + "0" * 32)
+
+    for now in (0, outage_log.WARN_AFTER_NS):
+        monitor.check(now, [peer], [peer], has_leader=has_leader)
+
+    [message] = caplog.messages
+    assert message.endswith(remedy)

@@ -84,6 +84,8 @@ async def test_node_that_is_too_full_to_vote_says_why_it_is_not_ready(
 
         core = cluster.node("n4")._backend.core
         await until(lambda: "autopilot: disk space" in (core.not_ready_reason() or ""), "the reason")
+        result = await run_command("status", "--data-dir", str(tmp_path / "n4"))
+        assert "the disk or quota is full on n4\n" in result.output
 
 
 async def test_fleet_comes_back_after_a_full_stop(tmp_path: Path) -> None:
@@ -111,7 +113,7 @@ async def test_new_node_is_ready_only_after_it_has_replaced_a_silent_voter(
 
         assert voters(cluster.node("n4")) == {"n1", "n2", "n4"}
         result = await run_command("status", "--wait", "--data-dir", str(tmp_path / "n4"))
-        assert "autopilot  expected voters: 3, ready" in result.output
+        assert "autopilot  this node expects 3 voters, and has finished starting" in result.output
         assert "gave n4 the vote of n3, which was silent" in result.output
 
 

@@ -36,7 +36,7 @@ def test_agent_notifies_when_ready(abstract: bool, tmp_path: Path, monkeypatch: 
     with listen(name) as manager, stop_on_exit([child]):
         child.start()
 
-        assert manager.recv(4096) == b"READY=1\nSTATUS=ready: 1 of 1 members"
+        assert manager.recv(4096) == b"READY=1\nSTATUS=ready: member of a cluster of 1"
         child.client.get("0", b"k")
 
 

@@ -107,6 +107,7 @@ class Metrics:
         state_differences: how often this node has reported such a difference.
         quarantined: whether this node refuses requests while it replaces a state that differs from the majority's.
         other_cluster_addresses: the nodes of another cluster that this node's ``peers`` list, or that list this node.
+            For a new node that waits between several clusters, one address of each.
     """
 
     status: NodeStatus

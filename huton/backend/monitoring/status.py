@@ -195,6 +195,7 @@ class StatusDetails:
         closed: "writable" or "read-only" if the ``huton`` command runs this node on a closed data directory.
         version: the version of huton that the node runs.
         autopilot, differing_members, quarantined, other_cluster_addresses: as in ``Metrics``.
+        full_members: the members that are out of space. Only the leader knows that of members other than itself.
     """
 
     not_ready_reason: str | None
@@ -206,6 +207,7 @@ class StatusDetails:
     differing_members: tuple[str, ...] = ()
     quarantined: bool = False
     other_cluster_addresses: tuple[str, ...] = ()
+    full_members: tuple[str, ...] = ()
 
 
 @attrs.frozen

@@ -152,7 +152,7 @@ def collect_metrics(
         autopilot=_autopilot_status(core),
         differing_members=_differing_members(core),
         quarantined=core.is_quarantined,
-        other_cluster_addresses=core.peers.other_clusters(core.env.clock.now()),
+        other_cluster_addresses=core.peers.other_clusters(core.env.clock.now()) or core.conflicting_addresses(),
     )
 
 
@@ -285,6 +285,7 @@ def build_member_reports(reply: AdminReply) -> dict[str, MemberReport]:
 def build_status_details(core: NodeCore) -> StatusDetails:
     """Return the current human-readable status details of the node *core*."""
     event_log, now = core.event_log, core.env.clock.utc()
+    full = () if core.driver is None else core.driver.replica.raft.disk_full_members()
     return StatusDetails(
         core.not_ready_reason(),
         tuple([(event.at / 1e9, event.text) for event in event_log.events()]),
@@ -293,4 +294,5 @@ def build_status_details(core: NodeCore) -> StatusDetails:
         differing_members=_differing_members(core),
         quarantined=core.is_quarantined,
         other_cluster_addresses=core.peers.other_clusters(core.env.clock.now()),
+        full_members=tuple(map(member_name, full)),
     )

@@ -71,16 +71,22 @@ def status(client: NodeClient, wait: bool, timeout: float, as_json: bool) -> Non
     if as_json:
         print_json(node_status)
     else:
-        _print_status(node_status, "not contacted" if client.found_closed else "does not answer")
+        _print_status(node_status, is_closed=client.found_closed)
     if client.found_closed:  # Health checks rely on this exit code.
         exit_with_error(EXIT_UNAVAILABLE, "no running node has this data directory open")
 
 
-def _print_status(node_status: dict[str, Any], unreachable: str) -> None:
+def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
+    unreachable = "not contacted" if is_closed else "does not answer"
     for label, field in STATUS_LINES:
         click.echo(escape_controls(f"{label:<10} {'-' if node_status[field] is None else node_status[field]}"))
     if node_status.get("state") == "joining":  # Agents of version 0.1 omit this field.
-        click.echo("state      joining: see its log for the nodes that it is waiting for")
+        click.echo(escape_controls(f"state      joining: {_join_obstacle(node_status)}"))
+    elif node_status["leader"] is None and not is_closed and _lacks_quorum(node_status["members"]):
+        click.echo("state      no quorum: restart the voters that do not answer, or repair the network")
+        click.echo("           if their disks are lost, stop the remaining members and run huton recover")
+    if full := node_status.get("full_members"):
+        click.echo(escape_controls(f"warning    the disk or quota is full on {', '.join(full)}"))
     if addresses := node_status.get("other_cluster_addresses"):
         click.echo(escape_controls(f"warning    a second cluster shares these peers, at {', '.join(addresses)}"))
     if node_status.get("quarantined"):
@@ -100,13 +106,33 @@ def _print_status(node_status: dict[str, Any], unreachable: str) -> None:
         label = "members" if number == 0 else ""
         click.echo(escape_controls(f"{label:<10} {member['name']:<{width}}  {member['address']}{remark}"))
     if "autopilot" in node_status:
-        _print_autopilot(node_status["autopilot"], node_status["failures_tolerated"])
+        click.echo(f"tolerance  {_describe_tolerance(node_status)}")
+        _print_autopilot(node_status["autopilot"])
 
 
-def _print_autopilot(autopilot: dict[str, Any], failures: int) -> None:
-    tolerance = "no quorum" if failures < 0 else f"{failures} voter failure{'s' * (failures != 1)}"
-    click.echo(f"tolerance  {tolerance}")
-    click.echo(f"autopilot  expected voters: {autopilot['expect']}, {'ready' if autopilot['ready'] else 'not ready'}")
+def _join_obstacle(node_status: dict[str, Any]) -> str:
+    reason = node_status.get("waiting_for")  # Agents before version 0.5 omit this field.
+    return f"waiting for {reason}" if reason else "see its log for the nodes that it is waiting for"
+
+
+def _lacks_quorum(members: list[dict[str, Any]]) -> bool:
+    reachable = [member.get("reachable", True) for member in members if member.get("part", "voter") == "voter"]
+    return bool(reachable) and sum(reachable) <= len(reachable) // 2
+
+
+def _describe_tolerance(node_status: dict[str, Any]) -> str:
+    failures = node_status["failures_tolerated"]
+    if failures >= 0:
+        return f"{failures} voter failure{'s' * (failures != 1)}"
+    if node_status["leader"] and node_status.get("full_members"):
+        return "none: writes have stopped, because too many voters are full or down"
+    return "no quorum"
+
+
+def _print_autopilot(autopilot: dict[str, Any]) -> None:
+    voters = f"{autopilot['expect']} voter{'s' * (autopilot['expect'] != 1)}"
+    phase = "has finished starting" if autopilot["ready"] else "is still starting"
+    click.echo(f"autopilot  this node expects {voters}, and {phase}")
     if autopilot.get("waiting_for"):
         click.echo(escape_controls(f"{'':<10} waiting for {autopilot['waiting_for']}"))
     for decision in autopilot["decisions"]:
@@ -152,7 +178,7 @@ def _not_ready_reason(client: NodeClient) -> str | None:
     if node_status.get("quarantined"):
         return f"{node_status['name']} is replacing its data, which differs from the majority's"
     if node_status["cluster_id"] is None:
-        return f"{node_status['name']} is not in a cluster yet; see its log for the nodes that it is waiting for"
+        return f"{node_status['name']} is not in a cluster yet; {_join_obstacle(node_status)}"
     if node_status["leader"] and (obstacle := node_status.get("autopilot", {}).get("waiting_for")):
         return f"{node_status['name']} is waiting for {obstacle}"
     unreachable = [member["name"] for member in node_status["members"] if not member.get("reachable", True)]

@@ -165,7 +165,7 @@ def _diagnose_members(
         reassurance, warning = "", " Too many members are down or full: writes have stopped."
     voters = sum(member.part == "voter" for member in members)
     if details.autopilot is not None and voters < details.autopilot.expect:
-        problem = f"The cluster has {voters} of the {details.autopilot.expect} expected voters."
+        problem = f"The cluster has {voters} of the {details.autopilot.expect} voters that this node expects."
         yield Diagnosis(False, problem, "Start more nodes with the same settings.")
     elif details.autopilot is not None and voters > details.autopilot.expect:
         problem = f"The cluster has {voters} voters, but this node expects {details.autopilot.expect}."
@@ -232,8 +232,12 @@ def _diagnose_disk(metrics: Metrics, reports: Mapping[str, MemberReport]) -> Ite
         majority_is_full = len([name for name in voters if name not in full]) <= len(voters) // 2
         yield Diagnosis(
             majority_is_full,
-            f"The {limit_name} of this node is full. It accepts only deletions and reads. "
-            + ("Writes have stopped." if majority_is_full else "Writes continue as long as a quorum has free space."),
+            f"The {limit_name} of this node is full. "
+            + (
+                "Writes have stopped, except for deletions."
+                if majority_is_full
+                else "The others can still write. Once this node falls behind them, it serves only stale local reads."
+            ),
             remedy,
         )
     elif free_space < min(LOW_SPACE_BYTES, metrics.quota // 10):
@@ -251,7 +255,8 @@ def _diagnose_differences(metrics: Metrics) -> Iterator[Diagnosis]:
 
 
 def _diagnose_other_clusters(metrics: Metrics) -> Iterator[Diagnosis]:
-    if addresses := metrics.other_cluster_addresses:
+    # A node without a cluster reports the conflict as what it is waiting for.
+    if metrics.status.cluster_id is not None and (addresses := metrics.other_cluster_addresses):
         yield Diagnosis(
             True,
             f"A second cluster shares this cluster's peers, at {', '.join(addresses)}. The two hold different data.",

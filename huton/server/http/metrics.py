@@ -124,7 +124,8 @@ def _cluster_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     yield MetricFamily(
         "huton_other_cluster_addresses",
         "gauge",
-        "Addresses of another cluster that this node's peers list, or whose nodes list this node.",
+        "Addresses of another cluster that this node's peers list, or whose nodes list this node. On a new node that "
+        "waits between several clusters, their number.",
         [({}, len(metrics.other_cluster_addresses))],
     )
     yield MetricFamily(
@@ -183,7 +184,8 @@ def _membership_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     yield MetricFamily(
         "huton_failures_tolerated",
         "gauge",
-        "Further voters that can fail before writes stop. Only the leader counts full and frozen voters as failed.",
+        "Further voters that can fail before writes stop; negative once they have stopped. Only the leader knows "
+        "which other voters are full or frozen, so use the minimum over all members.",
         [({}, metrics.failures_tolerated)],
     )
     autopilot = [] if metrics.autopilot is None else [metrics.autopilot]

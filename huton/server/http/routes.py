@@ -67,6 +67,16 @@ READY_TIMEOUT_S: Final = 0.5
 STATUS_REPORT_TIMEOUT_S: Final = 0.25
 """How long ``/v1/status`` waits for the leader's report before it relies on this node's own view."""
 
+JOIN_OBSTACLES: Final = (
+    ("choose between the clusters", "an operator to choose between two clusters"),
+    ("' is taken", "another node with the same name to stop"),
+    ("open that port", "the other nodes to reach its peer port"),
+    ("That needs a quorum", "its cluster to admit it, which needs a quorum"),
+    ("ignoring cluster", "its own cluster, but has found one with another id"),
+    ("where a cluster may already exist", "a reply from every address in its peers"),
+)
+"""Phrases in the reason why a node has no cluster, each with what ``/ready`` says instead. The first match counts."""
+
 
 RouteHandler = Callable[[ServerContext, Request], Awaitable[Response]]
 
@@ -179,16 +189,20 @@ async def get_status(context: ServerContext, request: Request) -> Response:
             for member in status.members
         ],
     }
-    details = context.status_details()
+    details, reports = context.status_details(), {}
+    if status.cluster_id is None and details.not_ready_reason is not None:
+        content["waiting_for"] = details.not_ready_reason
     if details.other_cluster_addresses:
         content["other_cluster_addresses"] = details.other_cluster_addresses
     if details.differing_members or details.quarantined:
         content |= {"differing_members": details.differing_members, "quarantined": details.quarantined}
     if (autopilot := details.autopilot) is not None:
         content["autopilot"] = autopilot_json(autopilot)
-        content["failures_tolerated"] = status.failures_tolerated()
         with trio.move_on_after(STATUS_REPORT_TIMEOUT_S):
-            content["failures_tolerated"] = status.failures_tolerated(await fetch_member_reports(context))
+            reports = await fetch_member_reports(context)
+        content["failures_tolerated"] = status.failures_tolerated(reports)
+    if full := {*details.full_members, *[name for name, report in reports.items() if report.full]}:
+        content["full_members"] = sorted(full)
     return json_response(200, content)
 
 
@@ -222,10 +236,16 @@ def _public_obstacle(context: ServerContext) -> str:
     if details.quarantined:
         return "a snapshot, because its state differs from the majority's"
     if not status.members:
-        return "other nodes, to form or join a cluster"
+        kinds = (kind for phrase, kind in JOIN_OBSTACLES if phrase in (details.not_ready_reason or ""))
+        return next(kinds, "other nodes, to form or join a cluster")
     if status.leader is None:
-        return "a leader, which needs a majority of the voters"
-    return (details.autopilot and details.autopilot.waiting_for) or "a reply from the leader"
+        remedy = ". If most have lost their disks, run huton recover" if status.failures_tolerated() < 0 else ""
+        return f"a leader, which needs a majority of the voters{remedy}"
+    if details.autopilot is not None and details.autopilot.waiting_for:
+        return details.autopilot.waiting_for
+    if status.name in details.full_members:
+        return "space to store the latest writes, because its disk or quota is full"
+    return "a reply from the leader"
 
 
 PROBE_PATHS: Final = (b"/health", b"/ready")

@@ -46,7 +46,7 @@ def test_status_wait_times_out_with_reason(tmp_path: Path) -> None:
         wait_until(lonely.client.status, ignoring=HutonError)
         wait_for_reason(unreachable, "cannot connect to ")
         wait_for_reason(lonely.http, "one is not in a cluster yet")
-        assert b"\nstate      joining: " in huton("status", "--address", str(lonely.http)).stdout
+        assert b"\nstate      joining: waiting for " in huton("status", "--address", str(lonely.http)).stdout
 
 
 def wait_for_reason(address: Address, reason: str) -> None:
@@ -95,6 +95,30 @@ def test_status_marks_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> No
         "b  127.0.0.1:1  does not answer",
         "c  127.0.0.1:1",
     ]
+
+
+@pytest.mark.parametrize(
+    ("leader", "reachable", "full", "shown", "hidden"),
+    [
+        ("a", "abc", ["a", "b"], "too many voters are full or down", "no quorum"),
+        (None, "ad", [], "run huton recover", "space"),
+        (None, "ab", [], "leader     -", "huton recover"),
+    ],
+)
+def test_status_tells_full_disks_from_a_lost_quorum(monkeypatch, leader, reachable, full, shown, hidden) -> None:
+    members = [
+        {"name": name, "address": "", "leader": name == leader, "reachable": name in reachable, "part": part}
+        for name, part in zip("abcd", ["voter", "voter", "voter", "learner"], strict=True)
+    ]
+    said = dict.fromkeys(("name", "role", "term", "cluster_id", "commit_index", "applied_index"))
+    said |= {"leader": leader, "members": members, "full_members": full, "failures_tolerated": -1}
+    said["autopilot"] = {"expect": 3, "ready": True, "decisions": []}
+    monkeypatch.setattr(HttpClient, "status", lambda _: said)
+
+    output = CliRunner().invoke(main, ["status"]).stdout
+
+    assert shown in output
+    assert hidden not in output
 
 
 @pytest.mark.slow

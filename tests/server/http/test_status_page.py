@@ -276,7 +276,7 @@ def test_autopilot_reports_missing_voters_but_not_silent_learners() -> None:
 
     [found] = diagnose(metrics, details, {}, [MetricsSample(0, 0, metrics)])
 
-    assert found.problem == "The cluster has 1 of the 3 expected voters."
+    assert found.problem == "The cluster has 1 of the 3 voters that this node expects."
     assert metrics.status.failures_tolerated() == 0
 
 

@@ -92,14 +92,14 @@ function drawQueues(overview) {
 
 function drawTolerance({failures_tolerated: count, closed, members}) {
   byId("tolerance").hidden = count === undefined || Boolean(closed) || !members.length;
-  update("tolerance", count < 0 ? "Too few voters are available for a quorum." :
+  update("tolerance", count < 0 ? "Too many voters are down or full: writes have stopped." :
     `The cluster now tolerates ${count || "no"} voter ${count === 1 ? "failure" : "failures"}.`);
 }
 
 function drawAutopilot(autopilot) {
   byId("autopilot-section").hidden = !autopilot;
   if (!autopilot) return;
-  update("autopilot-title", `Autopilot keeps ${autopilot.expect} ${autopilot.expect === 1 ? "voter" : "voters"}`);
+  update("autopilot-title", `Autopilot: this node expects ${autopilot.expect} ${autopilot.expect === 1 ? "voter" : "voters"}`);
   update("decisions", ...autopilot.decisions.reverse().map(decision =>
     createElement("li", "", createElement("time", "", formatAge(decision.age)), decision.text)));
   if (!autopilot.decisions.length) update("decisions", createElement("li", "faint", "No decisions yet."));
