@@ -141,7 +141,7 @@ DOCS: Final = Path(__file__).parents[3] / "docs"
 
 async def test_docs_list_all_metrics_and_alerts_use_only_those(tmp_path: Path) -> None:
     """An alert on a renamed metric would never fire."""
-    async with open_servers(tmp_path, size=2) as servers:
+    async with open_servers(tmp_path, size=2, autopilot=True) as servers:
         await servers.node.bucket("b").set(b"k", b"v")
         await add_dead_jobs(servers.node, b"mail", [b""], "")
         await servers.node.transact(lambda transaction: add_run(transaction, 1))
