@@ -379,7 +379,10 @@ class SnapshotTransfers:
         self, stream: trio.abc.Stream, reader: FrameReader, sender: NodeId, *, can_resume: bool
     ) -> SnapshotWriter:
         reader.payload_bytes_max = FRAME_BYTES_MAX
-        header = await receive_message(stream, reader, DISK_TIMEOUT_S)
+        try:
+            header = await receive_message(stream, reader, DISK_TIMEOUT_S)
+        except FrameError as error:
+            raise FrameError(f"{sender} offered a snapshot but sent none; see its log for the cause: {error}") from None
         if not isinstance(header, SnapshotHeader):
             raise FrameError(f"expected a SnapshotHeader, got a {type(header).__name__}")
         run_sync = self._env.offload.run_sync

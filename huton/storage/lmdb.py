@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from huton.base.fork_safety import detect_fork
@@ -39,7 +39,7 @@ from huton.storage.metadata import NodeMetadata
 from huton.storage.permissions import inherit_access
 from huton.storage.quarantine import discard_state, mark_quarantined, read_quarantine
 from huton.storage.scrub import check_at_startup, scrub_from, scrub_until
-from huton.storage.snapshots import FileSnapshotReader, FileSnapshotWriter
+from huton.storage.snapshots import FileSnapshotReader, FileSnapshotWriter, PinnedSnapshotReader
 from huton.system import files
 
 __all__ = ["LmdbStorage", "open_lmdb_storage"]
@@ -230,8 +230,12 @@ class LmdbStorage:
 
     def read_snapshot(self) -> SnapshotReader:
         self._require_bootstrapped()
-        self._check_free_space(self._state.environment.used_bytes)
-        return FileSnapshotReader(self._new_snapshot_path("out"), *self._state.read_all())
+        state = self._state
+        # Prefer a temporary file, which the quota does not cover: pinned pages make the state's file grow for good.
+        if state.environment.used_bytes > files.free_disk_bytes(self._directory.path) - self._reserve:
+            return PinnedSnapshotReader(state.pin_records())
+        with closing(state.pin_records()) as records:
+            return FileSnapshotReader(self._new_snapshot_path("out"), records.snapshot, records.scan())
 
     def write_snapshot(self, snapshot: Snapshot, size: int, digest: bytes) -> SnapshotWriter:
         self._require_bootstrapped()
@@ -295,7 +299,7 @@ class LmdbStorage:
     def release_replaced(self) -> bool:
         self._environment.check_open()
         for state in self._states[:-1]:
-            if not state.reader.pins:
+            if not state.reader.pins and not state.pinned_records:
                 self._states.remove(state)
                 state.environment.close()
                 discard_state(state.environment.path)

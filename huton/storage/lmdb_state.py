@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from typing import Final, NoReturn
 from zlib import crc32
@@ -32,7 +31,7 @@ from huton.storage.long_keys import (
 from huton.storage.records import PAYLOAD_OFFSET, VERSION
 from huton.storage.scrub import has_damage_mark, mark_damage
 
-__all__ = ["LmdbState", "LmdbStateReader", "open_state"]
+__all__ = ["LmdbState", "LmdbStateReader", "PinnedRecords", "open_state"]
 
 SUMMARY_INTERVAL_ENTRIES: Final = 4096
 """The number of new log entries after which the log summary is saved again.
@@ -59,6 +58,7 @@ class LmdbState:
 
     Attributes:
         checkpoint: the latest checkpoint's metadata. Set by ``load`` and ``write``.
+        pinned_records: the open ``PinnedRecords``. Any thread may add or remove one.
     """
 
     def __init__(self, path: Path, generation: int, map_size_bytes: int) -> None:
@@ -67,6 +67,7 @@ class LmdbState:
         self.environment = LmdbEnvironment(path, map_size_bytes, readahead=False, headroom_bytes=headroom)
         self.reader = LmdbStateReader(self.environment, generation)
         self.checkpoint: Snapshot
+        self.pinned_records: set[PinnedRecords] = set()
         # The index of the last log entry covered by the summary (cached log metadata) that this process last saved.
         self._summary_index = 0
 
@@ -144,34 +145,63 @@ class LmdbState:
             write_summary(self.environment.path, self._salt, summary)
             self._summary_index = summary.index
 
-    def read_all(self) -> tuple[Snapshot, Iterator[tuple[bytes, bytes]]]:
-        """Return the checkpoint metadata and an iterator that verifies and yields every key and record.
+    def pin_records(self) -> PinnedRecords:
+        """Return the records of the latest checkpoint. The caller must close them."""
+        return PinnedRecords(self, self._salt)
 
-        Raises (also during iteration):
+
+class PinnedRecords:
+    """The stored records of the latest checkpoint of *state*, which can be read repeatedly and from any thread.
+
+    Until ``close``, LMDB cannot reuse their pages, and the storage keeps *state* even if a snapshot replaces it.
+
+    Attributes:
+        snapshot: the checkpoint's metadata.
+    """
+
+    def __init__(self, state: LmdbState, salt: int) -> None:
+        self._state = state
+        self._transaction, self._tree = state.reader.begin()
+        state.pinned_records.add(self)
+        try:
+            record = self._transaction.get(layout.CHECKPOINT_KEY)
+            if record is None:
+                raise CorruptRecord("state: checkpoint is missing")
+            self._checkpoint_record = record
+            self.snapshot = layout.decode_checkpoint(salt, record)
+            self._count: int = self._transaction.stat()["entries"]
+        except BaseException as error:
+            self.close()
+            if isinstance(error, lmdb.Error):
+                raise state.environment.translate_error(error) from error
+            raise
+
+    def scan(self, start: bytes = layout.CHECKPOINT_KEY) -> Iterator[tuple[bytes, bytes]]:
+        """Verify and yield the keys and records from the key *start* on. By default, yield and count them all.
+
+        Raises:
             CorruptRecord: a checksum fails, keys are out of order, or records are missing. A corrupt page can
                 duplicate, omit or reorder records that are individually valid.
         """
-        records = self._records()
-        first = next(records)
-        return layout.decode_checkpoint(self._salt, first[1]), chain((first,), records)
+        environment, seed = self._state.environment, self._state.reader.checksum_seed
+        environment.check_open()
+        if self not in self._state.pinned_records:
+            raise ValueError("the snapshot is closed")
+        is_whole, count = start == layout.CHECKPOINT_KEY, 1
+        if is_whole:
+            yield start, self._checkpoint_record
+        first = b"" if is_whole else start.removeprefix(STATE_PREFIX)
+        for key, value in _scan(environment, self._tree, first, None, reverse=False, as_stored=True):
+            count += 1
+            yield STATE_PREFIX + key, layout.encode_value(seed, key, value)
+        if is_whole and count != self._count:
+            raise CorruptRecord(f"state: the tree is damaged: expected {self._count} records, found {count}")
 
-    def _records(self) -> Iterator[tuple[bytes, bytes]]:
-        transaction, tree = self.reader.begin()
-        try:
-            checkpoint, count = transaction.get(layout.CHECKPOINT_KEY), 1
-            if checkpoint is None:
-                raise CorruptRecord("state: checkpoint is missing")
-            yield layout.CHECKPOINT_KEY, checkpoint
-            for key, value in _scan(self.environment, tree, b"", None, reverse=False, as_stored=True):
-                count += 1
-                yield STATE_PREFIX + key, layout.encode_value(self.reader.checksum_seed, key, value)
-            expected = transaction.stat()["entries"]
-        except lmdb.Error as error:
-            raise self.environment.translate_error(error) from error
-        finally:
-            self.environment.end_read(transaction)
-        if count != expected:
-            raise CorruptRecord(f"state: the tree is damaged: expected {expected} records, found {count}")
+    def close(self) -> None:
+        """End the read transaction. Idempotent."""
+        if self in self._state.pinned_records:
+            self._state.environment.end_read(self._transaction)
+            self._state.pinned_records.discard(self)
 
 
 def open_state(

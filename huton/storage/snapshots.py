@@ -1,7 +1,7 @@
 """Serialize a state as a snapshot for another member, and build a state from a received snapshot.
 
 A snapshot contains records in key order, never LMDB pages, so the receiver cannot inherit a corrupt tree from the
-sender. The sender reads each record once and verifies the checksums, order and count before it sends anything. The
+sender. The sender reads all records and verifies the checksums, order and count before it sends anything. The
 receiver appends the records to a new tree. docs/formats.md, "SNAPSHOT", specifies the format;
 tests/repository/test_formats_page.py checks the code against it.
 
@@ -10,6 +10,7 @@ Snapshot files are synced as they grow, so other writes to the same disk never w
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from pathlib import Path
@@ -20,10 +21,11 @@ import msgspec
 from huton.errors import CorruptRecord
 from huton.raft.types import Snapshot
 from huton.storage.lmdb_env import LmdbEnvironment, create_environment
+from huton.storage.lmdb_state import PinnedRecords
 from huton.system import files
 from huton.system.fsync import sync_directory, sync_file
 
-__all__ = ["DIGEST_BYTES", "FileSnapshotReader", "FileSnapshotWriter"]
+__all__ = ["DIGEST_BYTES", "FileSnapshotReader", "FileSnapshotWriter", "PinnedSnapshotReader"]
 
 DIGEST_BYTES: Final = 32
 
@@ -62,7 +64,7 @@ class FileSnapshotReader:
         try:
             digest = blake2b(digest_size=DIGEST_BYTES)
             unsynced = 0
-            for block in _encode_blocks(records):
+            for _, block in _encode_blocks(records):
                 digest.update(block)
                 self._write(block)
                 unsynced += len(block)
@@ -86,6 +88,52 @@ class FileSnapshotReader:
     def close(self) -> None:
         self._file.close()
         files.remove_file(self._path)
+
+
+class PinnedSnapshotReader:
+    """A ``SnapshotReader`` that needs no file. It takes ownership of *records*.
+
+    It encodes the records twice: first for the size and digest, and then block by block as they are read.
+    """
+
+    def __init__(self, records: PinnedRecords) -> None:
+        self.snapshot = records.snapshot
+        self.size = 0
+        self._records = records
+        # The offset and the first key of each block.
+        self._offsets: list[int] = []
+        self._first_keys: list[bytes] = []
+        # The number and the data of the latest block. A block with a large value spans many reads.
+        self._cached = -1, b""
+        try:
+            digest = blake2b(digest_size=DIGEST_BYTES)
+            for key, block in _encode_blocks(records.scan()):
+                digest.update(block)
+                self._offsets.append(self.size)
+                self._first_keys.append(key)
+                self.size += len(block)
+            self.digest = digest.digest()
+        except BaseException:
+            self.close()
+            raise
+
+    def read(self, offset: int, size: int) -> bytes:
+        parts: list[bytes] = []
+        end = min(offset + size, self.size)
+        for number in range(bisect_right(self._offsets, offset) - 1, bisect_right(self._offsets, end - 1)):
+            start = self._offsets[number]
+            parts.append(self._block(number)[max(0, offset - start) : end - start])
+        return b"".join(parts)
+
+    def _block(self, number: int) -> bytes:
+        cached_number, block = self._cached
+        if cached_number != number:
+            _, block = next(_encode_blocks(self._records.scan(self._first_keys[number])))
+            self._cached = number, block
+        return block
+
+    def close(self) -> None:
+        self._records.close()
 
 
 class FileSnapshotWriter:
@@ -174,18 +222,18 @@ class FileSnapshotWriter:
         files.discard_tree(self.path)
 
 
-def _encode_blocks(records: Iterable[Record]) -> Iterator[bytes]:
-    """Encode *records* as length-prefixed blocks."""
+def _encode_blocks(records: Iterable[Record]) -> Iterator[tuple[bytes, bytes]]:
+    """Encode *records* as length-prefixed blocks, and yield the first key of each block along with it."""
     block: list[Record] = []
     size = 0
     for record in records:
         block.append(record)
         size += len(record[0]) + len(record[1])
         if size >= BLOCK_BYTES:
-            yield _encode(block)
+            yield block[0][0], _encode(block)
             block, size = [], 0
     if block:
-        yield _encode(block)
+        yield block[0][0], _encode(block)
 
 
 def _encode(records: list[Record]) -> bytes:

@@ -113,7 +113,9 @@ def test_damage_hides_no_key(state: LmdbState, flips: int) -> None:
 def test_salvage_loses_at_most_the_damaged_leaf(state: LmdbState) -> None:
     """It finds the leaves under a damaged branch page, and does not mistake their outdated copies for them."""
     state.write([(key, b"\1" * len(value)) for key, value in ITEMS.items()], snapshot_at(2, 1))
-    path, check, expected = state.environment.path / "data.mdb", make_record_check(SALT), list(state.read_all()[1])
+    path, check = state.environment.path / "data.mdb", make_record_check(SALT)
+    with closing(state.pin_records()) as records:
+        expected = list(records.scan())
     for damage in damages(path, 10):
         found = {}
         with open_file_tree(path) as tree:

@@ -50,7 +50,8 @@ def mapped_tree(state: LmdbState) -> MappedTree:
 
 
 def stored(state: LmdbState) -> list[tuple[bytes, bytes]]:
-    return [(key[1:], record[PAYLOAD_OFFSET:]) for key, record in islice(state.read_all()[1], 1, None)]
+    with closing(state.pin_records()) as records:
+        return [(key[1:], record[PAYLOAD_OFFSET:]) for key, record in islice(records.scan(), 1, None)]
 
 
 @pytest.mark.slow

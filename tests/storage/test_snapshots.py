@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from hashlib import blake2b
 from itertools import pairwise
 from pathlib import Path
@@ -20,6 +20,7 @@ from huton.storage.lmdb import LmdbStorage
 from huton.storage.lmdb_env import LmdbEnvironment
 from huton.storage.memory import MemoryStorage
 from huton.storage.snapshots import BLOCK_BYTES, SYNC_INTERVAL_BYTES
+from huton.system import files
 from tests.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,
@@ -327,3 +328,71 @@ def test_state_near_its_quota_can_be_transferred(storages: Callable[..., Storage
     receiver.restore(writer)
 
     assert receiver.state().get(b"69") is not None
+
+
+def test_state_that_reaches_into_the_reserve_of_its_quota_can_be_sent(tmp_path: Path) -> None:
+    """The quota does not apply to the temporary file."""
+    quota = 1 << 20
+    storage = open_lmdb_storage(tmp_path, "n1", IDENTITY.incarnation, map_size_bytes=quota, reserve_bytes=quota)
+    with closing(storage):
+        storage.save_cluster_info(CLUSTER_INFO)
+        storage.persist([persist_term(1), persist(entry(1), first=1)])
+        storage.checkpoint([(b"k", bytes(quota * 7 // 8))], snapshot_at(1, 1))
+        assert storage.free_space().state < 0
+
+        with closing(storage.read_snapshot()) as reader:
+            assert reader.size > quota * 7 // 8
+            assert len(list((tmp_path / "snapshots").iterdir())) == 1
+
+
+def read_on_full_disk(storage: LmdbStorage) -> SnapshotReader:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(files, "free_disk_bytes", lambda path: 0)
+        return storage.read_snapshot()
+
+
+def test_full_disk_sends_the_same_snapshot_without_a_file(tmp_path: Path, sender: LmdbStorage) -> None:
+    """Any range can be read in any order, whatever later checkpoints write."""
+    long_keys = [(b"%03d" % number * 300, bytes(3000)) for number in range(100)]
+    sender.persist([persist_term(1), persist(*(entry(1),) * 9, first=1)])
+    sender.checkpoint(sorted([*ITEMS, *long_keys, (b"large", bytes(3 * BLOCK_BYTES))]), snapshot_at(5, 1))
+    with closing(sender.read_snapshot()) as file:
+        data = file.read(0, file.size)
+
+    with closing(read_on_full_disk(sender)) as reader:
+        for index in (6, 7, 8):
+            sender.checkpoint([(key, b"%d" % index) for key, _ in ITEMS[::10]], snapshot_at(index, 1))
+
+        assert list((tmp_path / "sender" / "snapshots").iterdir()) == []
+        assert (reader.snapshot, reader.size, reader.digest) == (file.snapshot, file.size, file.digest)
+        assert reader.read(0, len(data) + 1) == data
+        for offset in (len(data) + 1, *range(len(data), 0, -50_001)):
+            for size in (0, 1, 2 * BLOCK_BYTES):
+                assert reader.read(offset, size) == data[offset : offset + size]
+
+
+def test_snapshot_without_a_file_keeps_a_replaced_state(sender: LmdbStorage) -> None:
+    """The old state is deleted only after the reader is closed."""
+    sender.persist([persist_term(1), persist(entry(1), first=1)])
+    sender.checkpoint(ITEMS, snapshot_at(1, 1))
+    reader = read_on_full_disk(sender)
+    data = reader.read(0, reader.size)
+    with closing(sender.write_snapshot(reader.snapshot, reader.size, reader.digest)) as writer:
+        send(data, writer)
+        sender.restore(writer)
+
+    assert not sender.release_replaced()
+    assert reader.read(0, reader.size) == data
+    reader.close()
+    reader.close()
+    assert sender.release_replaced()
+
+
+def test_snapshot_without_a_file_outlives_its_storage_safely(sender: LmdbStorage) -> None:
+    sender.persist([persist_term(1), persist(entry(1), first=1)])
+    sender.checkpoint(ITEMS, snapshot_at(1, 1))
+
+    with closing(read_on_full_disk(sender)) as reader:
+        sender.close()
+        with pytest.raises(ValueError, match="closed"):
+            reader.read(0, 1)
