@@ -316,7 +316,11 @@ class DiskDriver:
         self._post_event(event)
 
     def _report_disk_full(self, what: str) -> None:
-        log.error("no disk space for %s: only deletes and reads are served until space is freed", what)
+        log.error(
+            "no disk space for %s: until space is freed, this node stores only deletes that fit in its reserve, "
+            "and its linearizable reads fail if the other members keep writing",
+            what,
+        )
         self._full_wakeup.set()
 
     async def _poll_free_space(self) -> NoReturn:

@@ -330,7 +330,12 @@ class Raft:
     @property
     def is_reserve_exhausted(self) -> bool:
         """Whether the disk is so full that even a small command may not fit."""
-        return self.state.disk_full and self.state.reserve_bytes <= 0
+        return self.state.log_full or (self.state.disk_full and self.state.reserve_bytes <= 0)
+
+    @property
+    def log_full(self) -> bool:
+        """Whether the disk is so full that no command fits, not even one that frees space."""
+        return self.state.log_full
 
     @property
     def is_restoring(self) -> bool:

@@ -25,6 +25,7 @@ __all__ = ["defer", "handle_disk_space_changed"]
 def handle_disk_space_changed(state: RaftState, now: int, event: DiskSpaceChanged) -> None:
     """Record whether the disk is full. A leader with a full disk transfers leadership to a member with space."""
     state.reserve_bytes = event.reserve_bytes
+    state.log_full = event.log_full
     if event.has_space == (not state.disk_full):
         return
     state.set_disk_full(now, full=not event.has_space)

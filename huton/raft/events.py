@@ -160,10 +160,12 @@ class DiskSpaceChanged:
         has_space: whether there is space for commands.
         reserve_bytes: the bytes of commands that this node still accepts from the leader although its disk is full. The
             last accepted command may exceed this limit.
+        log_full: whether the driver would defer any command, even one that frees space.
     """
 
     has_space: bool
     reserve_bytes: int = 0
+    log_full: bool = False
 
 
 @fast_struct

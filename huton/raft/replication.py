@@ -70,7 +70,8 @@ def handle_propose(state: RaftState, now: int, event: Propose) -> None:
     is_full = state.disk_full or is_quorum_full(state)
     for id, command in event.requests:
         size = len(command)
-        if is_full and not state.frees_space(command):
+        # A write that does not fit ends the leadership. Only the probe of a stalled disk may risk that.
+        if is_full and ((state.log_full and id != INTERNAL_REQUEST_ID) or not state.frees_space(command)):
             state.effects.append(RequestRejected(id, FailureReason.STORAGE_FULL, state.leader))
             continue
         # Maintenance entries bypass the limit. Otherwise waiting callers would use up all free capacity and starve

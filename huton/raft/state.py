@@ -153,6 +153,7 @@ class RaftState:
         stepped_at: when the last event was processed.
         disk_full: whether only commands that free disk space are accepted.
         reserve_bytes: bytes of other commands that a full disk still accepts from a leader.
+        log_full: whether the disk is so full that no command fits, not even one that frees space.
         halted: whether the core has stopped after a disk failure.
         effects: the effects of the current step.
     """
@@ -205,6 +206,7 @@ class RaftState:
     stepped_at: int | None = None
     disk_full: bool = False
     reserve_bytes: int = 0
+    log_full: bool = False
     halted: bool = False
     effects: list[Effect] = attr.Factory(list)
 

@@ -65,8 +65,9 @@ class DiskQueue:
 
     def __init__(self) -> None:
         self.full = False
-        # The ``reserve_bytes`` last reported to the replica.
+        # The ``reserve_bytes`` and ``log_full`` last reported to the replica.
         self._reserve_bytes = 0
+        self._log_full = False
         self._writes: deque[Persist | PersistSnapshot] = deque()
         self._writing: Sequence[Persist] | PersistSnapshot | None = None
         self._checkpoints: deque[Checkpoint] = deque()
@@ -123,9 +124,14 @@ class DiskQueue:
         *free_space* is the space that is left after the write. Source: rule D3 in docs/disk.md.
         """
         batch = self._pop_active_batch()
-        return Persisted(batch[-1].seq), self._mark_full(_usable_reserve_bytes(free_space)) if min(
-            free_space.log, free_space.state
-        ) < 0 else None
+        persisted = Persisted(batch[-1].seq)
+        if min(free_space.log, free_space.state) >= 0:
+            return persisted, None
+        # If only the quota limits the log, compaction is about to free space. The next poll decides that case.
+        if not self._log_full and _is_log_full(max(free_space.log, free_space.disk - free_space.reserve), free_space):
+            self.full, self._reserve_bytes, self._log_full = True, 0, True
+            return persisted, DiskSpaceChanged(has_space=False, log_full=True)
+        return persisted, self._mark_full(_usable_reserve_bytes(free_space))
 
     def requeue_write(self) -> None:
         """Put the active batch of log writes, which was not written, back at the front of the queue."""
@@ -259,14 +265,20 @@ class DiskQueue:
             return None
         # Require a margin, so that the disk is not full again immediately.
         if min(free_space.log, free_space.state) > free_space.reserve // 2:
+            self._log_full = False
             self.full = False
             return DiskSpaceChanged(has_space=True)
-        known, self._reserve_bytes = self._reserve_bytes, _usable_reserve_bytes(free_space)
-        return (
-            DiskSpaceChanged(has_space=False, reserve_bytes=self._reserve_bytes)
-            if self._reserve_bytes != known
-            else None
-        )
+        known = self._reserve_bytes, self._log_full
+        self._reserve_bytes = _usable_reserve_bytes(free_space)
+        self._log_full = _is_log_full(free_space.log, free_space)
+        if (self._reserve_bytes, self._log_full) == known:
+            return None
+        return DiskSpaceChanged(has_space=False, reserve_bytes=self._reserve_bytes, log_full=self._log_full)
+
+
+def _is_log_full(log_bytes: int, free_space: FreeSpace) -> bool:
+    """Return whether ``free_space_after`` would refuse any command if *log_bytes* were left for the log."""
+    return log_bytes + free_space.reserve // 2 < WRITE_OVERHEAD_PAGES * free_space.page + RECORD_OVERHEAD_BYTES
 
 
 def _usable_reserve_bytes(free_space: FreeSpace) -> int:

@@ -128,6 +128,8 @@ class LeaderMaintenance:
         The result is (due time, command, count). The entry holds the command *count* times: more than once to work off
         a backlog, and not at all if an empty entry is enough.
         """
+        if self._raft.log_full:
+            return self._disk_probe_due()  # No entry fits, and a failed write ends the leadership.
         due, probe = self._due_for_state(), self._disk_probe_due()
         return probe if due is None or (probe is not None and probe[0] < due[0]) else due
 

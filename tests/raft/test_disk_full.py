@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 
 from huton.raft.effects import Apply, FailureReason, Persist, ProposalUndecided, RequestRejected
 from huton.raft.events import Checkpointed, DiskSpaceChanged, PersistDeferred, Persisted, Receive
 from huton.raft.log import MARK_BYTES
 from huton.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
 from huton.raft.types import Entry, EntryKind, Index, MemberRole, NodeId, Role, Term
+from huton.replica.disk_queue import DiskQueue, free_space_after
+from huton.storage.interface import FreeSpace
 from tests.raft.harness import (
     ELECTION_NS,
     N1,
@@ -335,3 +338,33 @@ def test_leader_with_space_rejects_commands_that_no_quorum_can_store() -> None:
     request = cluster.change_members(N1, member_of(N4, MemberRole.LEARNER))
     cluster.settle()
     assert done(cluster, request)
+
+
+def disk_with(free: int) -> FreeSpace:
+    """Return a disk with *free* MiB left, and a reserve of 64 MiB."""
+    left = (free - 64) << 20
+    return FreeSpace(log=left, state=left, state_used=0, disk=free << 20, reserve=64 << 20, page=4096)
+
+
+@pytest.mark.parametrize("was_full", [False, True])
+@pytest.mark.parametrize(("free", "rejected"), [(1, [1, 2]), (32, [1, 2]), (33, [1])])
+def test_full_leader_appends_only_commands_that_its_disk_accepts(
+    free: int, rejected: list[int], was_full: bool
+) -> None:
+    """A deferred write would end the leadership. Deletes work again as soon as one fits."""
+    raft, queue = make_working_leader(size=1), DiskQueue()
+    for space in [disk_with(60)] * was_full + [disk_with(free)]:
+        queue.persist(Persist(seq=1, hard_state=None, truncate_from=None, first_index=Index(1), entries=()))
+        queue.next_write()
+        if event := queue.finish_write(space)[1]:
+            raft.step(NOW, event)
+
+    effects = raft.step(NOW, propose(b"more", b"less"))
+
+    assert free_space_after(of_type(effects, Persist), disk_with(free)) is not None
+    assert [(each.id, each.reason) for each in of_type(effects, RequestRejected)] == [
+        (id, FailureReason.STORAGE_FULL) for id in rejected
+    ]
+    if event := queue.check_free_space(disk_with(60)):
+        raft.step(NOW, event)
+    assert not of_type(raft.step(NOW, propose(b"less")), RequestRejected)

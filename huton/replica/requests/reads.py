@@ -149,12 +149,12 @@ class PendingReads:
         for read in self._reads.values():
             read.deadline = min(read.deadline + duration_ns, now + self._config.request_timeout_ns)
 
-    def expire(self, now: int) -> None:
+    def expire(self, now: int, *, disk_full: bool = False) -> None:
         """Fail the reads that have timed out, and requeue those whose request may have been lost."""
         for id, read in list(self._reads.items()):
             if read.deadline > now:
                 break
-            self._abort(id, read)
+            self._abort(id, read, disk_full=disk_full)
         self._prune_awaiting_apply()
         if now - self._retry_checked_at >= self._config.raft.election_timeout_ns:
             self._retry_checked_at = now
@@ -175,10 +175,12 @@ class PendingReads:
     def _is_local(self, leader: Leadership | None) -> bool:
         return leader is not None and leader[0] == self._config.raft.id
 
-    def _abort(self, id: RequestId, read: PendingRead) -> None:
+    def _abort(self, id: RequestId, read: PendingRead, *, disk_full: bool = False) -> None:
         del self._reads[id]
         if read.index is None:
             error = NoLeader("no leader is reachable, or the leader cannot reach a quorum")
+        elif disk_full:
+            error = NoLeader(f"this node cannot apply entry {read.index} because its disk or quota is full")
         else:
             error = NoLeader(f"timed out waiting for this node to apply entry {read.index}")
         self._finish(Answer(id, error))

@@ -113,7 +113,7 @@ class RequestRouter:
     def expire(self, now: int) -> None:
         """Fail the requests that have timed out, and retry those that may have been lost."""
         self.writes.expire(now, self._leader if self._is_leader_reachable else None)
-        self.reads.expire(now)
+        self.reads.expire(now, disk_full=self._raft.disk_full)
         self._read_your_writes.expire(now)
 
     def abort_all(self) -> None:

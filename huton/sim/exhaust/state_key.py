@@ -64,7 +64,7 @@ FIELDS: Final[Mapping[type, Fields]] = {
     RaftState: Fields(
         "current_term voted_for commit_index applied applying_index checkpoint_index restoring apply_reading_from role "
         "leader matched ack_pending round_seen leader_durable_index uncommitted_bytes announced_durable_index round "
-        "configuration_finalized change_request pending_change cluster_time disk_full reserve_bytes halted",
+        "configuration_finalized change_request pending_change cluster_time disk_full reserve_bytes log_full halted",
         nested="log durability legacy_grants progress snapshot_targets proposals durable_subscribers reads_waiting "
         "read_rounds non_members transfer effects",
         omitted={

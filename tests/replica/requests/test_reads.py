@@ -94,3 +94,14 @@ def test_read_with_a_known_index_is_not_sent_again() -> None:
     assert reads.results == []
     reads.on_applied(Index(9))
     assert reads.results == [LocalReadReady(RequestId(1), Index(9))]
+
+
+def test_read_that_times_out_on_a_full_disk_names_the_cause() -> None:
+    reads = make_reads()
+    reads.add(0, [RequestId(1)])
+    reads.set_read_index(RequestId(1), Index(9))
+
+    reads.expire(100, disk_full=True)
+
+    (answer,) = reads.results
+    assert "its disk or quota is full" in str(answer.result)
