@@ -235,7 +235,7 @@ class ServerState:
             return ErrorReply(f"LOADING {error}")
         if isinstance(error, NoLeader) and self._election_in_progress():
             # Some clients automatically retry after a LOADING error.
-            return ErrorReply(f"LOADING {error}; a new leader is being elected")
+            return ErrorReply(f"LOADING {error}" + ("" if self.status().leader else "; a new leader is being elected"))
         for kind, word in _ERROR_PREFIXES:
             if isinstance(error, kind):
                 return ErrorReply(f"{word} {error}")
