@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import inspect
-import marshal
 import pickle
 from collections.abc import Callable
 from functools import partial
@@ -54,9 +53,9 @@ def load(subject: str, data: Any, kind: Any, codec: str = "json") -> Any:
 
 def loader(subject: str, data: Any, patch: Any, kind: Any, codec: str) -> Callable[[], Any]:
     """Return a function that does what ``load`` does as quickly as possible, and shares no part between its results."""
-    copy = partial(marshal.loads, marshal.dumps(data))  # For JSON types, this is the fastest deep copy.
+    copy = partial(pickle.loads, pickle.dumps(data))  # A fast deep copy of JSON types. It loads only its own bytes.
     if patch is not None:
-        copy_patch = partial(marshal.loads, marshal.dumps(patch))
+        copy_patch = partial(pickle.loads, pickle.dumps(patch))
         return lambda: load(subject, Exact(copy(), copy_patch()), kind, codec)
     return copy if load(subject, data, kind, codec) is data else lambda: load(subject, copy(), kind, codec)
 

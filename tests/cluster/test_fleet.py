@@ -109,7 +109,7 @@ def test_a_shared_node_is_ready_only_once_the_leader_agrees(tmp_path: Path, monk
     settings = {"peers": str(free_address()), "expect": 1, "autopilot": True, "request_timeout": DEADLINE_S}
     config = huton.Config(name="b", data_dir=tmp_path / "b", bind=free_address(), shared=True, **settings)
     with huton.sync.open(tmp_path / "a", shared=False, **settings):
-        monkeypatch.setattr(controller, "is_ready", lambda *_: False)
+        monkeypatch.setattr(controller, "find_obstacle", lambda *_: "the test")
         with huton.sync.open_node(config) as node:
             assert node.bucket("b").get("k") is None
             with pytest.raises(TimeoutError):

@@ -137,7 +137,7 @@ def wait_for_descriptors(child: Agent, most: int) -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="needs /proc")
 def test_killed_node_leaks_nothing_on_survivors_and_rejoins(tmp_path: Path) -> None:
     """Each node is killed in turn. The others keep serving and leak no descriptors or snapshots."""

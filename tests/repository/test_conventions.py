@@ -62,12 +62,14 @@ IO_MODULES: Final = (
     # These modules use ``datetime.timedelta``, which is not a clock.
     "backend/ttl.py",
     "api/arguments.py",
+    # It uses ``datetime`` only to format and parse given times.
+    "archive/catalog.py",
 )
 
 SIMULATED: Final = sorted(
     path
     for place in (
-        *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access", "lua"),
+        *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access", "archive", "lua"),
         *("server/redis", "server/common", "rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/errors.py"),
         *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "backend/transactions/read_set.py"),
         *(

@@ -293,7 +293,7 @@ def test_campaign_saves_failing_schedules(unsafe_package: Path, tmp_path: Path) 
     assert (broken.exit_code, f"{keep / 'zz.jsonl'}: empty" in broken.output) == (2, True)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_saved_failures_do_not_overwrite_each_other(unsafe_package: Path, tmp_path: Path) -> None:
     """The same seed with another duration is a different run, and gets its own file."""
     before = list(unsafe_package.glob("failures/*"))

@@ -71,7 +71,7 @@ def test_campaign_merges_pairs_of_its_runs() -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_mixtures_profile_pairs_every_fault_with_every_event() -> None:
     """Even in rotation with other profiles, this takes no more runs than there are combinations."""
     place = DEFAULT_PROFILES.index("mixtures")

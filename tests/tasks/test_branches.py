@@ -404,6 +404,6 @@ def test_a_random_workflow_agrees_with_the_model(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", random_workflows.FAULTS)
-@pytest.mark.parametrize("seed", [7, 14])
+@pytest.mark.parametrize("seed", [pytest.param(7, marks=pytest.mark.long), 14])
 def test_a_random_workflow_survives_a_fault_at_each_commit(seed, fault):
     assert random_workflows.check_seed(seed, faults=[fault]) > 10

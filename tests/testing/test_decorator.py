@@ -139,7 +139,7 @@ def only_once():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.real_time
 def test_second_process_gets_the_options_and_says_if_it_cannot_run(tmp_path) -> None:
     (tmp_path / "conftest.py").write_text(CONFTEST)

@@ -108,7 +108,7 @@ def test_agents_exit_when_demo_is_killed(number: signal.Signals, tmp_path: Path)
         assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 def test_demo_serves_until_ctrl_c(tmp_path: Path) -> None:
     """After the tour the printed curl commands work, and Ctrl-C exits with code 0."""
@@ -129,7 +129,7 @@ def test_demo_serves_until_ctrl_c(tmp_path: Path) -> None:
     assert agents(tmp_path) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_demo_exits_after_tour_without_terminal(tmp_path: Path) -> None:
     """In a container or a CI job, the demo would otherwise never exit."""
     command = [sys.executable, "-m", "huton", "demo"]

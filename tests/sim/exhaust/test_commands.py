@@ -126,7 +126,7 @@ def test_a_mutant_is_refuted_with_one_command() -> None:
     assert "Violation of leader-completeness" in process.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_record_replaces_a_line_that_is_no_longer_true(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A recorded mutant that survives is an error until the record is updated."""
     monkeypatch.setattr(refutations, "RECORD", tmp_path / "exhaust.txt")

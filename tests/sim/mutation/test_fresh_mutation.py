@@ -104,7 +104,7 @@ def test_options_without_an_effect_are_refused(options: list[str]) -> None:
     assert options[-2] in result.output
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_fresh_search_ignores_hints_and_reports_survivors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A bug is caught although its file names the wrong check, tier and saved run. A harmless edit survives."""
     hints = 'about = "A bug."\ncaught_by = ["swept"]\ntier = "wire"\nkept_run = "missing.jsonl"\n'

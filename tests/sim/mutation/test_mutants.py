@@ -110,7 +110,7 @@ def test_a_mutant_of_a_profile_outside_the_mix_is_refused(tmp_path: Path) -> Non
         read_mutant(path)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_mutant_that_survives_is_a_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A mutant without edits is reported as surviving, even if a saved run fails both with and without it."""
     hopeless = calm_schedule(
