@@ -401,7 +401,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
         gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 21.5),
-        release=Form("-m long", 12),
+        release=Form("-m long", 16),
     ),
     "timing": Check(
         timing_tests,
@@ -557,7 +557,7 @@ define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups(
 })
 define("s3", "Backups on a real S3 server.", f"-e .[s3] {groups('quick')}", {
     "backups": Check(
-        "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 0.3), release=Form("-m long", 0.2), default="",
+        "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 0.4), release=Form("-m long", 0.5), default="",
     ),
 })
 define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {groups('quick')}", {
