@@ -30,6 +30,10 @@ HEADER_PREFIX: Final = Struct(">II")
 
 HEADER_BYTES_MAX: Final = 1 << 20
 
+SAMPLE_BYTES: Final = 1 << 14
+COMPRESSED_SHARE_MAX: Final = 0.7
+"""A segment is compressed only if a sample shrinks to this share of its size."""
+
 _Entries = list[tuple[Term, EntryKind, int, bytes]]
 
 
@@ -119,7 +123,10 @@ def encode_entries(entries: Iterable[Entry]) -> bytes:
 
 def compress_entries(parts: Sequence[bytes]) -> bytes:
     """Return the rest of a segment after its header. zlib adds a checksum."""
-    return zlib.compress(msgspec.msgpack.encode([msgspec.Raw(part) for part in parts]), 1)
+    data = msgspec.msgpack.encode([msgspec.Raw(part) for part in parts])
+    # Data that is already compressed or encrypted takes the longest, and gains nothing.
+    sample = data[-SAMPLE_BYTES:]
+    return zlib.compress(data, int(len(zlib.compress(sample, 1)) < COMPRESSED_SHARE_MAX * len(sample)))
 
 
 def read_entries(file: BinaryIO) -> list[Entry]:
