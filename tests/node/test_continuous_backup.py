@@ -237,9 +237,9 @@ def test_failing_storage_shows_as_lag_and_delays_no_write(
             within = datetime.now(UTC).isoformat()
             while "has a gap" not in caplog.text:
                 db.bucket("b").set("other", bytes(1_000))
-            wait_until(lambda: "403" in (db.metrics().backups.log_error or ""))
+            # The gap ends one error, and the base begins the next.
+            wait_until(lambda: re.search("backup is failing.*403", str(list(_diagnose_backups(db.metrics())))))
             assert db.metrics().backups.log_lag > 0
-            assert "Continuous backup is failing" in str(list(_diagnose_backups(db.metrics())))
         ship(db, b"after")
         assert wait_until(lambda: db.metrics().backups.log_error is None)
 
@@ -300,7 +300,7 @@ def test_the_archive_continues_through_an_upgrade_and_failovers(tmp_path: Path) 
             agent.start()
             agent.wait_ready()
             wait_until(lambda: agent.client.set("b", b"k", b"%d" % number), ignoring=huton.HutonError)  # noqa: B023
-            wait_until(lambda: "\nhuton_backup_log_lag_seconds 0" in agent.client.metrics().replace(" 0.", " x"))  # noqa: B023
+            wait_until(lambda: re.search(r"(?m)^huton_backup_log_lag_seconds 0\.000$", agent.client.metrics()))  # noqa: B023
             sleep_at_least(1)
             moments[datetime.now(UTC).isoformat()] = b"%d" % number
 
