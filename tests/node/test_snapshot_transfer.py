@@ -127,9 +127,10 @@ async def test_snapshot_transfer_resumes_after_broken_connections(
         await until(lambda: not any(leftover_snapshots(tmp_path)), "the removal of the temporary files")
 
     sent = [record.args for record in caplog.records if record.msg.startswith("sending a snapshot at index")]
-    assert len(sent) > 2
-    assert len({index for index, _, _ in sent}) == 1
-    assert [size for _, _, size in sent] == [sent[0][2] - 40_000 * number for number in range(len(sent))]
+    # The entry that starts the copy's scan can compact this tiny log, so that a second snapshot follows.
+    sizes = [size for index, _, size in sent if index == sent[0][0]]
+    assert len(sizes) > 2
+    assert sizes == list(range(sizes[0], 0, -40_000))
 
 
 @pytest.mark.slow
