@@ -239,23 +239,23 @@ class Shipper:
     def _is_due(self) -> bool:
         """Return whether it is this member's turn, as far as it knows the archive."""
         position, now, is_leader = self._position, self._host.now(), self._raft.role is LEADER
-        patience = 1 if is_leader else FOLLOWER_INTERVALS
+        factor = 1 if is_leader else FOLLOWER_INTERVALS
         if self._raft.is_restoring:
             return False
         may_write_base = not self._is_writing_base and now >= self._base_retry_at
-        if self._has_backlog(patience) or (may_write_base and self._errors.keys() & {BASE, PRUNING}):
+        if self._has_backlog(factor) or (may_write_base and self._errors.keys() & {BASE, PRUNING}):
             return True
         if position is None and is_leader:
             return bool(self._marks)
         # The writes in pending segments wait only for the base, which a follower leaves to the member that began it.
         after = -1 if position is None or (may_write_base and (is_leader or self._is_flushing)) else position.last
         since = next((mark.since for mark in self._marks if mark.last > after), None)
-        return since is not None and (self._is_flushing or now - since >= patience * self._rules.interval_ns)
+        return since is not None and (self._is_flushing or now - since >= factor * self._rules.interval_ns)
 
-    def _has_backlog(self, patience: int) -> bool:
+    def _has_backlog(self, factor: int) -> bool:
         """Return whether compaction is coming close to unshipped entries, or a base is waiting for them."""
         config, position = self._raft.config, self._position
-        kept = [each * patience // BACKLOG_DIVISOR for each in (config.log_entries_kept, config.log_bytes_kept)]
+        kept = [each * factor // BACKLOG_DIVISOR for each in (config.log_entries_kept, config.log_bytes_kept)]
         urgent = max(self._raft.log.compaction_limit(*kept), self._awaited)
         return position is not None and position.last < urgent and position.last < self._last_shippable()
 

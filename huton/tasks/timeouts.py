@@ -7,7 +7,7 @@ replay makes the timeout expire in the timer's turn.
 
 While another branch runs a step, a timeout around a wait can also expire by itself. That leaves the same record.
 
-A replay starts each timeout anew, so the deadline on the event loop's clock is later than the timer's. That keeps it
+A replay restarts each timeout, so the deadline on the event loop's clock is later than the timer's. That keeps it
 from expiring at the wrong point, but the workflow may compute a new deadline from it. So after each outcome, and until
 the next call of the context, a timeout *shows* the time that was left at that outcome. If the workflow moves the
 deadline, the timer is obsolete, and the next suspension stores a new one.
