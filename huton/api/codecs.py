@@ -6,6 +6,7 @@ import io
 import json
 import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from math import inf
 from typing import Any, Final, Generic, Literal, TypeVar, cast
 
@@ -111,8 +112,12 @@ class Coder(Generic[V, K]):
 
     def element_encodings(self, element: V) -> list[bytes]:
         """Return the bytes under which a deque may hold *element*: its own, then those that version 0.4 writes."""
-        data, plain = self.encode_element(element), self._variant("encode_plain", self.codec[0])
-        return [data] if plain is self else list(dict.fromkeys([data, plain.encode(element)]))
+        if (plain := self._variant("encode_plain", self.codec[0])) is self:
+            return [self.encode_element(element)]
+        encodings = [plain.encode(element)]
+        with suppress(InvalidRequest):  # Version 0.4 has stored elements that this one refuses.
+            encodings.insert(0, self.encode_element(element))
+        return list(dict.fromkeys(encodings))
 
     def encode_member(self, member: V) -> bytes:
         """Encode the *member* of a set or a ranking, so that equal values get equal bytes.
@@ -125,6 +130,11 @@ class Coder(Generic[V, K]):
         if not self.is_builtin:
             return self.encode(member)
         return self._variant("encode_canonical", _CANONICAL_ENCODERS.get(self.codec[0], self.codec[0])).encode(member)
+
+    def encode_new_member(self, member: V) -> bytes:
+        """Like ``encode_member``, for a member to be stored. With ``type=``, it must be read back equal."""
+        checked = self._variant("encode_new_member", self.codec[0])
+        return self.encode_member(member) if checked is self else checked.encode(member)
 
     def _variant(self, method: str, default: Callable[[V], bytes]) -> Coder[V, K]:
         """Return a coder that encodes with that *method* of the ``TypedCodec``, or with *default* if there is none."""

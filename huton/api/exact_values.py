@@ -9,7 +9,7 @@ from typing import Any, Literal
 from huton.api.pydantic_models import dump_model, is_model
 from huton.api.value_classes import Unstorable, layout_of
 from huton.api.value_patches import Patcher, is_same, to_scalar
-from huton.api.value_types import conform, from_json, to_json
+from huton.api.value_types import check_keys, conform, from_json, to_json
 
 __all__ = ["Mode", "dump_exact", "find_patch", "load_exact"]
 
@@ -35,7 +35,8 @@ def dump_exact(value: object, kind: Any, mode: Mode = "typed") -> tuple[Any, lis
     try:
         base = data if kind is Any else from_json(data, kind)
     except Exception:  # msgspec lacks the type, or the value does not match it.
-        return data, ["json", Patcher(kind).checked_diff(conform(value, kind), data)]
+        check_keys(value, conformed := conform(value, kind))
+        return data, ["json", Patcher(kind).checked_diff(conformed, data)]
     patch = find_patch(value, base, kind)
     return data, None if patch is None else [mode, patch]
 
@@ -48,7 +49,9 @@ def load_exact(data: Any, exact: list[Any] | None, kind: Any) -> Any:
         except Exception:
             return conform(data, kind)  # For a type that msgspec lacks, or else for an error with a path.
     mode, patch = exact
-    value = Patcher(kind).apply(patch, from_json(data, kind) if mode == "typed" else data)
+    # A reader that names a type accepts what stands for it. One that names none must get the writer's classes.
+    patcher = Patcher(kind, is_strict=mode == "json" and kind is Any)
+    value = patcher.apply(patch, from_json(data, kind) if mode == "typed" else data)
     return conform(value, kind) if mode == "json" else value
 
 
@@ -63,13 +66,14 @@ def find_patch(value: object, base: object, kind: Any) -> Any:
     except (RecursionError, ArithmeticError):  # A cycle through private attributes, or a signaling NaN.
         pass
     try:
-        value = conform(value, kind)
+        conformed = conform(value, kind)
     except Unstorable:
         with suppress(Unstorable):  # The plain encoding is enough, even if the annotation is imprecise.
             if Patcher(kind).diff(value, base) is None:
                 return None
         raise
-    return Patcher(kind).checked_diff(value, base)
+    check_keys(value, conformed)
+    return Patcher(kind).checked_diff(conformed, base)
 
 
 def _is_plain_scalar(value: object) -> bool:

@@ -93,7 +93,12 @@ class TypedCodec:
         if (patch := patch if select is None else select(patch)) is None:
             return data
         text = _to_text(patch).encode()
-        return _append_patch(data, text) if self._is_json else self._insert_patch(data, text, base)
+        if self._is_json:
+            return _append_patch(data, text)
+        if (patched := self._insert_patch(data, text, base)) is None and not _is_plainly_equal(value, base):
+            problem = 'it would not be read back equal: declare its type, or use codec="json"'
+            Patcher(self._type).refuse_loss(patch, base, problem)
+        return patched or data
 
     def encode_comparable(self, value: object) -> bytes:
         """Like ``encode``, but omit what ``==`` overlooks, such as which fields of a model were set."""
@@ -110,6 +115,15 @@ class TypedCodec:
         self._check_class(value)
         return self._encode_sorted(self._decode(self._encode(value)))
 
+    def encode_new_member(self, value: object) -> bytes:
+        """Like ``encode_canonical``, but refuse a value that would not be read back equal."""
+        self._check_class(value)
+        base = self._decode(self._encode(value))
+        if not _is_plainly_equal(value, base):
+            problem = "as a member, it would not be read back equal: declare its exact type, or add its data instead"
+            Patcher(self._type).refuse_loss(find_patch(value, base, self._type), base, problem)
+        return self._encode_sorted(base)
+
     def decode(self, data: bytes) -> object:
         base = self._decode(data)
         if self._is_json:
@@ -121,8 +135,7 @@ class TypedCodec:
         if self._is_model and len(patch) == 3 and patch[:2] == ["fields", {}]:
             object.__setattr__(base, "__pydantic_fields_set__", set(patch[2]))  # The usual patch needs no copy.
             return base
-        # Programs with different classes may share a bucket.
-        return Patcher(self._type, is_lenient=True).apply(patch, base)
+        return Patcher(self._type).apply(patch, base)
 
     def _check_class(self, value: object) -> None:
         # Another class may have a compatible encoding, but readers would get a different value. A class with the same
@@ -131,8 +144,8 @@ class TypedCodec:
         if expected is not None and not isinstance(value, expected) and type(value).__name__ != expected.__name__:
             raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
 
-    def _insert_patch(self, data: bytes, text: bytes, base: object) -> bytes:
-        """Return the MessagePack *data* with the patch *text*, or as it is if no map can hide the patch."""
+    def _insert_patch(self, data: bytes, text: bytes, base: object) -> bytes | None:
+        """Return the MessagePack *data* with the patch *text*, or None if no map can hide the patch."""
         head = b"%b%08x" % (_STAMP, len(text))
         blank = head + b"0" * 8
         with suppress(Exception):
@@ -143,7 +156,7 @@ class TypedCodec:
                 with suppress(Exception):  # The type may refuse the entry, or keep it.
                     if len(self._encode(self._decode(patched))) == size:
                         return patched
-        return data
+        return None
 
     def _inserted_patch(self, data: bytes, base: object) -> bytes | None:
         before, _, rest = data.partition(_STAMP)
@@ -169,6 +182,13 @@ def is_checked_class(value_type: object) -> bool:
         or attrs.has(value_type)
         or is_model(value_type)
     )
+
+
+def _is_plainly_equal(value: object, base: object) -> bool:
+    try:
+        return bool(value == base)
+    except Exception:  # An array compares its elements.
+        return False
 
 
 def _quick_check(info: msgspec.inspect.Type) -> Callable[[Any, Any], bool] | None:

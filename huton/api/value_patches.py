@@ -129,12 +129,14 @@ class Patcher:
     """Makes or applies the patch of one value that is declared as a *kind*.
 
     Args:
-        is_lenient: whether a reader that lacks a class keeps the base instead of raising ``Unstorable``.
+        is_lenient: whether the reader chooses the type, and so may keep the base if it lacks a class.
+        is_strict: whether a reader that lacks a class raises ``Unstorable``, even if the patch lets it keep the base.
     """
 
-    def __init__(self, kind: Any, is_lenient: bool = False) -> None:
+    def __init__(self, kind: Any, is_lenient: bool = False, is_strict: bool = False) -> None:
         self._classes: Final = Classes(kind)
         self._is_lenient: Final = is_lenient
+        self._is_strict: Final = is_strict
         self._enclosing: Final[set[int]] = set()  # The ids of the records around the current part.
         self._is_in_hidden_field = False
         self._names_a_class = False
@@ -170,6 +172,20 @@ class Patcher:
                 if json.dumps(form) == json.dumps(self._form(base)):
                     return None
         return ["prefer" if self._is_lenient or _is_equal(value, base) else "replace", form]
+
+    def refuse_loss(self, patch: Any, base: Any, problem: str) -> None:
+        """Raise ``Unstorable`` with *problem* and the path of a part of *base* that is unequal without *patch*."""
+        match essential(patch):
+            case ["fields", patches] if layout := layout_of(type(base)):
+                for name, each in patches.items():
+                    at(".{}", name, self.refuse_loss, each, layout.fields(base).get(name), problem)
+            case ["items", pairs]:
+                for form, each in pairs:
+                    at("[{!r:.50}]", key := self._value(form), self.refuse_loss, each, base[key], problem)
+            case ["replace", ["datetime", text, str(), _]] if base == datetime.fromisoformat(text):
+                pass  # The same instant. For ``==``, a time in a repeated hour differs from all times in other zones.
+            case ["replace", _]:
+                raise Unstorable(problem)
 
     def _within(self, record: Any, function: Callable[..., Any], *args: object) -> Any:
         if id(record) in self._enclosing:
@@ -308,7 +324,7 @@ class Patcher:
         try:
             return self._value(content)
         except Unstorable:
-            if base is not _OMITTED and (action == "prefer" or self._is_lenient):
+            if base is not _OMITTED and action == "prefer" and not self._is_strict:
                 return base
             raise
 
@@ -357,9 +373,12 @@ class Patcher:
                     return tuple(map(self._value, fields.values()))
                 return self._record(kind, fields)
             case [tag, keys, items] if tag in _DICTS:
-                return _DICTS[tag](dict(zip(map(self._value, keys), map(self._value, items), strict=True)))
+                pairs = zip([at("{}", ".keys()", self._value, key) for key in keys], items, strict=True)
+                return _DICTS[tag]({key: at("[{!r:.50}]", key, self._value, item) for key, item in pairs})
             case [tag, items, *maxlen] if tag in _COLLECTIONS:
-                return _COLLECTIONS[tag](map(self._value, items), *maxlen)
+                return _COLLECTIONS[tag](
+                    [at("[{}]", index, self._value, it) for index, it in enumerate(items)], *maxlen
+                )
         return _leaf_value(form)
 
     def _member(self, name: str, value: Any) -> Any:

@@ -12,10 +12,10 @@ from typing import Annotated, Any, Final, Literal, NotRequired, Required, TypeVa
 import msgspec
 
 from huton.api.pydantic_models import dump_model, is_model, load_model
-from huton.api.value_classes import Unstorable, field_types, is_record, is_same_class, layout_of
+from huton.api.value_classes import Layout, Unstorable, field_types, is_record, is_same_class, layout_of
 from huton.api.value_patches import TEXT_TYPES, at, from_text, to_scalar
 
-__all__ = ["conform", "from_json", "to_json"]
+__all__ = ["check_keys", "conform", "from_json", "to_json"]
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
@@ -68,6 +68,62 @@ def conform(value: Any, kind: Any) -> Any:  # noqa: PLR0911  # one for each kind
     except TypeError:  # A protocol, which only a type checker can check.
         is_instance = not hasattr(origin, "__required_keys__")
     return value if is_instance else _convert(value, kind)
+
+
+def check_keys(value: Any, conformed: Any) -> None:
+    """Raise ``Unstorable`` if ``conform`` has dropped a key of a dict in *value*.
+
+    Only writers check this, because a class may lose a field while its values are stored.
+    """
+    if value is conformed:
+        return
+    layout = layout_of(type(conformed))
+    if layout is not None and (given := layout_of(type(value))) is not None:
+        fields = layout.fields(conformed)
+        for name, each in given.fields(value).items():
+            at(".{}", name, check_keys, each, fields.get(name, each))
+    elif isinstance(value, _COLLECTIONS) and isinstance(conformed, list | tuple | deque):
+        for index, pair in enumerate(zip(value, conformed, strict=False)):
+            at("[{}]", index, check_keys, *pair)
+    elif isinstance(value, dict) and layout is not None:
+        _check_fields(value, conformed, layout)
+    elif isinstance(value, dict) and isinstance(conformed, dict):
+        if len(conformed) < len(value):  # A ``TypedDict`` within a converted class.
+            _check_fields(value, conformed, None)
+        for (key, each), other in zip(value.items(), conformed.values(), strict=False):
+            at("[{!r:.50}]", key, check_keys, each, conformed.get(key, other))
+
+
+def _check_fields(value: dict[Any, Any], conformed: Any, layout: Layout | None) -> None:
+    kind = type(conformed)
+    fields, ignored = conformed if layout is None else layout.fields(conformed), set[Any]()
+    if is_model(kind):
+        decorators = kind.__pydantic_decorators__
+        if kind.__pydantic_custom_init__ or any(it.info.mode != "after" for it in decorators.model_validators.values()):
+            return  # The model's own code reads the keys.
+        if kind.__pydantic_root_model__:
+            value = {"root": value}
+        # ``extra`` is set only if the application has chosen what happens to unknown keys.
+        ignored.update(value if kind.model_config.get("extra") else kind.model_computed_fields)
+        ignored.update(name for name in kind.model_fields if _is_validated(kind, name))
+        fields = {name: fields[name] for name in kind.model_fields if not _is_validated(kind, name)}
+    elif isinstance(conformed, msgspec.Struct):
+        fields = dict(zip(conformed.__struct_encode_fields__, msgspec.structs.astuple(conformed), strict=True))
+        ignored.add(conformed.__struct_config__.tag_field)
+    for key, each in value.items():
+        if key in fields:
+            at("[{!r:.50}]", key, check_keys, each, fields[key])
+        elif key not in ignored:
+            advice = "remove it, or add the field" + (', or set extra="ignore"' if is_model(kind) else "")
+            raise Unstorable(f"the declared type would lose this key: {advice}").within(f"[{key!r:.50}]")
+
+
+def _is_validated(model: Any, name: str) -> bool:
+    """Return whether the application's code converts the field *name* of a *model*."""
+    validators = model.__pydantic_decorators__.field_validators.values()
+    return any(name in each.info.fields or "*" in each.info.fields for each in validators) or any(
+        hasattr(each, "func") for each in model.model_fields[name].metadata
+    )
 
 
 def _is_abc(origin: type) -> bool:

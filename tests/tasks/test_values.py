@@ -5,6 +5,7 @@ import contextvars
 import enum
 import functools
 import json
+import re
 import subprocess
 import sys
 import threading
@@ -22,7 +23,7 @@ from zoneinfo import ZoneInfo
 import attrs
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 import huton
@@ -203,6 +204,110 @@ def test_a_codec_accepts_what_msgspec_does_and_returns_it_the_same(pair, codec):
 
     assert decoded == value or describe(decoded) == describe(value)
     assert describe(module.decode(data, type=holder).it) == describe(old.it)
+
+
+@pytest.mark.slow
+@settings(max_examples=200)
+@given(TYPED_VALUES, st.sampled_from(["json", "msgpack"]))
+def test_a_value_that_has_no_place_for_a_patch_is_read_back_equal_or_refused(pair, codec):
+    kind, value = tuple[pair[0]], (pair[1],)
+    module = getattr(msgspec, codec)
+    try:
+        old = module.decode(module.encode(value), type=kind)
+        module.encode(old, order="deterministic")
+    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+        return
+    assume("nan" not in repr(value))
+    coder = make_coder(codec, kind)
+
+    for encode in (coder.encode, coder.encode_new_member):
+        try:
+            data = encode(value)
+        except huton.InvalidRequest as error:
+            assert old != value
+            assert "at [0]" in str(error)  # it may succeed
+        else:
+            assert coder.decode(b"key", data) == value or "Paris" in repr(value)
+            assert encode == coder.encode or data == coder.encode_member(value)
+
+
+@simulated
+def test_a_member_that_would_change_is_refused_but_can_be_found_and_removed(tasks):
+    plain, typed = tasks.node.bucket("b", codec="json"), tasks.node.bucket("b", type=Box)
+    plain.as_set("set").add({"content": "2030-01-02"})
+    members, ranking, lossy = typed.as_set("set"), typed.as_ranking("ranking"), Box(DAY)
+
+    for add in (
+        members.add,
+        lambda it: members.update([it]),
+        lambda it: ranking.set(it, 1),
+        lambda it: ranking.update([(it, 1)]),
+        ranking.increment,
+        lambda it: tasks.node.transact(lambda each: each.bucket("b", type=Box).as_set("set").add(it)),
+    ):
+        with pytest.raises(huton.InvalidRequest, match=r"at \.content: as a member.*declare its exact type"):
+            add(lossy)
+    assert (lossy in members, members.discard(lossy), len(members), len(ranking)) == (True, True, 0, 0)
+
+
+def test_a_time_in_a_repeated_hour_needs_no_patch():
+    for coder in (make_coder("json", datetime), make_coder("msgpack", datetime)):
+        for data in (coder.encode(AMBIGUOUS), coder.encode_new_member(AMBIGUOUS)):
+            assert coder.decode(b"key", data).timestamp() == AMBIGUOUS.timestamp()
+    with pytest.raises(huton.InvalidRequest, match="as a member"):
+        make_coder("json", Box).encode_new_member(Box(AMBIGUOUS))
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack", "event"])
+def test_a_reader_that_lacks_a_class_gets_its_path_and_name(codec, monkeypatch):
+    value, coder = Box({"a": (1, Tag(1))}), codec != "event" and make_coder(codec, Box)
+    stored = coder.encode(value) if coder else dump("it", value, Box, mode="json")
+    monkeypatch.delitem(globals(), "Tag")
+
+    with pytest.raises(huton.InvalidRequest, match=r"at \.content\['a'\]\[1\]: cannot find the class .*Tag.*imports"):
+        coder.decode(b"key", stored) if coder else load("it", stored, Any)
+
+
+def test_the_reader_of_an_event_may_declare_its_own_class():
+    sent = make_dataclass("Sent", ["content", "reason"])(1, "a")
+
+    assert through_json(sent, type(sent), Box, mode="json") == Box(1)
+
+
+def test_a_key_that_its_class_would_lose_is_refused():
+    import pydantic
+
+    class Strict(pydantic.BaseModel):
+        box: Box | None = None
+        row: Annotated[dict, pydantic.AfterValidator(lambda _: {})] = {}
+
+    class Tolerant(pydantic.BaseModel, extra="ignore"):
+        size: int = 0
+
+    class Renaming(pydantic.BaseModel):
+        size: int = 0
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return {"size": data.get("length", data.get("size"))}
+
+    tagged = msgspec.defstruct("Tagged", ["the_size"], tag=True, rename="camel")
+    holder = make_dataclass("Holder", [("row", Row)])
+    for kind, value, path in [
+        (Box, {"content": 1, "typo": 2}, "['typo']"),
+        (Strict, {"box": {"content": 1, "typo": 2}}, "['box']['typo']"),
+        (dict[str, Strict], {"a": {"typo": 2}}, "['a']['typo']"),
+        (holder, {"row": {"day": DAY, "note": 1, "typo": 2}}, "['row']['typo']"),
+        (tagged, {"theSize": 1, "typo": 2}, "['typo']"),
+    ]:
+        for store in (functools.partial(dump, "it", kind=list[kind]), make_coder(None, list[kind]).encode):
+            with pytest.raises(huton.InvalidRequest, match=re.escape(f"at [0]{path}: the declared type would lose")):
+                store([value])
+    assert through_json({"typo": 2}, Tolerant) == Tolerant()
+    assert through_json({"length": 2}, Renaming).size == 2
+    assert through_json({"row": {"a": 1}}, Strict).row == {}
+    assert through_json({"type": "Tagged", "theSize": 1}, tagged) == tagged(1)
 
 
 @pytest.mark.parametrize(
@@ -575,7 +680,13 @@ with huton.sync.open("data", shared=False) as node:
         for number, (kind, value) in enumerate(CASES):
             name, options = f"{codec}{number}", {"type": kind, "codec": codec}
             bucket = node.bucket(name, **options)
-            bucket[version] = value
+            is_refused = version == "new" and (codec, kind) == ("msgpack", list[typing.Any])
+            try:
+                bucket[version] = value
+                assert not is_refused
+            except huton.InvalidRequest:
+                assert is_refused
+                bucket[version] = bucket["old"]
             bucket.memoize(ttl=600, name="f")(lambda it: calls.append(it) or value)(Job(name="a"))
 
             def search(transaction):
@@ -590,7 +701,7 @@ with huton.sync.open("data", shared=False) as node:
             elif version == "new":
                 node.transact(search)
                 assert not calls
-                assert bucket["new"] == value or value is owned or (codec, kind) == ("msgpack", list[typing.Any])
+                assert bucket["new"] == value or value is owned or is_refused
             else:
                 assert bucket["new"] == bucket["old"]
 """
@@ -599,7 +710,7 @@ with huton.sync.open("data", shared=False) as node:
 @pytest.mark.slow
 @pytest.mark.real_time
 def test_typed_codecs_agree_with_the_previous_release(tmp_path):
-    """Each release accepts the same values, and reads those of the other. The new one finds members and results."""
+    """Each release reads the values of the other. The new one finds members and results."""
     (tmp_path / "program.py").write_text(CODECS_PROGRAM)
     old = released_python("6e0c706b", tmp_path / "release")
 

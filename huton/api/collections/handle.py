@@ -50,6 +50,9 @@ class Handle(Generic[V, K]):
     def _element_encodings(self, element: V) -> list[bytes]:
         return list(map(to_builtin, self._coder.element_encodings(element)))
 
+    def _encode_new_member(self, member: V) -> bytes:
+        return to_builtin(self._coder.encode_new_member(member))
+
     def _encode_member(self, member: V) -> bytes:
         return to_builtin(self._coder.encode_member(member))
 

@@ -109,7 +109,7 @@ class StoredRanking(Handle[V, Any]):
             only_if: write only if the member is "absent" or "present", or only if *score* is "higher" or "lower" than
                 its current score. The last two also add a missing member.
         """
-        command = (b"ZADD", b"CH", *score_options(only_if), score_word(score), self._encode_member(member))
+        command = (b"ZADD", b"CH", *score_options(only_if), score_word(score), self._encode_new_member(member))
         return bool(await self._access.send(command, holding=holding))
 
     async def update(
@@ -117,7 +117,7 @@ class StoredRanking(Handle[V, Any]):
     ) -> int:
         """Set up to 250,000 *scores*, given as a mapping or as pairs, and return how many members are new."""
         pairs = pair_list(scores)
-        words = [word for member, score in pairs for word in (score_word(score), self._encode_member(member))]
+        words = [word for member, score in pairs for word in (score_word(score), self._encode_new_member(member))]
         return int(await self._access.send(*batch(b"ZADD", words), holding=holding))
 
     async def increment(self, member: V, amount: float = 1, *, holding: FencingToken | None = None) -> float:
@@ -126,7 +126,7 @@ class StoredRanking(Handle[V, Any]):
         Raises:
             CommandFailed: the result would be NaN, because the score and *amount* are opposite infinities.
         """
-        command = (b"ZINCRBY", score_word(amount, "amount"), self._encode_member(member))
+        command = (b"ZINCRBY", score_word(amount, "amount"), self._encode_new_member(member))
         return float((await self._access.write(command, holding=holding))[0])
 
     async def discard(self, member: V, *, holding: FencingToken | None = None) -> bool:

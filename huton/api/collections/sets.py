@@ -48,11 +48,11 @@ class StoredSet(Handle[V, Any]):
 
     async def add(self, member: V, *, holding: FencingToken | None = None) -> bool:
         """Add *member*, and return whether it is new."""
-        return bool(await self._access.send((b"SADD", self._encode_member(member)), holding=holding))
+        return bool(await self._access.send((b"SADD", self._encode_new_member(member)), holding=holding))
 
     async def update(self, members: Iterable[V], *, holding: FencingToken | None = None) -> int:
         """Add up to 250,000 *members*, and return how many are new."""
-        commands = batch(b"SADD", element_words(members, self._encode_member))
+        commands = batch(b"SADD", element_words(members, self._encode_new_member))
         return int(await self._access.send(*commands, holding=holding))
 
     async def discard(self, member: V, *, holding: FencingToken | None = None) -> bool:

@@ -221,11 +221,11 @@ class TransactionSet(SetView[V]):
 
     def add(self, member: V) -> None:
         """See ``StoredSet.add``. The transaction does not read the key, and gets no result."""
-        self._access.send((b"SADD", self._encode_member(member)))
+        self._access.send((b"SADD", self._encode_new_member(member)))
 
     def update(self, members: Iterable[V]) -> None:
         """See ``StoredSet.update``. The transaction does not read the key, and gets no result."""
-        commands = batch(b"SADD", element_words(members, self._encode_member))
+        commands = batch(b"SADD", element_words(members, self._encode_new_member))
         self._access.send(*commands)
 
     def discard(self, member: V) -> None:
@@ -480,18 +480,18 @@ class TransactionRanking(RankingView[V]):
 
     def set(self, member: V, score: float, *, only_if: ScoreCondition | None = None) -> None:
         """See ``StoredRanking.set``. The transaction does not read the key, and gets no result."""
-        command = (b"ZADD", b"CH", *score_options(only_if), score_word(score), self._encode_member(member))
+        command = (b"ZADD", b"CH", *score_options(only_if), score_word(score), self._encode_new_member(member))
         self._access.send(command)
 
     def update(self, scores: Mapping[V, float] | Iterable[tuple[V, float]]) -> None:
         """See ``StoredRanking.update``. The transaction does not read the key, and gets no result."""
         pairs = pair_list(scores)
-        words = [word for member, score in pairs for word in (score_word(score), self._encode_member(member))]
+        words = [word for member, score in pairs for word in (score_word(score), self._encode_new_member(member))]
         self._access.send(*batch(b"ZADD", words))
 
     def increment(self, member: V, amount: float = 1) -> float:
         """See ``StoredRanking.increment``."""
-        command = (b"ZINCRBY", score_word(amount, "amount"), self._encode_member(member))
+        command = (b"ZINCRBY", score_word(amount, "amount"), self._encode_new_member(member))
         return float((self._access.write(command))[0])
 
     def discard(self, member: V) -> None:
