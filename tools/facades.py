@@ -149,7 +149,7 @@ from huton.api.mirror import MIRROR_BYTES_MAX
 from huton.api.queues import job as inner_job
 from huton.api.queues import periodic as inner_periodic
 from huton.api.queues.arguments import Backoff
-from huton.api.queues.slots import TimeZone
+from huton.api.queues.slots import AwareDatetime, TimeZone
 from huton.api.queues.status import JobStatus
 from huton.api.queues.worker import StopEvent
 from huton.kv.queues.reads import QueueCounts

@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Final
 
@@ -25,9 +26,11 @@ from huton.runs.records import (
     pending_key,
 )
 from huton.runs.store import RunStore
-from huton.tasks.application import SCHEDULED, Application
+from huton.tasks.application import SCHEDULED, Application, Delivery, Outcome
+from huton.tasks.connection import TEMPORARY_ERRORS
 from huton.tasks.run import DEAD_CHECK_S, why_lost
 from huton.tasks.runtimes import BLOCKING, complete
+from huton.tasks.schedules import Schedules, try_scheduled
 
 __all__ = ["upkeep"]
 
@@ -47,7 +50,8 @@ IGNORED_ERRORS: Final = (huton.RequestError, ValueError, TypeError)
 @contextmanager
 def upkeep(application: Application, queues: Sequence[str]) -> Iterator[None]:
     """Look after *queues* in the background for the duration of the block. Entering it blocks the thread."""
-    keeper, stop = _Keeper(application, queues), threading.Event()
+    schedules = Schedules(application, queues)
+    keeper, stop = _Keeper(application, queues, schedules), threading.Event()
 
     def check_regularly() -> None:
         with suppress(huton.Closed):
@@ -55,11 +59,9 @@ def upkeep(application: Application, queues: Sequence[str]) -> Iterator[None]:
                 keeper.look(is_first=False)
 
     with ExitStack() as stack:
-        for name, schedule in application.schedules().items():
-            if schedule.queue in queues:
-                queue = application.connection.node().queue(f"{application.connection.bucket}/{schedule.queue}")
-                value, key = SCHEDULED + name.encode(), None if schedule.overlap else name
-                stack.enter_context(queue.periodic(name, value, priority=schedule.priority, key=key, **schedule.times))
+        stack.callback(schedules.close)
+        with suppress(*TEMPORARY_ERRORS):  # The next round tries again.
+            schedules.start()
         application.on_start()
         keeper.look(is_first=True)
         stack.callback(stop.set)
@@ -70,8 +72,9 @@ def upkeep(application: Application, queues: Sequence[str]) -> Iterator[None]:
 class _Keeper:
     """Acts on what two rounds in a row have seen, because its owner may still be at work. See ``DEAD_CHECK_S``."""
 
-    def __init__(self, application: Application, queues: Sequence[str]) -> None:
+    def __init__(self, application: Application, queues: Sequence[str], schedules: Schedules) -> None:
         self._application: Final = application
+        self._schedules: Final = schedules
         self._connection: Final = application.connection
         self._node: Final = self._connection.node()
         self._bucket: Final = self._node.bucket(self._connection.bucket)
@@ -89,7 +92,7 @@ class _Keeper:
         """Make one round. The first acts at once, because a burst may end before the second."""
         self._is_first, self._seen_before, self._seen = is_first, self._seen, {}
         checks = [self._fail_dead_jobs, self._conclude_changes, self._drain_former_queues]
-        for check in checks if is_first else (*checks, self._examine_runs):
+        for check in checks if is_first else (self._schedules.start, *checks, self._examine_runs):
             with suppress(*IGNORED_ERRORS):
                 check()
 
@@ -143,30 +146,50 @@ class _Keeper:
                         self._lose(run_id, state.turn, state.job, reason)
 
     def _drain_former_queues(self) -> None:
-        """Move the ready jobs of queues that no task uses and no worker serves to the queues of their tasks."""
-        if not (current := self._application.queues()):
+        """Move the ready jobs of queues that no task uses and no worker serves to the queues of their tasks.
+
+        If a schedule has left a queue that is still in use, take only the jobs of such schedules.
+        """
+        current, left = self._application.queues(), self._schedules.former_queues
+        if not current and not left:
             return
         for name, counts in self._node.queues().items():
-            is_former = name.startswith(self._prefix) and name.removeprefix(self._prefix) not in current
-            is_unserved = is_former and name not in self._queues and counts.ready and not counts.leased
+            is_unused = name.startswith(self._prefix) and name.removeprefix(self._prefix) not in current
+            is_former = bool(current) and is_unused
+            is_unserved = (
+                (is_former or name in left) and name not in self._queues and counts.ready and not counts.leased
+            )
             # If nothing has changed since the last attempt, only foreign jobs are left.
             mark, period = counts.ready + counts.added, time.time() // NEW_QUEUE_S
             if is_unserved and self._is_confirmed(name) and self._drained.get(name) != (mark, period):
-                self._drained[name] = self._drain(self._node.queue(name)) + counts.added, period
+                self._drained[name] = self._drain(self._node.queue(name), moves_runs=is_former) + counts.added, period
 
-    def _drain(self, queue: huton.sync.Queue[bytes]) -> int:
+    def _drain(self, queue: huton.sync.Queue[bytes], *, moves_runs: bool) -> int:
         """Move the jobs of known tasks, and return the number of the remaining ones."""
         foreign: list[huton.sync.Job[bytes]] = []
         try:
             while len(foreign) < FOREIGN_JOBS_MAX and (job := queue.take(timeout=0)) is not None:
                 foreign.append(job)
                 with suppress(ValueError):
-                    if self._move(job):
+                    if self._run_slot(job) or (moves_runs and self._move(job)):
                         foreign.pop().ack()
         finally:
             for job in foreign:
                 job.release()
         return queue.counts().ready
+
+    def _run_slot(self, job: huton.sync.Job[bytes]) -> bool:
+        """Run *job* if it is the slot of a schedule that uses another queue today, and return whether it is."""
+        name = job.data.removeprefix(SCHEDULED).decode(errors="replace")
+        schedule = self._application.schedules().get(name) if job.data.startswith(SCHEDULED) else None
+        if schedule is None or self._prefix + schedule.queue == job.queue:
+            return False
+
+        def run(delivery: Delivery) -> Outcome:
+            return complete(try_scheduled(self._application, delivery, BLOCKING))
+
+        copy_context().run(self._application.around, Delivery.of(job), run)
+        return True
 
     def _move(self, job: huton.sync.Job[bytes]) -> bool:
         """Give the run of *job* a new job in its task's queue. Return False if the job belongs to someone else."""

@@ -196,3 +196,22 @@ def test_every_runtime_and_backend(runtime, backend, tmp_path):
             check(lambda module: module.connect(server.address))
     else:
         check(lambda module: module.open(tmp_path, shared=backend == "shared"))
+
+
+def test_a_schedule_continues_from_the_last_slot_of_another_queue():
+    async def move(node):
+        old = node.queue("old").periodic("tick", b"", every=10)
+        assert await old.last_slot() is None
+        async with old:
+            await trio.sleep(15)
+        await trio.sleep(20)
+        last = await old.last_slot()
+        async with node.queue("ticks").periodic("tick", b"", every=10, catch_up=5, since=last):
+            pass
+        for since in (last.replace(tzinfo=None), last.replace(year=3000), 5):
+            with pytest.raises(huton.InvalidRequest, match="since is"):
+                node.queue("ticks").periodic("tick", b"", every=10, since=since)
+        return last.timestamp() - START_UNIX_TIME_S, await drain(node)
+
+    with open_cluster(nodes=1) as cluster:
+        assert run(cluster, move) == (10, [20, 30])

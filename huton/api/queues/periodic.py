@@ -15,6 +15,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta  # noqa: TID251  # reads no clock
 from types import TracebackType
 from typing import Final, Literal
 
@@ -22,14 +23,14 @@ import msgspec
 import trio
 
 from huton.api.queues.arguments import check_name
-from huton.api.queues.slots import SECOND_NS, Slots, format_slot
+from huton.api.queues.slots import SECOND_NS, AwareDatetime, Slots, format_slot
 from huton.backend.interface import NodeBackend
 from huton.backend.leases.lock_lease import TRANSIENT_ERRORS
 from huton.backend.submit import require_version, submit
 from huton.base.public import public
 from huton.errors import HutonError, InvalidRequest
 from huton.eventloop.thread_guard import Closed
-from huton.kv.limits import check_integer
+from huton.kv.limits import check_integer, describe_value
 from huton.kv.queries import MarkQuery
 from huton.kv.queues.commands import CreateMark, DeleteMark, PutJobs
 from huton.kv.queues.fields import QUEUE_NAME_BYTES_MAX, QUEUES_SINCE
@@ -59,11 +60,21 @@ class PeriodicJob:
     logged to the logger ``huton.queues``, and the schedule tries again.
     """
 
-    def __init__(self, backend: NodeBackend, name: str | bytes, put: PutJobs, slots: Slots, catch_up: int) -> None:
+    def __init__(
+        self,
+        backend: NodeBackend,
+        name: str | bytes,
+        put: PutJobs,
+        slots: Slots,
+        catch_up: int,
+        *,
+        since: datetime | None,
+    ) -> None:
         self._backend = backend
         self._put = msgspec.structs.replace(put, schedule=check_name("schedule name", name, QUEUE_NAME_BYTES_MAX))
         self._slots = slots
         self._catch_up = check_integer("catch_up", catch_up, 0, CATCH_UP_MAX)
+        self._since = None if since is None else _parse_since(since, backend.clock.utc())
         self._scope: trio.CancelScope | None = None
         self._started_at = 0
         # This process has dealt with all slots up to this wall-clock time. None until it has read the mark.
@@ -77,6 +88,14 @@ class PeriodicJob:
     def _label(self) -> str:
         schedule, queue = (name.decode(errors="backslashreplace") for name in (self._put.schedule, self._put.name))
         return f"periodic job {schedule!r} of the queue {queue!r}"
+
+    async def last_slot(self) -> AwareDatetime | None:
+        """Return the last slot that any process has enqueued, in UTC. This also works outside the block.
+
+        Before the first slot, return the time at which the schedule started, or None if it has not.
+        """
+        mark = await self._read_mark()
+        return None if mark is None else datetime.fromisoformat(format_slot(mark))
 
     async def reset(self) -> bool:
         """Make the cluster forget the last slot that was enqueued, and return whether there was one.
@@ -140,12 +159,12 @@ class PeriodicJob:
         """Return the time after which slots remain to be enqueued."""
         if self._done_until is None:
             await require_version(self._backend, QUEUES_SINCE)
-            mark = await self._read_mark()
+            mark, start = await self._read_mark(), self._started_at if self._since is None else self._since
             if mark is None and self._backend.data_version >= CreateMark.since:
                 # Without a mark, a program that never runs at the time of a slot would never enqueue one.
-                create = CreateMark(self._put.name, self._put.schedule, self._started_at)
+                create = CreateMark(self._put.name, self._put.schedule, start)
                 await submit(self._backend, create, ChangeResult)
-            self._done_until = self._started_at if mark is None else mark
+            self._done_until = start if mark is None else max(mark, self._since or 0)
         return self._done_until
 
     async def _enqueue_slots(self, after: int) -> int:
@@ -204,3 +223,13 @@ class PeriodicJob:
         await submit(self._backend, DeleteMark(queue, since_name), ChangeResult)
         log.warning("the %s has resumed", self._label)
         return since
+
+
+def _parse_since(since: object, now: int) -> int:
+    """Return the last nanosecond of the microsecond *since*, because ``last_slot`` rounds down."""
+    if not isinstance(since, datetime) or since.utcoffset() is None:
+        raise InvalidRequest(f"since is {describe_value(since)}: expected a datetime with a time zone")
+    time_ns = (since - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1) * 1000
+    if not 0 <= time_ns <= now + LATE_NS:
+        raise InvalidRequest(f"since is {since.isoformat()}: expected a time between 1970 and now")
+    return time_ns + 999

@@ -12,7 +12,7 @@ from huton.api.queues.child_signals import current_lease
 from huton.api.queues.consumer import Consumer
 from huton.api.queues.job import Job
 from huton.api.queues.periodic import PeriodicJob
-from huton.api.queues.slots import TimeZone, parse_slots
+from huton.api.queues.slots import AwareDatetime, TimeZone, parse_slots
 from huton.api.queues.status import JobStatus, job_status
 from huton.api.queues.worker import StopEvent, Worker, work_on_trio
 from huton.backend.blocking import on_discard
@@ -154,6 +154,7 @@ class Queue(Generic[V]):
         catch_up: int = 1,
         priority: int = 0,
         key: str | bytes | None = None,
+        since: AwareDatetime | None = None,
     ) -> PeriodicJob:
         """Return a context manager that adds a job with *value* at each *slot* (due time) of a schedule.
 
@@ -169,12 +170,14 @@ class Queue(Generic[V]):
             priority: the priority of each job.
             key: skip a slot while an unfinished job has this key. By default, a job's key is *name*, "@" and its slot
                 in ISO 8601 format.
+            since: enqueue only later slots. A new schedule starts at this time instead of now, so it can continue from
+                ``PeriodicJob.last_slot`` of another queue.
 
         Raises:
             InvalidRequest: an argument is invalid.
         """
         put, _ = self._put_command(value, delay=0, priority=priority, key=key)
-        return PeriodicJob(self._backend, name, put, parse_slots(every, cron, timezone), catch_up)
+        return PeriodicJob(self._backend, name, put, parse_slots(every, cron, timezone), catch_up, since=since)
 
     async def counts(self) -> QueueCounts:
         """Return the number of jobs in each state. This is a linearizable read."""

@@ -15,9 +15,12 @@ from huton.backend.ttl import ttl_ns
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
 
-__all__ = ["Slots", "TimeZone", "format_slot", "parse_slots"]
+__all__ = ["AwareDatetime", "Slots", "TimeZone", "format_slot", "parse_slots"]
 
 TimeZone = str | tzinfo
+
+AwareDatetime = datetime
+"""A ``datetime`` with a time zone."""
 """A time zone, or its name in the IANA database."""
 
 SECOND_NS: Final = 10**9
