@@ -244,9 +244,7 @@ def shared_loop(runtime: AsyncRuntime) -> Loop:
             adopt_running_loop()
         async with runtime.spawner() as spawn:
             new.set_result(Loop(spawn))
-            while True:
-                with suppress(asyncio.CancelledError):  # A task has cancelled all tasks of what it took for its loop.
-                    await runtime.wait(runtime.event())
+            await runtime.idle()
 
     def run() -> None:
         try:

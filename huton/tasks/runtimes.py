@@ -23,6 +23,7 @@ from contextvars import copy_context
 from functools import partial
 from math import inf
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from weakref import WeakSet
 
 import trio
 
@@ -108,6 +109,10 @@ class AsyncRuntime(Runtime, ABC):
         """Run *main* in a new event loop."""
 
     @abstractmethod
+    async def idle(self) -> None:
+        """Wait until ``run`` closes the event loop, as it does when ``huton.testing`` ends a process."""
+
+    @abstractmethod
     def spawner(self) -> AbstractAsyncContextManager[Spawn]:
         """Provide a way to start tasks. The end of the block cancels them, and waits for them."""
 
@@ -124,6 +129,8 @@ class AsyncRuntime(Runtime, ABC):
 
 
 class _Asyncio(AsyncRuntime):
+    _closing: Final = WeakSet[asyncio.AbstractEventLoop]()
+
     def adapt(self, node: huton.sync.Node) -> Any:
         return huton.aio.Node.from_sync(node)
 
@@ -161,9 +168,17 @@ class _Asyncio(AsyncRuntime):
         with asyncio.Runner() as runner:
             loop = runner.get_loop()
             task = loop.create_task(main())
-            while not task.done():
-                with suppress(SystemExit, KeyboardInterrupt):  # These stop the loop, but concern only their own task.
-                    loop.run_until_complete(task)
+            try:
+                while not task.done():
+                    with suppress(SystemExit, KeyboardInterrupt):  # These stop the loop, but concern only their task.
+                        loop.run_until_complete(task)
+            finally:
+                self._closing.add(loop)
+
+    async def idle(self) -> None:
+        while asyncio.get_running_loop() not in self._closing:
+            with suppress(asyncio.CancelledError):  # A task has cancelled all tasks of what it took for its loop.
+                await asyncio.Event().wait()
 
     @asynccontextmanager
     async def spawner(self) -> AsyncIterator[Spawn]:
@@ -219,6 +234,9 @@ class _Trio(AsyncRuntime):
 
     def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         trio.run(main)
+
+    async def idle(self) -> None:
+        await trio.sleep_forever()
 
     @asynccontextmanager
     async def spawner(self) -> AsyncIterator[Spawn]:
