@@ -16,7 +16,7 @@ from typing import Final, Protocol, TypeVar
 import attrs
 
 from huton.errors import InvalidRequest, RequestError
-from huton.runs.records import RUN_ID, UNFINISHED, State, Step, index_prefix
+from huton.runs.records import RUN_ID, UNFINISHED, State, Step, StepKind, index_prefix, keys_of, step_key
 from huton.runs.store import RunStore
 
 __all__ = ["Access", "cancel", "delete", "fail_purged", "propagate", "retry", "runs_with_jobs"]
@@ -99,9 +99,10 @@ async def propagate(access: Access, root_id: str) -> None:
             starts = await access.transact(partial(RunStore.starts, run_id=parent_id))
             if visit is _cancel_child:
                 starts.reverse()  # Workers take the oldest children first.
+            reads = partial(_keys_of_child, parent_id, "start" if visit is _cancel_child else "result")
             for first in range(0, len(starts), BATCH_RUNS):
                 batch = starts[first : first + BATCH_RUNS]
-                visits = await _in_batches(access, partial(visit, parent_id), batch, check_root)
+                visits = await _in_batches(access, partial(visit, parent_id), batch, check_root, reads=reads)
                 await _end_leases(access, [each.cancelled for each in visits])
                 for start, each in zip(batch, visits, strict=True):
                     if each.is_parent and start.value not in seen:
@@ -116,6 +117,10 @@ class _Visit:
 
     is_parent: bool
     cancelled: State | None = None
+
+
+def _keys_of_child(parent_id: str, kind: StepKind, start: Step) -> list[str]:
+    return [keys_of(start.value)[1], step_key(parent_id, kind, start.name)]
 
 
 def _cancel_child(_parent_id: str, store: RunStore, start: Step) -> _Visit:
@@ -178,11 +183,13 @@ async def _in_batches(
     items: Sequence[T],
     check: Callable[[RunStore], None] = lambda _: None,
     *,
+    reads: Callable[[T], Sequence[str]] = lambda _: (),
     may_be_refused: bool = False,
 ) -> list[R]:
     """Return the result of *change* for each of *items*. A batch that conflicts or is too large is split in two.
 
     Args:
+        reads: returns the keys that *change* is likely to read for an item.
         may_be_refused: raise instead of splitting an invalid batch, so that the caller knows that nothing has changed.
     """
 
@@ -193,7 +200,8 @@ async def _in_batches(
             if next(calls) > BATCH_CALLS_MAX and len(batch) > 1:
                 raise _Contended
             check(store)
-            return [change(store, item) for item in batch]
+            with store.batch([key for item in batch for key in reads(item)]):
+                return [change(store, item) for item in batch]
 
         try:
             return await access.transact(change_all)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import runpy
 import time
 from contextlib import suppress
 from functools import wraps
 from itertools import pairwise
+from math import inf
 
 import pytest
 
 import huton
+from huton.runs.store import RunStore
 from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun, loops
 from huton.tasks.supervisor import STRAYS_MIN
 from tests.tasks.simulated import simulated, start_worker
@@ -236,3 +239,112 @@ def test_a_slow_schedule_skips_slots_or_warns(tasks, overlap, caplog):
 def test_overlap_needs_a_schedule():
     with pytest.raises(huton.InvalidRequest, match="needs a schedule"):
         Tasks("unused").task(print, overlap=False)
+
+
+@pytest.mark.slow
+def test_the_shared_loop_ends_with_its_simulated_process(caplog):
+    @simulated
+    def program(tasks):
+        tasks.task(asyncio.sleep).enqueue(0)
+        tasks.work(burst=True)
+
+    program()
+    gc.collect()
+
+    assert "Task was destroyed" not in caplog.text
+
+
+def deploy(queue, slots, *, keeps=None, **options):
+    """Return an application whose schedule is in *queue*, and appends the number of each of its slots to *slots*."""
+    tasks = Tasks("unused")
+    tasks.task(lambda: slots.append(int(time.time() // 10)), name="tick", queue=queue, every=10, **options)
+    if keeps is not None:
+        tasks.task(print, queue=keeps)
+    return tasks
+
+
+def sleep_past_slot():
+    """Sleep until 2 s after the next slot, and return its number."""
+    time.sleep(12 - time.time() % 10)
+    return int(time.time() // 10)
+
+
+def leave_job(tasks, queue, key=None):
+    """Let the next slot get its job in *queue*, as a worker of version 0.4 does that has no time to take it."""
+    with tasks.node.queue(f"tasks/{queue}").periodic("tick", b"@tick", every=10, key=key):
+        return sleep_past_slot()
+
+
+@simulated
+def test_a_schedule_catches_up_once_after_each_change_of_its_queue(tasks):
+    slots, expected = [], []
+    deploy("a", slots).work(burst=True)
+    for queue in "bca":
+        expected.append(sleep_past_slot())
+        deploy(queue, slots).work(burst=True)
+        assert slots == expected
+        deploy("b", slots).work(burst=True)
+        assert slots == expected
+
+
+@pytest.mark.parametrize(("keeps", "key"), [(None, None), ("a", "tick")])
+@simulated
+def test_the_job_of_a_slot_follows_its_schedule_to_another_queue(tasks, keeps, key):
+    slots = []
+    slot = leave_job(tasks, "a", key)
+
+    deploy("b", slots, keeps=keeps, overlap=key is None).work(queues=["b"], burst=True)
+
+    assert (slots, tasks.node.queue("tasks/a").counts().ready) == ([slot], 0)
+
+
+@pytest.mark.parametrize("overlap", [False, True])
+@simulated
+def test_each_slot_runs_once_while_workers_of_two_queues_overlap(tasks, overlap):
+    slots, first = [], sleep_past_slot() + 1
+    start_worker(deploy("a", slots, overlap=overlap))
+    sleep_past_slot()
+    start_worker(deploy("b", slots, overlap=overlap))
+    time.sleep(20)
+
+    assert slots == [first, first + 1, first + 2]
+
+
+@simulated
+def test_a_backlog_in_the_former_queue_runs_only_the_slots_that_the_new_one_lacks(tasks):
+    slots, old = [], tasks.node.queue("tasks/a")
+    with old.periodic("tick", b"@tick", every=10):
+        first = sleep_past_slot()
+        held = old.take(timeout=0)  # The queue seems to be served.
+        start_worker(deploy("b", slots))
+        time.sleep(20)
+        assert (slots, old.counts().ready) == ([first + 1, first + 2], 2)
+        held.release()
+    deploy("a", slots).work(burst=True)
+    time.sleep(1)
+
+    assert len(slots) == 3
+
+
+@simulated
+def test_a_batch_reads_its_own_writes_and_keeps_their_ttls(tasks):
+    bucket = tasks.node.bucket("tasks")
+    bucket.set_many({"a/1": b"old", "a/2": b"old"})
+
+    def change(transaction):
+        store = RunStore(transaction, "tasks", 0)
+        with store.batch(["a/1", "a/2"]):
+            store.bucket.set("a/1", b"new", ttl=50)
+            store.bucket.delete("a/2")
+            assert store.get("a/2", "a/1") == [None, b"new"]
+            store.bucket.set("a/3", b"new")
+            assert [entry.key for entry in store.bucket.scan("a/")] == [b"a/1", b"a/3"]
+            store.bucket.set("a/4", b"new")
+            store.bucket.expire(b"a/4", 70)
+            store.bucket.set("a/5", b"last")
+
+    tasks.node.transact(change)
+
+    assert [(entry.key, entry.ttl) for entry in bucket.scan("a/")] == [
+        (key, pytest.approx(ttl, abs=1)) for key, ttl in [(b"a/1", 50), (b"a/3", inf), (b"a/4", 70), (b"a/5", inf)]
+    ]

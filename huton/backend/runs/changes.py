@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
@@ -171,8 +171,13 @@ class _Bucket:
     def set(self, key: str | bytes, value: bytes, *, ttl: float | None = None) -> None:
         self.buffer.set(self.name, _key(key), value, None if ttl is None else ttl_ns(ttl), keep_ttl=False)
 
-    def delete(self, key: str | bytes) -> None:
-        self.buffer.delete(self.name, _key(key))
+    def set_many(self, items: Mapping[bytes, bytes], *, ttl: float | None = None) -> None:
+        for key, value in items.items():
+            self.set(key, value, ttl=ttl)
+
+    def delete(self, *keys: str | bytes) -> None:
+        for key in keys:
+            self.buffer.delete(self.name, _key(key))
 
     def expire(self, key: bytes, ttl: float) -> None:
         self.buffer.expire(self.name, key, ttl_ns(ttl))
